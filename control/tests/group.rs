@@ -359,7 +359,7 @@ async fn messages_are_delivered_and_disconnect_is_reported() {
                     response,
                 } => {
                     received.push((from.broker, payload));
-                    response.send(b"heard".to_vec()).unwrap();
+                    response.send(b"response".to_vec()).unwrap();
                 }
                 Inbound::Disconnected(caller) => return (received, caller.broker),
             }
@@ -367,7 +367,7 @@ async fn messages_are_delivered_and_disconnect_is_reported() {
     });
     for (control, message) in [(&second, b"two"), (&first, b"one")] {
         let response = control.call(BrokerId(1), message.to_vec(), TIMEOUT).await;
-        assert_eq!(response.unwrap(), b"heard");
+        assert_eq!(response.unwrap(), b"response");
     }
     let unknown = first.call(BrokerId(9), Vec::new(), TIMEOUT).await;
     assert!(matches!(unknown, Err(ControlError::Unreachable(_))));

@@ -262,8 +262,8 @@ fn invalid_scenario_error_names_the_field() {
         ("partitions = 12", "partitions = 0", "topic.partitions"),
         (
             "publish = 1.0",
-            "publish = 1.0\nread = { nobody = 1.0 }",
-            "nobody",
+            "publish = 1.0\nread = { undeclared = 1.0 }",
+            "undeclared",
         ),
         ("seconds = 300", "minutes = 5", "minutes"),
     ] {

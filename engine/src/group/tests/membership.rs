@@ -59,7 +59,7 @@ fn two_members_share_a_generation_and_only_the_leader_sees_both() {
     let assignments = vec![
         ("a".to_string(), Bytes::from_static(b"1")),
         ("b".to_string(), Bytes::from_static(b"2")),
-        ("nobody".to_string(), Bytes::from_static(b"3")),
+        ("unknown".to_string(), Bytes::from_static(b"3")),
     ];
     let leader = harness.send("g", sync(&fence(&a, None), assignments));
     assert_eq!(harness.assignment(leader), "1");

@@ -134,7 +134,7 @@ impl Model {
         let fence = fences.iter().rev().nth(usize::from(number) % recent);
         fence.cloned().unwrap_or(MemberFence {
             generation: Generation(1),
-            member_id: "nobody".to_string(),
+            member_id: "unknown".to_string(),
             instance_id: None,
         })
     }

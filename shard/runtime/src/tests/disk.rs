@@ -309,7 +309,7 @@ fn concurrent_directory_creation_succeeds() {
 
 #[test]
 fn directory_create_list_rename_and_remove() {
-    let test_dir = TestDirectory::new("folders");
+    let test_dir = TestDirectory::new("directories");
     let path = test_dir.0.clone();
     on_a_core(move || async move {
         let deep = path.join("a/b/c");

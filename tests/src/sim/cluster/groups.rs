@@ -313,7 +313,7 @@ impl World {
             member.last_contact_us = self.now_us;
         }
         let group = member.group;
-        let is_intact = self.ledger.is_intact(pending.partition);
+        let is_intact = self.ledger.is_intact(pending.partition) && !self.plan.expires_groups;
         let details = || format!("{group}: {result:?}");
         match (expected, result) {
             (Abandoned, _) => Ok(()),

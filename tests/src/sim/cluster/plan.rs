@@ -111,6 +111,8 @@ pub struct Plan {
     pub readers: u64,
     /// The groups that members choose from.
     pub groups: &'static [&'static str],
+    /// Whether clock steps can expire groups, which removes their offsets and generations.
+    pub expires_groups: bool,
     /// Batch counts of a non-idempotent publish to choose from.
     pub batches_per_publish: &'static [u64],
 }
@@ -164,6 +166,7 @@ impl Plan {
             clients: (0, 0, 0, 0),
             readers: 0,
             groups: &[DYNAMIC_GROUP],
+            expires_groups: false,
             batches_per_publish: &[1, 1, 2],
         }
     }
@@ -252,7 +255,11 @@ impl Plan {
             false => 0,
         };
         let faults: Vec<Fault> = (0..kinds).map(|_| rng.pick(&Fault::REPLICATED)).collect();
-        let core = random_core_settings(rng);
+        let mut core = random_core_settings(rng);
+        let expires_groups = faults.contains(&Fault::ClockStep) && rng.one_in(2);
+        if expires_groups {
+            core.group = group::Settings::default();
+        }
         let members = rng.pick(&[0, 0, 2, 3]);
         Self {
             zones: ["a", "b", "c", rng.pick(&["a", "c"])][..brokers].to_vec(),
@@ -308,6 +315,7 @@ impl Plan {
                 &[DYNAMIC_GROUP, SIMPLE_GROUP],
                 &[STATIC_GROUP],
             ]),
+            expires_groups,
             ..defaults
         }
     }
