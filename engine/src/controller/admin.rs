@@ -17,9 +17,11 @@ use super::work_queue::WorkQueue;
 use super::{AdminCommand, ControllerEffect, ControllerSettings, reassignment};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Replica,
+    DetailedRejection, FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX,
+    Replica,
 };
 use crate::rejection::Rejection;
+use crate::tenant::check_name;
 use crate::time::Monotonic;
 
 const PENDING_COMMANDS_MAX: usize = 1_000;
@@ -202,9 +204,10 @@ impl PendingCommand {
                 let current = view.image.broker(*broker);
                 current.is_some_and(|current| current.cordoned == *cordoned)
             }
-            AdminCommand::SetPool { broker, pool } => {
-                view.image.broker(*broker).is_some_and(|it| it.pool == *pool)
-            }
+            AdminCommand::SetPool { broker, pool } => view
+                .image
+                .broker(*broker)
+                .is_some_and(|it| it.pool == *pool),
             AdminCommand::Decommission(broker) => view.is_draining(*broker),
             AdminCommand::UnsafeRecover { partition, .. } => {
                 let current = view.image.partition(*partition);
@@ -418,11 +421,16 @@ fn cordon(
     }])
 }
 
-fn set_pool(broker: BrokerId, pool: Option<String>, view: &View<'_>) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+fn set_pool(
+    broker: BrokerId,
+    pool: Option<String>,
+    view: &View<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     check_registered(broker, view)?;
-    view.image.require_feature_level(FeatureLevel::TENANTS)?;
+    let supported = view.image.require_feature_level(FeatureLevel::TENANTS);
+    supported.or_else(|error| reject(error.to_string()))?;
     if let Some(pool) = &pool {
-        check_name("pool", pool)?;
+        check_name("pool", pool, "._-").or_else(reject)?;
     }
     Ok(vec![MetadataRecord::BrokerPoolChanged { broker, pool }])
 }

@@ -69,7 +69,8 @@ impl PartitionScan {
         for (id, partition) in partitions.take(PARTITIONS_PER_STEP_MAX) {
             visited += 1;
             last = Some(id);
-            if !view.is_settled(partition) || movable_to_pool(id, partition, view).next().is_some() {
+            if !view.is_settled(partition) || movable_to_pool(id, partition, view).next().is_some()
+            {
                 if !queue.is_scheduled(id) {
                     queue.enqueue(id, partition, view.now);
                 }
@@ -127,7 +128,12 @@ struct LeaderBalancer<'a> {
 
 impl<'a> LeaderBalancer<'a> {
     /// Returns the voter that should take over as leader, if any.
-    fn plan_move(&mut self, id: PartitionId, partition: &Partition, view: &View<'a>) -> Option<LogId> {
+    fn plan_move(
+        &mut self,
+        id: PartitionId,
+        partition: &Partition,
+        view: &View<'a>,
+    ) -> Option<LogId> {
         let may_lead = |replica: &&Replica| {
             let since = view.sessions.live_since(replica.broker);
             replica.broker != partition.leader
@@ -138,13 +144,18 @@ impl<'a> LeaderBalancer<'a> {
         let targets: Vec<_> = candidates
             .filter(|it| self.is_improvement(id, [partition.leader, it.broker], view))
             .collect();
-        let target = targets.iter().min_by_key(|it| (self.totals.get(it.broker, view.image), it.broker))?;
+        let target = targets
+            .iter()
+            .min_by_key(|it| (self.totals.get(it.broker, view.image), it.broker))?;
         self.add_move(id, (partition.leader, target.broker), view);
         Some(target.log_id)
     }
 
     fn add_move(&mut self, id: PartitionId, (from, to): (BrokerId, BrokerId), view: &View<'a>) {
-        let scopes = [Scope::Tenant(tenant_of(view.image, id)), Scope::Topic(id.topic)];
+        let scopes = [
+            Scope::Tenant(tenant_of(view.image, id)),
+            Scope::Topic(id.topic),
+        ];
         self.moves.push((scopes, from, to));
         self.totals.transfer(from, to);
     }
@@ -182,8 +193,12 @@ impl<'a> LeaderBalancer<'a> {
             counts
         });
         brokers.map(|broker| {
-            let moves = self.moves.iter().filter(|(scopes, ..)| scopes.contains(&scope));
-            let deltas = moves.map(|&(_, from, to)| i64::from(to == broker) - i64::from(from == broker));
+            let moves = self
+                .moves
+                .iter()
+                .filter(|(scopes, ..)| scopes.contains(&scope));
+            let deltas =
+                moves.map(|&(_, from, to)| i64::from(to == broker) - i64::from(from == broker));
             counts.get(&broker).copied().unwrap_or_default() + deltas.sum::<i64>()
         })
     }

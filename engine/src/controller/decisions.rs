@@ -9,9 +9,7 @@ use super::placement::BrokerLoads;
 use super::pools::tenant_of;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId};
-use crate::metadata::{
-    ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment,
-};
+use crate::metadata::{ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment};
 use crate::partition::protocol::ControlRequest;
 
 /// Keeps an entry of the metadata log within a few hundred kilobytes.
@@ -119,7 +117,11 @@ impl<'a> Decisions<'a> {
         loads.assign(broker, core, self.random_id).ok()
     }
 
-    fn loads<'l>(cache: &'l mut Option<BrokerLoads<'a>>, view: &View<'a>, id: PartitionId) -> &'l mut BrokerLoads<'a> {
+    fn loads<'l>(
+        cache: &'l mut Option<BrokerLoads<'a>>,
+        view: &View<'a>,
+        id: PartitionId,
+    ) -> &'l mut BrokerLoads<'a> {
         let tenant = tenant_of(view.image, id);
         let loads = cache.get_or_insert_with(|| {
             BrokerLoads::new(view.image, tenant, view.settings.partitions_per_broker_max)

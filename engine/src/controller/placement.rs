@@ -116,10 +116,18 @@ impl<'a> BrokerLoads<'a> {
         let pool = Pool::of_tenant(self.image, self.tenant);
         let tenant = &self.tenants[self.tenant];
         let candidates = self.brokers.iter().filter(|(_, load)| !load.draining);
-        let mut chosen: Vec<(PoolFit, _, _)> = candidates.map(|(id, load)| (pool.fit(*id), id, load)).collect();
+        let mut chosen: Vec<(PoolFit, _, _)> = candidates
+            .map(|(id, load)| (pool.fit(*id), id, load))
+            .collect();
         chosen.sort_by_key(|&(fit, id, load)| {
             let is_full = load.replicas >= self.replicas_max;
-            (fit, load.is_avoided(), is_full, tenant.replicas.get(id), load.replicas)
+            (
+                fit,
+                load.is_avoided(),
+                is_full,
+                tenant.replicas.get(id),
+                load.replicas,
+            )
         });
         let mut zones = BTreeSet::new();
         chosen.retain(|(_, _, load)| zones.len() < replication_factor && zones.insert(load.zone));
@@ -156,7 +164,11 @@ impl<'a> BrokerLoads<'a> {
     }
 
     /// The best eligible broker that has capacity. Within a pool, brokers in `zone` are preferred.
-    pub(super) fn choose_broker(&self, zone: &str, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    pub(super) fn choose_broker(
+        &self,
+        zone: &str,
+        is_eligible: impl Fn(BrokerId) -> bool,
+    ) -> Option<BrokerId> {
         let pool = Pool::of_tenant(self.image, self.tenant);
         let tenant = &self.tenants[self.tenant];
         let eligible = self
@@ -164,7 +176,12 @@ impl<'a> BrokerLoads<'a> {
             .iter()
             .filter(|(id, load)| load.replicas < self.replicas_max && is_eligible(**id));
         let best = eligible.min_by_key(|&(id, load)| {
-            (pool.fit(*id), load.zone != zone, tenant.replicas.get(id), load.replicas)
+            (
+                pool.fit(*id),
+                load.zone != zone,
+                tenant.replicas.get(id),
+                load.replicas,
+            )
         });
         best.map(|(id, _)| *id)
     }

@@ -51,7 +51,9 @@ impl<'a> Pool<'a> {
 }
 
 pub(super) fn tenant_of(image: &Image, id: PartitionId) -> &str {
-    image.topic(id.topic).map_or(DEFAULT_TENANT, |topic| &topic.tenant)
+    image
+        .topic(id.topic)
+        .map_or(DEFAULT_TENANT, |topic| &topic.tenant)
 }
 
 /// The number of replicas outside their tenant's pool. It reaches zero once all moves have finished,
@@ -60,7 +62,9 @@ pub fn misplaced_replicas(image: &Image) -> usize {
     let counts = image.topics().map(|topic| {
         let pool = Pool::of_tenant(image, &topic.tenant);
         let replicas = topic.partitions.iter().flat_map(|it| &it.replicas);
-        replicas.filter(|it| pool.fit(it.broker) != PoolFit::Own).count()
+        replicas
+            .filter(|it| pool.fit(it.broker) != PoolFit::Own)
+            .count()
     });
     counts.sum()
 }

@@ -219,7 +219,11 @@ impl PartitionReconciler {
             return None;
         }
         // Each completed move takes an election, which should have a spare voter.
-        if !partition.replicas.iter().all(|it| self.is_available(it, view)) {
+        if !partition
+            .replicas
+            .iter()
+            .all(|it| self.is_available(it, view))
+        {
             return None;
         }
         let pool = Pool::of_partition(view.image, id);
@@ -312,7 +316,9 @@ pub(super) fn place_successor<'a>(
         return Some(replaced.broker);
     }
     let zone = &view.image.broker(replaced.broker)?.zone;
-    out.choose_broker(view, id, zone, |broker| can_host_successor(partition, replaced, broker, view))
+    out.choose_broker(view, id, zone, |broker| {
+        can_host_successor(partition, replaced, broker, view)
+    })
 }
 
 pub(super) fn can_host_successor(

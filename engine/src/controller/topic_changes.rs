@@ -251,7 +251,11 @@ fn place_new_partitions(
         }
         Placement::Assignments(assigned)
     };
-    let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.limits.partitions_per_broker_max);
+    let mut loads = BrokerLoads::new(
+        image,
+        &topic.tenant,
+        defaults.limits.partitions_per_broker_max,
+    );
     placement.place(&mut loads, random_id)
 }
 

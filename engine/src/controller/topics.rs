@@ -162,7 +162,11 @@ pub fn create_topic(
     let partitioner = partitioner.unwrap_or_default();
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
-    let mut loads = BrokerLoads::new(image, &request.tenant, defaults.limits.partitions_per_broker_max);
+    let mut loads = BrokerLoads::new(
+        image,
+        &request.tenant,
+        defaults.limits.partitions_per_broker_max,
+    );
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         let replicas = replication_factor(request.replication_factor, defaults, &loads)?;

@@ -34,6 +34,16 @@ impl Image {
                 DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
             })?;
         self.registry.check(author, change)?;
+        if let Some(pool) = change.tenant_patch().and_then(|patch| patch.pool.as_ref())
+            && !pool.is_empty()
+            && self
+                .brokers()
+                .all(|(_, it)| it.draining || it.pool.as_ref() != Some(pool))
+        {
+            let detail =
+                format!("pool {pool} has no brokers; add them with `corelog cluster set-pool`");
+            return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
+        }
         if let RegistryChange::DeleteTenant { tenant } = change
             && let Some(tenant) = self.registry.tenant(*tenant)
             && let Some(topic) = self.topics_of(&tenant.name).next()

@@ -155,7 +155,7 @@ fn check_user_name(name: &str) -> Result<(), String> {
 }
 
 /// The first character is restricted so that a name is neither a relative URL path nor a flag.
-fn check_name(kind: &str, name: &str, punctuation: &str) -> Result<(), String> {
+pub(crate) fn check_name(kind: &str, name: &str, punctuation: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
     if (1..=NAME_BYTES_MAX).contains(&name.len())
         && !name.starts_with(['.', '-'])

@@ -23,8 +23,6 @@ pub(super) struct ClusterBody<'a> {
     feature_level: u32,
     brokers: Vec<BrokerBody<'a>>,
     recoveries: Vec<RecoveryRecord>,
-    /// Replicas on brokers outside their tenant's pool.
-    misplaced_replicas: usize,
     #[serde(flatten)]
     #[cfg_attr(test, schema(inline))]
     partitions: PartitionCounts,
@@ -40,13 +38,18 @@ pub struct PartitionCounts {
     pub leaderless: u64,
     /// Partitions with fewer in-sync replicas than their replication factor.
     pub under_replicated: u64,
+    /// Replicas on brokers outside their tenant's pool.
+    pub misplaced_replicas: u64,
 }
 
 impl PartitionCounts {
     /// Counts the partitions of `image` by their state in `view`.
     pub fn compute(image: &Image, view: &ClusterView) -> Self {
         let missing = missing_replicas(image);
-        let mut counts = Self::default();
+        let mut counts = Self {
+            misplaced_replicas: misplaced_replicas(image) as u64,
+            ..Self::default()
+        };
         for (id, partition) in image.partitions() {
             let replicas = partition.replicas.iter();
             let in_sync = replicas.filter(|replica| view.is_in_sync(image, id, partition, replica));
@@ -122,7 +125,6 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         feature_level: image.feature_level().0,
         brokers: brokers.collect(),
         recoveries: image.recoveries().iter().map(Into::into).collect(),
-        misplaced_replicas: misplaced_replicas(image),
         partitions: PartitionCounts::compute(image, view),
     };
     HttpResponse::json(200, &body)
@@ -279,7 +281,10 @@ impl ClusterChange {
             | Self::UnsafeRecover {
                 topic, partition, ..
             } => Some((topic, *partition)),
-            Self::Cordon { .. } | Self::Uncordon { .. } | Self::SetPool { .. } | Self::Decommission { .. } => None,
+            Self::Cordon { .. }
+            | Self::Uncordon { .. }
+            | Self::SetPool { .. }
+            | Self::Decommission { .. } => None,
         }
     }
 
@@ -333,7 +338,10 @@ impl ClusterChange {
                 broker: broker(*id),
                 cordoned: matches!(self, Self::Cordon { .. }),
             },
-            Self::SetPool { broker: id, pool } => AdminCommand::SetPool { broker: broker(*id), pool: pool.clone() },
+            Self::SetPool { broker: id, pool } => AdminCommand::SetPool {
+                broker: broker(*id),
+                pool: pool.clone(),
+            },
             Self::Decommission { broker: id } => AdminCommand::Decommission(broker(*id)),
             Self::UnsafeRecover {
                 partition,

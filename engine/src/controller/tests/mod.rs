@@ -5,6 +5,7 @@ mod elections;
 mod failover;
 mod features;
 mod membership;
+mod pools;
 mod random;
 mod reassignment;
 mod replica_sets;

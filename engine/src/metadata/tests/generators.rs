@@ -172,6 +172,9 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into() }
         }),
         1 => loss.prop_map(MetadataRecord::LossAccepted),
+        1 => (broker(), any::<bool>()).prop_map(|(broker, is_set)| {
+            MetadataRecord::BrokerPoolChanged { broker, pool: is_set.then(|| "pool".into()) }
+        }),
         1 => (broker(), any::<bool>(), any::<bool>()).prop_map(|(broker, cordoned, draining)| {
             MetadataRecord::BrokerCordoned { broker, cordoned, draining }
         }),

@@ -200,6 +200,10 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
         RegistryChange::DeleteTenant { tenant },
     ];
     records.extend(others.map(MetadataRecord::from));
+    records.push(MetadataRecord::BrokerPoolChanged {
+        broker: BrokerId(1),
+        pool: Some("pool".into()),
+    });
     (records, image)
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{BACKEND, on_a_core, pattern};
-use crate::directory_sync::Directories;
 use crate::core::{blocking, in_flight};
+use crate::directory_sync::Directories;
 use crate::*;
 
 /// A test directory on a real disk that is removed on drop.
@@ -168,7 +168,10 @@ fn open_requires_and_create_rejects_an_existing_file() {
                 .unwrap(),
         );
         let duplicate = DirectFile::create(&path, "log", SyncMode::SyncedWrites).await;
-        assert_eq!(duplicate.unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            duplicate.unwrap_err().kind(),
+            std::io::ErrorKind::AlreadyExists
+        );
     });
 }
 

@@ -98,6 +98,11 @@ impl Snapshot {
             [(Vec::new(), totals.under_replicated)],
         )?;
         out.gauges(
+            "corelog_cluster_misplaced_replicas",
+            "Replicas on brokers outside their tenant's pool",
+            [(Vec::new(), totals.misplaced_replicas)],
+        )?;
+        out.gauges(
             "corelog_follower_lag_records",
             "Maximum follower lag, in committed records, over the partitions that the core leads",
             self.by_core(|core| core.follower_lag),

@@ -75,6 +75,7 @@ fn snapshot() -> Snapshot {
             partitions: 5,
             leaderless: 1,
             under_replicated: 2,
+            misplaced_replicas: 0,
         },
         health: HealthMetrics {
             view: view.into(),

@@ -1,0 +1,181 @@
+//! Tenant-aware placement and broker pools.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::world::World;
+use crate::controller::{
+    AdminCommand, TopicDefaults, TopicRequest, create_topic, misplaced_replicas,
+};
+use crate::disk::DiskLevel;
+use crate::ids::{BrokerId, TenantId};
+use crate::metadata::Partition;
+use crate::rejection::Rejection;
+use crate::tenant::{RegistryChange, TenantPatch};
+
+const TENANTS: [&str; 3] = ["shop", "search", "mail"];
+
+fn cluster(zones: &[&str]) -> World {
+    let mut world = World::new(zones);
+    world.tick_ms = 20;
+    world.run(2_000);
+    let create = |name: &str| RegistryChange::CreateTenant {
+        name: name.into(),
+        settings: TenantPatch::default(),
+    };
+    world.append(TENANTS.map(|name| create(name).into()).into());
+    world
+}
+
+/// Creates a topic with one partition, on `brokers` if any are given.
+fn create(world: &mut World, tenant: &str, brokers: &[i32]) -> Result<(), Rejection> {
+    let request = TopicRequest {
+        tenant: tenant.into(),
+        name: format!("topic-{}", world.counter),
+        partitions: -1,
+        replication_factor: -1,
+        assignments: brokers.chunks(3).map(|it| (0, it.to_vec())).collect(),
+        ..TopicRequest::default()
+    };
+    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut || {
+        world.next_id()
+    });
+    world.append(plan.map_err(|error| error.rejection)?.records);
+    Ok(())
+}
+
+/// The tenants take turns, so placement by total load alone would give each the same broker again.
+fn create_in_turns(world: &mut World, tenants: &[&str], rounds: usize) {
+    for tenant in tenants.repeat(rounds) {
+        create(world, tenant, &[]).unwrap();
+    }
+    world.run(500);
+}
+
+fn partitions<'a>(world: &'a World, tenant: &'a str) -> impl Iterator<Item = &'a Partition> {
+    world
+        .image
+        .topics_of(tenant)
+        .flat_map(|topic| &topic.partitions)
+}
+
+fn brokers(world: &World, tenant: &str) -> BTreeSet<u32> {
+    let replicas = partitions(world, tenant).flat_map(|it| &it.replicas);
+    replicas.map(|it| it.broker.0).collect()
+}
+
+fn frequencies<T: Ord>(items: impl Iterator<Item = T>) -> Vec<u32> {
+    let mut counts = BTreeMap::new();
+    items.for_each(|item| *counts.entry(item).or_default() += 1);
+    counts.into_values().collect()
+}
+
+fn label(world: &mut World, brokers: &[u32]) {
+    for &broker in brokers {
+        let command = world.submit(AdminCommand::SetPool {
+            broker: BrokerId(broker),
+            pool: Some("gold".into()),
+        });
+        world.run(100);
+        assert_eq!(world.responses[&command], Ok(()));
+    }
+}
+
+fn assign_shop(pool: &str) -> RegistryChange {
+    let patch = TenantPatch {
+        pool: Some(pool.into()),
+        ..TenantPatch::default()
+    };
+    RegistryChange::AlterTenant {
+        tenant: TenantId(1),
+        patch,
+    }
+}
+
+fn assert_stable(world: &mut World) {
+    world.run(90_000);
+    let proposals = world.proposals;
+    world.run(30_000);
+    assert_eq!(world.proposals, proposals, "the moves did not stop");
+}
+
+#[test]
+fn replicas_of_each_tenant_are_spread_over_brokers_and_cores() {
+    let mut world = cluster(&["a", "b", "c", "a", "b", "c"]);
+    create_in_turns(&mut world, &TENANTS[..2], 8);
+    for tenant in &TENANTS[..2] {
+        let replicas = partitions(&world, tenant).flat_map(|it| &it.replicas);
+        assert_eq!(
+            frequencies(replicas.map(|it| (it.broker, it.core))),
+            [2; 12]
+        );
+    }
+}
+
+#[test]
+fn leaders_of_each_tenant_are_spread_also_after_a_restart() {
+    let mut world = cluster(&["a", "b", "c"]);
+    let assert_even = |world: &World| {
+        for tenant in TENANTS {
+            assert_eq!(
+                frequencies(partitions(world, tenant).map(|it| it.leader)),
+                [2; 3],
+                "{tenant}"
+            );
+        }
+    };
+    create_in_turns(&mut world, &TENANTS, 6);
+    assert_even(&world);
+    world.kill(1, true);
+    world.run(5_000);
+    world.start(1);
+    assert_stable(&mut world);
+    assert_even(&world);
+}
+
+#[test]
+fn tenant_moves_into_its_pool_and_back() {
+    let mut world = cluster(&["a", "b", "c", "a", "b", "c"]);
+    create_in_turns(&mut world, &TENANTS[..2], 4);
+    let error = world
+        .image
+        .check_registry_change(None, &assign_shop("gold"))
+        .unwrap_err();
+    assert!(error.detail.contains("pool gold has no brokers"));
+    label(&mut world, &[4, 5, 6]);
+    world.append([assign_shop("gold").into()].into());
+    world.run_until(60_000, |world| misplaced_replicas(&world.image) == 0);
+    for (tenant, own, other) in [
+        ("shop", [4, 5, 6], [1, 2, 3]),
+        ("search", [1, 2, 3], [4, 5, 6]),
+    ] {
+        create(&mut world, tenant, &[]).unwrap();
+        assert_eq!(brokers(&world, tenant), own.into());
+        assert_eq!(
+            create(&mut world, tenant, &other),
+            Err(Rejection::InvalidReplicaAssignment)
+        );
+    }
+    world.append([assign_shop("").into()].into());
+    assert_stable(&mut world);
+    assert_eq!(brokers(&world, "shop"), [1, 2, 3].into());
+}
+
+#[test]
+fn pool_without_all_zones_keeps_the_replication_factor() {
+    let mut world = cluster(&["a", "b", "c", "c"]);
+    create_in_turns(&mut world, &["shop"], 2);
+    label(&mut world, &[4]);
+    world.append([assign_shop("gold").into()].into());
+    create_in_turns(&mut world, &TENANTS[..2], 1);
+    assert_stable(&mut world);
+    assert_eq!(brokers(&world, "shop"), [1, 2, 4].into());
+    assert!(partitions(&world, "shop").all(|it| it.replicas.len() == 3 && it.leader.0 == 4));
+    assert_eq!(misplaced_replicas(&world.image), 6);
+
+    world.submit(AdminCommand::Decommission(BrokerId(3)));
+    assert_stable(&mut world);
+    assert_eq!(brokers(&world, "search"), [1, 2, 4].into());
+}
