@@ -231,7 +231,7 @@ settings! {
     members_per_group_max: usize = 10_000, "CORELOG_MEMBERS_PER_GROUP_MAX", "start";
     /// Maximum partitions for which one group stores committed offsets.
     offsets_per_group_max: usize = 100_000, "CORELOG_OFFSETS_PER_GROUP_MAX", "start";
-    /// Maximum fetches that wait for data on one core.
+    /// Maximum fetches that wait for data on one core. Several tenants together get a quarter more.
     fetches_waiting_per_core_max: usize = 100_000, "CORELOG_FETCHES_WAITING_PER_CORE_MAX", "start";
     /// Maximum incremental fetch sessions of one Kafka connection; 0 disables them.
     fetch_sessions_per_connection_max: usize = 4, "CORELOG_FETCH_SESSIONS_PER_CONNECTION_MAX", "start";

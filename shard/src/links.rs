@@ -7,21 +7,24 @@
 //! Invariants:
 //! 1. No frame is decoded before the peer has authenticated.
 //! 2. Each send queue is bounded. Excess messages are dropped and counted.
+//! 3. A send queue serves tenants by weight, and the messages of one tenant in order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use corelog_control::handshake::{ConnectionKind, HandshakeError, Secret};
 use corelog_engine::effect::Event;
+use corelog_engine::fairness::{FairQueue, Share, SharedLimit};
 use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
 use corelog_net::peer::replication::{self, LENGTH_BYTES};
-use corelog_runtime::channel::{Receiver, Sender, bounded};
 use corelog_runtime::dns::resolve;
 use corelog_runtime::{
     BoundAddress, Connector, SocketOptions, Stream, sleep, spawn_local, timeout,
@@ -74,16 +77,9 @@ pub struct PeerIdentity {
     pub incarnation: IncarnationId,
 }
 
-/// The sending end of a link's queue.
-#[derive(Clone, Debug)]
-struct Link {
-    messages: Sender<PeerMessage>,
-    queued_bytes: Rc<Cell<usize>>,
-}
-
 /// All links of one core.
 #[derive(Debug, Default)]
-pub struct Links(RefCell<HashMap<(BrokerId, CoreIndex), Link>>);
+pub struct Links(RefCell<HashMap<(BrokerId, CoreIndex), Rc<RefCell<SendQueue>>>>);
 
 impl Links {
     /// Queues a message for a core of another broker. Delivery is not guaranteed.
@@ -96,26 +92,22 @@ impl Links {
     ) {
         let mut links = self.0.borrow_mut();
         let link = links.entry(to).or_insert_with(|| {
-            let (messages, queued) = bounded(QUEUED_MESSAGES_MAX);
-            let queued_bytes = Rc::new(Cell::new(0));
-            let queue = SendQueue {
-                queued,
-                bytes: Rc::clone(&queued_bytes),
-            };
-            spawn_local(run_link(Rc::clone(shard), identity.clone(), to, queue)).detach();
-            Link {
-                messages,
-                queued_bytes,
-            }
+            let queue = Rc::new(RefCell::new(SendQueue::new()));
+            spawn_local(run_link(
+                Rc::clone(shard),
+                identity.clone(),
+                to,
+                Rc::clone(&queue),
+            ))
+            .detach();
+            queue
         });
-        let bytes = estimated_size(&message);
-        let queued = link.queued_bytes.get() + bytes;
-        if queued > QUEUED_BYTES_MAX || link.messages.try_send(message).is_err() {
-            return shard
+        let share = shard.image(|image| Share::of_topic(image, message.partition.topic));
+        if !link.borrow_mut().push(share, message) {
+            shard
                 .counters
                 .record_rejection(AdmissionRejection::LinkFull);
         }
-        link.queued_bytes.set(queued);
     }
 }
 
@@ -129,77 +121,95 @@ fn estimated_size(message: &PeerMessage) -> usize {
     MESSAGE_OVERHEAD_BYTES + payload_bytes
 }
 
-/// The receiving end of a link's queue.
+/// The unsent messages of a link.
+#[derive(Debug)]
 struct SendQueue {
-    queued: Receiver<PeerMessage>,
-    bytes: Rc<Cell<usize>>,
+    messages: FairQueue<(Share, PeerMessage)>,
+    count: SharedLimit,
+    bytes: SharedLimit,
+    sender: Option<Waker>,
 }
 
 impl SendQueue {
-    /// Waits for the next message. Returns `None` when the queue is closed.
-    async fn next(&self) -> Option<PeerMessage> {
-        let message = self.queued.recv().await.ok()?;
-        self.release(&message);
-        Some(message)
+    fn new() -> Self {
+        Self {
+            messages: FairQueue::new(WRITE_COALESCE_BYTES as u64),
+            count: SharedLimit::new(QUEUED_MESSAGES_MAX),
+            bytes: SharedLimit::new(QUEUED_BYTES_MAX),
+            sender: None,
+        }
     }
 
-    /// Returns the next message without waiting.
-    fn try_next(&self) -> Option<PeerMessage> {
-        let message = self.queued.try_recv().ok().flatten()?;
-        self.release(&message);
-        Some(message)
+    /// Returns `false` if the tenant's part of the queue is full.
+    fn push(&mut self, share: Share, message: PeerMessage) -> bool {
+        let (tenant, bytes) = (share.tenant, estimated_size(&message));
+        if !self.count.fits(tenant, 1) || !self.bytes.fits(tenant, bytes) {
+            return false;
+        }
+        self.count.add(tenant, 1);
+        self.bytes.add(tenant, bytes);
+        self.messages.push_back(tenant, (share, message));
+        if let Some(sender) = self.sender.take() {
+            sender.wake();
+        }
+        true
     }
 
-    fn release(&self, message: &PeerMessage) {
-        let remaining = self.bytes.get().saturating_sub(estimated_size(message));
-        self.bytes.set(remaining);
+    fn pop(&mut self) -> Option<PeerMessage> {
+        let (share, message) = self.messages.pop()?;
+        let bytes = estimated_size(&message);
+        self.messages.charge(share, bytes as u64);
+        self.count.release(share.tenant, 1);
+        self.bytes.release(share.tenant, bytes);
+        Some(message)
     }
 }
 
-/// Drives a link until its queue closes, connecting whenever a message is queued.
+/// Waits until the queue is not empty.
+async fn wait_for_message(queue: &RefCell<SendQueue>) {
+    poll_fn(|context| {
+        let mut queue = queue.borrow_mut();
+        if !queue.messages.is_empty() {
+            return Poll::Ready(());
+        }
+        queue.sender = Some(context.waker().clone());
+        Poll::Pending
+    })
+    .await;
+}
+
+/// Drives a link until the core exits, connecting whenever a message is queued.
 async fn run_link(
     shard: Rc<Shard>,
     identity: PeerIdentity,
     to: (BrokerId, CoreIndex),
-    queue: SendQueue,
+    queue: Rc<RefCell<SendQueue>>,
 ) {
-    let mut first = None;
     loop {
-        if first.is_none() {
-            first = queue.next().await;
-        }
-        if first.is_none() {
-            return;
-        }
+        wait_for_message(&queue).await;
         let lane = ConnectionKind::Replicas { core: to.1 };
         let connected = timeout(CONNECT_TIMEOUT, connect(&shard, &identity, to.0, lane)).await;
         let connected = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let error = match connected {
-            Ok(stream) => send_messages(&stream, &mut first, &queue).await,
+            Ok(stream) => send_messages(&stream, &queue).await,
             Err(error) => {
                 // Discard the queued messages, which would be stale by the time the peer is
                 // reachable.
-                while first.take().or_else(|| queue.try_next()).is_some() {
+                while queue.borrow_mut().pop().is_some() {
                     shard
                         .counters
                         .record_rejection(AdmissionRejection::LinkDown);
                 }
-                Err(error)
+                error
             }
         };
-        let Err(error) = error else { return };
         tracing::debug!(broker = %to.0, core = %to.1, %error, "outgoing peer link failed");
         sleep(RECONNECT_DELAY).await;
     }
 }
 
-/// Sends messages until the connection fails or the queue closes. `next` holds the first message to
-/// send, and preserves an unsent one across reconnects.
-async fn send_messages(
-    stream: &Stream,
-    next: &mut Option<PeerMessage>,
-    queue: &SendQueue,
-) -> io::Result<()> {
+/// Sends messages until the connection fails.
+async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error {
     let is_closed = Rc::new(Cell::new(false));
     let (reader, closed_flag) = (stream.clone(), Rc::clone(&is_closed));
     let close_watcher = spawn_local(async move {
@@ -207,19 +217,16 @@ async fn send_messages(
         let _ = reader.read(&mut [0; 1]).await;
         closed_flag.set(true);
     });
-    let result = loop {
-        if next.is_none() {
-            *next = queue.next().await;
-        }
+    let error = loop {
+        wait_for_message(queue).await;
         if is_closed.get() {
-            break Err(io::ErrorKind::ConnectionAborted.into());
+            break io::ErrorKind::ConnectionAborted.into();
         }
-        let Some(mut message) = next.take() else {
-            break Ok(());
-        };
         let mut parts = Vec::new();
         let mut bytes = 0;
-        loop {
+        while bytes < WRITE_COALESCE_BYTES
+            && let Some(message) = queue.borrow_mut().pop()
+        {
             match replication::encode(message) {
                 Ok(frame) => {
                     bytes += frame.iter().map(Bytes::len).sum::<usize>();
@@ -227,21 +234,13 @@ async fn send_messages(
                 }
                 Err(error) => tracing::error!(%error, "failed to encode a replication message"),
             }
-            // Check the size before dequeuing, because a dequeued message cannot be put back.
-            if bytes >= WRITE_COALESCE_BYTES {
-                break;
-            }
-            match queue.try_next() {
-                Some(more) => message = more,
-                None => break,
-            }
         }
         if let Err(error) = stream.write_all_parts(&mut parts).await {
-            break Err(error);
+            break error;
         }
     };
     close_watcher.cancel().await;
-    result
+    error
 }
 
 /// Connects to a core of another broker and performs the handshake.

@@ -137,6 +137,14 @@ impl Connection {
         Ok(response)
     }
 
+    /// The socket, for sending raw bytes after a login without TLS.
+    ///
+    /// # Errors
+    /// If no file descriptor is available.
+    pub fn into_socket(self) -> io::Result<std::net::TcpStream> {
+        self.stream.socket().try_clone()
+    }
+
     fn read_frame(&mut self) -> io::Result<Bytes> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;

@@ -1,6 +1,7 @@
 //! Tests of TLS, authentication, authorization, tenants and quotas, and their shared fixture.
 #![allow(dead_code)]
 
+mod fairness;
 mod peer_tls;
 mod tls;
 mod tenants;
