@@ -633,6 +633,31 @@ mod tests {
     }
 
     #[test]
+    fn unsafe_authentication_settings_are_rejected() {
+        let exposed = "authentication = 'required'\nkafka_listen = '10.0.0.1:9092'";
+        for (text, remedy) in [
+            (exposed, "allow_plaintext_credentials"),
+            ("oauth_jwks = 'keys'\noauth_issuer = 'a'", "oauth_audience"),
+            (
+                "oauth_jwks = 'http://a'\noauth_issuer = 'a'\noauth_audience = 'a'",
+                "https",
+            ),
+        ] {
+            assert!(
+                merged(SettingFlags::default(), text)
+                    .unwrap_err()
+                    .message
+                    .contains(remedy)
+            );
+        }
+        merged(
+            SettingFlags::default(),
+            &format!("{exposed}\nallow_plaintext_credentials = true"),
+        )
+        .unwrap();
+    }
+
+    #[test]
     fn wildcard_listener_requires_advertised_host() {
         let exposed = "kafka_listen = \"0.0.0.0:9092\"\nallow_unauthenticated = true";
         let rejected = merged(SettingFlags::default(), exposed).unwrap_err();

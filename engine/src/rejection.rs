@@ -184,6 +184,8 @@ rejections! {
     TransactionalIdAuthorizationFailed, 53, 403, "transactional_id_authorization_failed", Never, "transactions are not supported";
     /// The log has stopped after a disk error or corruption.
     StorageError, 56, 503, "storage_error", AfterRefresh, "the partition's log is stopped after a disk error or corruption; see the broker's log";
+    /// The client's credentials are missing or invalid.
+    AuthenticationFailed, 58, 401, "authentication_failed", Never, "authentication failed";
     /// The partition has no state for the producer id.
     UnknownProducer, 59, 409, "unknown_producer_id", Never, "the producer id is unknown; request a new producer id";
     /// The group has members.

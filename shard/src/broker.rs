@@ -23,11 +23,15 @@ use corelog_runtime::{
     Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
     check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local, tenants,
 };
+use futures_lite::future::or;
 
 use crate::acceptor::accept;
 use crate::audit::{AuditLog, AuditWriters};
-use crate::authentication::{AuthenticationMode, AuthenticationOptions};
-use crate::counters::AdmissionRejection;
+use crate::authentication::{
+    AuthenticationMode, AuthenticationOptions, AuthenticationSettings, Session, hash_password_file,
+    sweep_sessions,
+};
+use crate::counters::{AdmissionRejection, Counter};
 use crate::data_directory::DataDirectory;
 use crate::disk::Disk;
 use crate::io_limits::IoLimits;
@@ -40,7 +44,7 @@ use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
 use crate::shard::{ApiSettings, Shard, TenantInboxes};
 use crate::support::certificates::CertificateReloader;
 use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
-use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
+use crate::support::{self, InitialOperator, PeerSettings, SupportOptions, SupportThread};
 use crate::tls::{self, TlsOptions};
 
 /// Timeout for a graceful shutdown. Logs that are not closed by then are recovered at the next
@@ -227,6 +231,7 @@ impl Broker {
             .map(|cluster| cluster.advertised_host.clone());
         let certificates = CertificateReloader::start(&options.tls, peer_host)
             .map_err(|error| BrokerError::new("failed to configure TLS", error))?;
+        let initial_operator = initial_operator(&options.authentication)?;
         // An existing directory is locked before binding, so that a duplicate broker reports the
         // lock conflict instead of a port conflict. A new directory is created only after binding
         // succeeds.
@@ -242,7 +247,9 @@ impl Broker {
         let startup_server = client_sockets
             .iter()
             .find(|(_, protocol)| *protocol == Protocol::Http && options.cluster.is_some())
-            .map(|(socket, _)| StartupServer::start(socket, &certificates, broker))
+            .map(|(socket, _)| {
+                StartupServer::start(socket, &certificates, broker, options.authentication.mode)
+            })
             .transpose()
             .map_err(|error| BrokerError::new("failed to listen", error))?;
         let directory = directory.map_or_else(|| open_directory(&options, &certificates), Ok)?;
@@ -270,8 +277,15 @@ impl Broker {
         let (senders, inboxes): (CoreSenders, Vec<Inbox>) = (0..options.cores)
             .map(|_| bounded(INBOX_MESSAGES_MAX))
             .unzip();
-        let support_options =
+        let mut support_options =
             support_options(&options, &certificates, &directory, &defaults, resources);
+        let authentication = AuthenticationSettings::start(
+            &options.authentication,
+            &options.http.advertised.host,
+            &senders,
+        )
+        .map_err(|message| BrokerError { message })?;
+        support_options.initial_operator = initial_operator;
         let incarnation = support_options.start.incarnation;
         let peers = support_options.peers.clone();
         let controller_id = Arc::clone(&support_options.controller_id);
@@ -282,6 +296,10 @@ impl Broker {
         let mut api_settings =
             build_api_settings(&options, &certificates, &directory, defaults, resources);
         api_settings.peers = peers.map(|peers| peers.identity);
+        api_settings.authentication = authentication;
+        if api_settings.requires_authentication && !image.registry().has_operator() {
+            notices.push(String::from("authentication is required, but the cluster has no operator; set initial_operator_password_file"));
+        }
         api_settings.controller_id = controller_id;
         api_settings.control_faults = control_faults;
         let mut replication = ReplicationSettings::default();
@@ -422,6 +440,20 @@ impl Broker {
         }
         outcome
     }
+}
+
+/// Reads and hashes the password of the first operator, if one is configured.
+fn initial_operator(
+    options: &AuthenticationOptions,
+) -> Result<Option<InitialOperator>, BrokerError> {
+    let Some(path) = &options.initial_operator_password_file else {
+        return Ok(None);
+    };
+    let setting = format!("initial_operator_password_file = {}", path.display());
+    Ok(Some(InitialOperator {
+        credentials: hash_password_file(path).map_err(|error| BrokerError::new(&setting, error))?,
+        reset: options.reset_operator_password,
+    }))
 }
 
 /// Checks that every virtual node has a core, a unique ID and a port.
@@ -629,6 +661,7 @@ fn support_options(
         seed_brokers: cluster.seed_brokers.clone(),
     });
     SupportOptions {
+        initial_operator: None,
         controller_id: Arc::default(),
         control_faults: Arc::default(),
         peers,
@@ -660,6 +693,7 @@ fn build_api_settings(
         data_dir: std::path::absolute(&options.data_dir).unwrap_or(options.data_dir.clone()),
         auto_create_topics: options.auto_create_topics,
         requires_authentication: options.authentication.mode == AuthenticationMode::Required,
+        authentication: AuthenticationSettings::default(),
         defaults,
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
@@ -692,6 +726,7 @@ async fn run(setup: CoreSetup) {
     if failed {
         return;
     }
+    spawn_local(sweep_sessions(Rc::clone(&shard))).detach();
     spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
     let tenant_inboxes = TenantInboxes::default();
     while let Ok(message) = setup.inbox.recv().await {
@@ -775,29 +810,38 @@ impl Shard {
 }
 
 fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option<u16>) {
-    let slot = shard.connection_limit.accept(protocol);
     let guard = shard.track_connection(protocol);
     let stream = match accepted.into_stream() {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "connection closed before it was served"),
     };
+    let limit = &shard.connection_limit;
+    let slot = Rc::new(match shard.settings().requires_authentication {
+        true => limit.accept_pending(protocol, stream.peer_address().ip()),
+        false => limit.accept(protocol),
+    });
+    let session = Session::new(shard, stream.peer_address().ip(), &slot);
     let shard = Rc::clone(shard);
     spawn_local(async move {
         tenants::assign(Share::UNAUTHENTICATED);
         let evicted = async {
             slot.evicted().await;
-            shard.reject_connection();
+            match slot.is_pending() {
+                true => shard.counters.increment(Counter::SessionClosed("evicted")),
+                false => shard.reject_connection(),
+            }
         };
         let served = async {
             let Some(stream) = tls::listener::accept(&shard, stream, protocol).await else {
                 return;
             };
+            session.set_transport(&stream);
             match protocol {
-                Protocol::Kafka => crate::kafka::serve(&shard, stream, node, &slot).await,
-                Protocol::Http => crate::http::serve(&shard, stream, &slot).await,
+                Protocol::Kafka => crate::kafka::serve(&shard, stream, node, &slot, &session).await,
+                Protocol::Http => crate::http::serve(&shard, stream, &slot, &session).await,
             }
         };
-        futures_lite::future::or(evicted, served).await;
+        or(or(evicted, session.ended()), served).await;
         drop(guard);
     })
     .detach();

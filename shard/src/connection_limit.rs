@@ -5,14 +5,73 @@
 //! connection is closed, so idle clients cannot lock an operator out. Each protocol has its own reserve,
 //! so reconnecting Kafka clients cannot displace HTTP health checks.
 //!
-//! Invariant: at most `regular_max` regular slots, and `reserve_max` reserve slots per protocol, are taken.
+//! If authentication is required, a new connection is pending: it takes neither kind of slot, and can only
+//! displace other pending connections. The oldest one of the source that has the most is closed first.
+//!
+//! Invariants:
+//! 1. At most `regular_max` regular slots, and `reserve_max` reserve slots per protocol, are taken.
+//! 2. Pending connections use the descriptors of free regular slots and of one more reserve.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 
 use crate::mesh::Protocol;
 use crate::stop_signal::{StopSignal, StopWait};
+
+/// Bounds the memory of a core's pending connections.
+const PENDING_MAX: usize = 1024;
+
+/// The unit of fairness among unauthenticated clients: an IPv4 address, or the /64 network of an IPv6 host.
+pub(crate) fn source_of(client: IpAddr) -> IpAddr {
+    match client.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+/// A source and a protocol.
+type Source = (IpAddr, usize);
+
+/// The eviction signals of the pending connections, by source and order of arrival.
+#[derive(Debug, Default)]
+struct PendingConnections {
+    by_source: BTreeMap<Source, BTreeMap<u64, Rc<StopSignal>>>,
+    count: usize,
+    last_id: u64,
+}
+
+impl PendingConnections {
+    fn insert(&mut self, source: Source, eviction: Rc<StopSignal>) -> (Source, u64) {
+        self.last_id += 1;
+        self.count += 1;
+        self.by_source
+            .entry(source)
+            .or_default()
+            .insert(self.last_id, eviction);
+        (source, self.last_id)
+    }
+
+    fn remove(&mut self, (source, id): (Source, u64)) -> Option<Rc<StopSignal>> {
+        let connections = self.by_source.get_mut(&source)?;
+        let eviction = connections.remove(&id)?;
+        if connections.is_empty() {
+            self.by_source.remove(&source);
+        }
+        self.count -= 1;
+        Some(eviction)
+    }
+
+    fn pop_from_largest_source(&mut self) -> Option<Rc<StopSignal>> {
+        let sources = self.by_source.iter();
+        let ranks = sources
+            .filter_map(|(source, all)| Some((Reverse(all.len()), *all.keys().next()?, *source)));
+        let (_, oldest, source) = ranks.min()?;
+        self.remove((source, oldest))
+    }
+}
 
 /// The connection slots of one core.
 #[derive(Debug, Default)]
@@ -22,6 +81,7 @@ pub struct ConnectionLimit {
     regular: Cell<usize>,
     /// Eviction signals by protocol, least recently used first.
     reserve: [RefCell<VecDeque<Rc<StopSignal>>>; 2],
+    pending: RefCell<PendingConnections>,
 }
 
 /// The slot of one connection, freed on drop.
@@ -30,6 +90,7 @@ pub struct ConnectionSlot {
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,
+    pending: Cell<Option<(Source, u64)>>,
     eviction: Rc<StopSignal>,
 }
 
@@ -45,22 +106,59 @@ impl ConnectionLimit {
 
     /// Assigns a slot to a new connection, evicting a reserve connection if necessary.
     pub fn accept(self: &Rc<Self>, protocol: Protocol) -> ConnectionSlot {
-        let slot = ConnectionSlot {
+        let slot = self.new_slot(protocol);
+        slot.admit(true);
+        slot
+    }
+
+    /// Registers a connection that has yet to authenticate, evicting another such connection if necessary.
+    pub fn accept_pending(self: &Rc<Self>, protocol: Protocol, client: IpAddr) -> ConnectionSlot {
+        let slot = self.new_slot(protocol);
+        let mut pending = self.pending.borrow_mut();
+        let source = (source_of(client), slot.protocol);
+        slot.pending
+            .set(Some(pending.insert(source, Rc::clone(&slot.eviction))));
+        let capacity = PENDING_MAX.min(self.regular_max - self.regular.get() + self.reserve_max);
+        while pending.count > capacity
+            && let Some(eviction) = pending.pop_from_largest_source()
+        {
+            eviction.trigger();
+        }
+        slot
+    }
+
+    fn new_slot(self: &Rc<Self>, protocol: Protocol) -> ConnectionSlot {
+        ConnectionSlot {
             limit: Rc::clone(self),
             protocol: protocol as usize,
             is_regular: Cell::new(false),
+            pending: Cell::new(None),
             eviction: Rc::default(),
-        };
-        slot.admit(true);
-        slot
+        }
     }
 }
 
 impl ConnectionSlot {
+    /// Whether the connection has yet to authenticate.
+    pub fn is_pending(&self) -> bool {
+        self.pending.get().is_some()
+    }
+
+    /// Moves a pending connection that has authenticated to a regular or reserve slot.
+    pub fn promote(&self) {
+        if let Some(key) = self.pending.take() {
+            self.limit.pending.borrow_mut().remove(key);
+            self.admit(true);
+        }
+    }
+
     /// Whether the connection may serve a request. Moves it to a regular slot if one has become free.
     pub fn admit(&self, is_admin: bool) -> bool {
         if self.is_regular.get() {
             return true;
+        }
+        if self.is_pending() {
+            return is_admin;
         }
         self.leave_reserve();
         let limit = &self.limit;
@@ -92,7 +190,9 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        if self.is_regular.get() {
+        if let Some(key) = self.pending.get() {
+            self.limit.pending.borrow_mut().remove(key);
+        } else if self.is_regular.get() {
             self.limit.regular.set(self.limit.regular.get() - 1);
         } else {
             self.leave_reserve();
@@ -103,6 +203,24 @@ impl Drop for ConnectionSlot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unauthenticated_flood_displaces_only_its_own_source() {
+        let limit = ConnectionLimit::new(1, 2);
+        let accept =
+            |address: &str| limit.accept_pending(Protocol::Kafka, address.parse().unwrap());
+        let [regular, reserve, pending] = ["10.0.0.1"; 3].map(accept);
+        regular.promote();
+        reserve.promote();
+        let flood: Vec<_> = (0..100)
+            .map(|host| accept(&format!("2001:db8::{host}")))
+            .collect();
+        let is_open = |slot: &ConnectionSlot| !slot.eviction.is_triggered();
+        assert!([&regular, &reserve, &pending].into_iter().all(is_open));
+        assert_eq!(flood.iter().position(is_open), Some(99));
+        drop((flood, pending));
+        assert_eq!(limit.pending.borrow().count, 0);
+    }
 
     #[test]
     fn reserve_evicts_the_least_recently_used_connection_of_the_same_protocol() {

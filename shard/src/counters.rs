@@ -25,6 +25,18 @@ pub enum Counter {
     KafkaUnsupported(Option<u8>),
     /// An HTTP response, by route label and status class (the status code divided by 100).
     HttpResponse(&'static str, u8),
+    /// A successful authentication, by mechanism.
+    Authentication(&'static str),
+    /// A failed authentication, by mechanism and reason.
+    AuthenticationFailure(&'static str, &'static str),
+    /// A connection closed because it had no valid login, by reason.
+    SessionClosed(&'static str),
+    /// A request served without credentials.
+    AnonymousRequest,
+    /// A password or token that was not in the cache.
+    CredentialVerification,
+    /// A failed attempt to load the keys that sign tokens.
+    KeySetLoadFailure,
     /// An operation rejected before it reached the engine.
     Rejected(AdmissionRejection),
     /// A frame, body or response that waited for the memory budget.
@@ -85,6 +97,8 @@ pub enum AdmissionRejection {
     /// The core has reached its connection limit, or its inbox is too full to receive the
     /// connection.
     Connection,
+    /// An HTTP request came from a web page of another origin, or named a foreign host.
+    CrossOrigin,
     /// The send queue to another broker's core is full, so a message was dropped.
     LinkFull,
     /// Connecting to another broker's core failed, so a queued message was dropped.
@@ -106,6 +120,7 @@ impl AdmissionRejection {
             Self::RegistryLimit => "registry_limit",
             Self::ExceedsBudget => "above_budget",
             Self::Connection => "connection",
+            Self::CrossOrigin => "cross_origin",
             Self::LinkFull => "link_full",
             Self::LinkDown => "link_down",
             Self::DiskLevel => "disk_level",

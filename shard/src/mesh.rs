@@ -20,6 +20,7 @@ use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaRe
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
 use corelog_engine::time::Wall;
+use corelog_net::auth::token::TokenValidator;
 use corelog_runtime::Accepted;
 use corelog_runtime::channel::{Receiver, Reply, Sender};
 
@@ -80,6 +81,8 @@ pub enum ToCore {
     /// The controller acknowledged this broker's heartbeat at the given time on the controller's
     /// clock.
     HeartbeatAcked(Wall),
+    /// The reloaded keys that sign tokens, or `None` if loading failed.
+    TokenKeys(Option<Arc<TokenValidator>>),
     /// A broker process closed its last connection to this broker.
     PeerDisconnected(BrokerId, IncarnationId),
     /// Queries whether the core has no files or in-flight operations left for a deleted topic.

@@ -185,7 +185,8 @@ impl ResourceOptions {
         let admin_connections = (descriptors / 32).clamp(2, 32);
         // Disk operations keep evicted files open, and links to other brokers need descriptors too.
         let margin = (descriptors / 3).min(4 * IN_FLIGHT_MAX);
-        let usable = descriptors.saturating_sub(margin + 2 * admin_connections);
+        // Each protocol has a reserve, and a third one is for connections that are authenticating.
+        let usable = descriptors.saturating_sub(margin + 3 * admin_connections);
         let open_files = self.open_files.unwrap_or(4_096).min(usable / 2).max(1);
         let connections = self
             .connections
@@ -320,7 +321,7 @@ mod tests {
         let derived = options.derive(limits, 2, 1 << 30);
         assert_eq!(derived.memory_bytes, 64 << 20);
         assert!(derived.disk_low_free_bytes < 128 << 20);
-        let per_core = derived.connections + 2 * derived.admin_connections + derived.open_files;
+        let per_core = derived.connections + 3 * derived.admin_connections + derived.open_files;
         assert!(2 * (per_core + IN_FLIGHT_MAX) + OTHER_DESCRIPTORS <= 1_024);
     }
 

@@ -32,6 +32,7 @@ use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
 use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
 
 use crate::audit::AuditLog;
+use crate::authentication::{Sessions, Verifier};
 use crate::connection_limit::ConnectionLimit;
 use crate::counters::{AdmissionRejection, ShardCounters};
 use crate::disk::Disk;
@@ -101,6 +102,8 @@ pub struct Shard {
     pub(crate) validation_permits: Rc<Semaphore>,
     pub(crate) pools: Pools,
     pub(crate) connection_limit: Rc<ConnectionLimit>,
+    pub(crate) verifier: Verifier,
+    pub(crate) sessions: Sessions,
     stopping: Rc<StopSignal>,
     links: Links,
     pub(crate) tls: CoreTls,
@@ -158,6 +161,8 @@ impl Shard {
                 resources.connections,
                 resources.admin_connections,
             ),
+            verifier: Verifier::new(),
+            sessions: Sessions::default(),
             stopping: Rc::default(),
             links: Links::default(),
             tls: CoreTls::new(Arc::clone(&settings.initial_tls), resources.connections),
@@ -404,7 +409,11 @@ impl Shard {
                 .record_activity(share, clock::monotonic()),
             ToCore::CompleteEarly(id, _) => self.step(Event::CompleteEarly(id)),
             ToCore::Accepted(accepted, protocol) => return Some((accepted, protocol)),
-            ToCore::Metadata(record) => self.step(Event::Metadata(record)),
+            ToCore::Metadata(record) => {
+                self.sessions.request_sweep();
+                self.step(Event::Metadata(record));
+            }
+            ToCore::TokenKeys(keys) => self.verifier.on_keys(self, keys),
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
             ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),

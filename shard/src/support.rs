@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 mod cleanup;
 mod controller;
 mod health_monitor;
+mod initial_operator;
 mod metadata_events;
 mod registry;
 mod disk_monitor;
@@ -42,6 +43,7 @@ use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
 use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
+pub use self::initial_operator::InitialOperator;
 use crate::data_directory::DeletionScan;
 use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, ToCore, ToSupport};
@@ -68,6 +70,8 @@ pub struct SupportOptions {
     pub data_dir: PathBuf,
     /// The registration of this broker incarnation.
     pub start: BrokerStart,
+    /// The first operator, if one is configured.
+    pub initial_operator: Option<InitialOperator>,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// Disk thresholds and the preallocation budget.
@@ -232,6 +236,9 @@ async fn open(
         Ok((records, ()))
     })
     .await?;
+    if let Some(operator) = options.initial_operator.clone() {
+        operator.install(control.clone()).await;
+    }
     progress.abort();
     let subscription = control.subscribe();
     if let Some(recovery) = subscription.image.recoveries().last() {

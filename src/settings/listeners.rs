@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
-use corelog_shard::{AuthenticationMode, Endpoint, ListenerAddress, VirtualNodeOptions};
+use corelog_shard::{AuthenticationMode, Endpoint, ListenerAddress, TlsMode, VirtualNodeOptions};
 
 use super::Settings;
 use crate::failure::Failure;
@@ -92,10 +92,17 @@ impl Settings {
     fn resolve_for_clients(&self, (key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
         let address = resolve((key, value))?;
         let is_open = self.authentication == AuthenticationMode::Optional;
-        if is_open && !address.ip().to_canonical().is_loopback() && !self.allow_unauthenticated {
+        let is_exposed = !address.ip().to_canonical().is_loopback();
+        if is_exposed && is_open && !self.allow_unauthenticated {
             return Err(Failure::usage(format!(
                 "{key} = {value} is reachable from other machines without authentication; listen on \
                  127.0.0.1, set authentication = \"required\", or set allow_unauthenticated = true"
+            )));
+        }
+        if is_exposed && !is_open && self.tls == TlsMode::Off && !self.allow_plaintext_credentials {
+            return Err(Failure::usage(format!(
+                "{key} = {value} would receive credentials in plaintext; set tls = \"required\", or set \
+                 allow_plaintext_credentials = true"
             )));
         }
         Ok(address)

@@ -10,6 +10,7 @@ pub mod crash;
 pub mod fuzz;
 pub mod architecture;
 pub mod http;
+pub mod issuer;
 pub mod kafka;
 pub mod message_api;
 pub mod package_index;

@@ -63,7 +63,7 @@ pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
-pub use tenants::{change_registry, ensure_initial_operator};
+pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,

@@ -2,8 +2,9 @@
 
 use alloc::vec::Vec;
 
+use crate::ids::TenantId;
 use crate::metadata::{DetailedRejection, Image, MetadataRecord};
-use crate::tenant::{Author, RegistryChange, ScramCredential};
+use crate::tenant::{Author, INITIAL_OPERATOR, RegistryChange, Role, ScramCredential, UserPatch};
 
 /// Returns the record for a change to the registry.
 ///
@@ -38,4 +39,36 @@ pub fn ensure_initial_operator(
         None,
         RegistryChange::CreateInitialOperator { credentials },
     )
+}
+
+/// Returns the record that makes [`INITIAL_OPERATOR`] an operator with these credentials.
+///
+/// # Errors
+/// See [`Image::check_registry_change`].
+pub fn reset_initial_operator(
+    image: &Image,
+    credentials: &[ScramCredential],
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let (name, tenant, role) = (INITIAL_OPERATOR.into(), TenantId::ZERO, Role::Operator);
+    let change = match image.registry().user(INITIAL_OPERATOR) {
+        None => RegistryChange::CreateUser {
+            name,
+            tenant,
+            role,
+            credentials: credentials.into(),
+        },
+        Some(_) => {
+            let patch = UserPatch {
+                role: Some(role),
+                set_credentials: credentials.into(),
+                ..UserPatch::default()
+            };
+            RegistryChange::AlterUser {
+                name,
+                tenant,
+                patch,
+            }
+        }
+    };
+    change_registry(image, None, change)
 }

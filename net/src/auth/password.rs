@@ -70,6 +70,20 @@ pub fn verify(stored: &ScramCredential, password: &[u8]) -> bool {
     derived.stored_key.ct_eq(&stored.stored_key).into()
 }
 
+/// A credential that matches no password, for a user who has none. Like a real salt, its salt is the
+/// same on every attempt and every broker, provided that `key` is.
+pub fn decoy(mechanism: ScramMechanism, key: &[u8], user: &str) -> ScramCredential {
+    let mut salt = sign(mechanism, key, user.as_bytes());
+    salt.truncate(16);
+    ScramCredential {
+        mechanism,
+        iterations: ITERATIONS,
+        salt,
+        stored_key: vec![0; key_bytes(mechanism)],
+        server_key: vec![0; key_bytes(mechanism)],
+    }
+}
+
 fn credential(
     mechanism: ScramMechanism,
     salted: &[u8],

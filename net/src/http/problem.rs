@@ -17,7 +17,9 @@ pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";
 
 /// The `type` values of HTTP-specific errors.
 pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
+    "cross_origin_request",
     "expectation_failed",
+    "host_not_allowed",
     "method_not_allowed",
     "no_such_message",
     "no_such_route",
@@ -26,6 +28,7 @@ pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
     "not_ready",
     "request_header_fields_too_large",
     "request_timeout",
+    "tls_required",
     "unsupported_media_type",
     "uri_too_long",
 ];
@@ -96,7 +99,7 @@ impl Problem {
     }
 
     /// Converts the problem to an HTTP-specific error. The Kafka error code is unchanged.
-    pub(super) fn with_kind(
+    pub(crate) fn with_kind(
         mut self,
         kind: &'static str,
         status: u16,

@@ -1,25 +1,31 @@
-//! Client authentication.
+//! Client authentication. `corelog_net::auth` has the mechanisms, and `docs/security.md` the procedures.
+//!
+//! Each connection has a [`Session`]. The Kafka and HTTP adapters pass credentials to the core's
+//! [`Verifier`], record the resulting [`Login`] in the session, and get their service from it.
+//!
+//! Invariants:
+//! 1. If authentication is required, a connection authenticates within [`LOGIN_TIMEOUT`] and
+//!    `LOGIN_BYTES_MAX` or is closed. Until then it holds only a pending connection slot and nothing
+//!    from the memory pools.
+//! 2. Password hashes and signatures are never computed on a core.
+//! 3. A connection closes within two sweep intervals after its login expires or the core learns of a revocation.
 
+mod hashing;
+mod key_loader;
 mod options;
+mod session;
+mod verifier;
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::{ScramCredential, ScramMechanism};
-use corelog_net::auth::password::{self, ITERATIONS, PASSWORD_BYTES_MAX};
+use std::time::Duration;
 
-pub use self::options::{AuthenticationMode, AuthenticationOptions, OauthOptions};
-use crate::randomness::random_id;
+pub use self::hashing::hash_password;
+pub(crate) use self::hashing::hash_password_file;
+pub use self::options::{
+    AuthenticationMode, AuthenticationOptions, AuthenticationSettings, OauthOptions,
+};
+pub use self::session::Session;
+pub(crate) use self::session::{Sessions, sweep_sessions};
+pub(crate) use self::verifier::{Login, Verifier};
 
-/// Derives the credentials of a new password on a worker thread.
-///
-/// # Errors
-/// If the password is empty or too long, or the workers are overloaded.
-pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, DetailedRejection> {
-    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-        let message = format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes");
-        return Err(DetailedRejection::new(Rejection::InvalidRequest, message));
-    }
-    let derive = move |hash| password::derive(hash, password.as_bytes(), &random_id(), ITERATIONS);
-    let hashes = [ScramMechanism::Sha256, ScramMechanism::Sha512];
-    Ok(corelog_runtime::blocking(move || hashes.map(derive).to_vec()).await)
-}
+/// Time allowed for authentication, including the TLS handshake.
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,8 +2,12 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::mpsc::SyncSender;
 
 use serde::{Deserialize, Serialize};
+
+use super::key_loader;
+use crate::mesh::CoreSenders;
 
 /// Whether clients must authenticate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,4 +64,43 @@ pub struct OauthOptions {
     pub audience: String,
     /// The claim that holds the user name.
     pub subject_claim: String,
+}
+
+/// The part of the options that the cores use.
+#[derive(Clone, Debug, Default)]
+pub struct AuthenticationSettings {
+    pub(super) allow_plaintext_credentials: bool,
+    /// Requests a reload of the key set. `None` if tokens are disabled.
+    pub(super) reload_keys: Option<SyncSender<()>>,
+    /// Host names that anonymous HTTP clients may use.
+    pub(crate) allowed_hosts: Vec<String>,
+    /// Whether `allowed_hosts` also applies to clients on other machines.
+    pub(crate) restricts_remote_hosts: bool,
+}
+
+impl AuthenticationSettings {
+    /// Derives the settings and starts loading the key set, if there is one.
+    pub(crate) fn start(
+        options: &AuthenticationOptions,
+        advertised_host: &str,
+        cores: &CoreSenders,
+    ) -> Result<Self, String> {
+        let reload_keys = options.oauth.as_ref().map(|oauth| {
+            key_loader::start(oauth, cores.clone())
+                .map_err(|error| format!("failed to load oauth_jwks = {}: {error}", oauth.jwks))
+        });
+        let mut allowed_hosts = options.http_allowed_hosts.clone();
+        allowed_hosts.push(advertised_host.to_owned());
+        Ok(Self {
+            allow_plaintext_credentials: options.allow_plaintext_credentials,
+            reload_keys: reload_keys.transpose()?,
+            allowed_hosts,
+            restricts_remote_hosts: !options.http_allowed_hosts.is_empty(),
+        })
+    }
+
+    /// Whether bearer tokens are enabled.
+    pub(crate) fn accepts_tokens(&self) -> bool {
+        self.reload_keys.is_some()
+    }
 }

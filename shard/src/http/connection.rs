@@ -10,17 +10,19 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use corelog_net::auth::LOGIN_BYTES_MAX;
 use corelog_runtime::http::HttpStream;
 use corelog_runtime::{Stream, sleep, timeout};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 
+use super::authentication::authenticated;
 use super::dispatch::{expand_parse_error, serve_request};
 use super::write_buffer::BufferedStream;
+use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::{CloseReason, Counter};
-use crate::service::{Routing, Service};
 use crate::shard::Shard;
 
 /// A connection without a request for this long is closed.
@@ -55,7 +57,12 @@ enum Phase {
 }
 
 /// Serves a connection until it closes.
-pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
+pub async fn serve(
+    shard: &Rc<Shard>,
+    stream: Stream,
+    slot: &ConnectionSlot,
+    session: &Rc<Session>,
+) {
     let phase = Rc::new(Cell::new(Phase::Idle));
     let client = stream.peer_address().ip();
     let mut output = BufferedStream::new(HttpStream::new(stream.clone()));
@@ -64,19 +71,25 @@ pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
         phase: Rc::clone(&phase),
         timer: None,
     };
-    let service = &Service::anonymous(shard, Routing::Cluster);
+    let head_bytes_max = match shard.settings().requires_authentication {
+        true => LOGIN_BYTES_MAX,
+        false => HEAD_BYTES_MAX,
+    };
     let handler = service_fn(|request| {
         phase.set(Phase::Handler);
-        let (shard, phase) = (Rc::clone(shard), Rc::clone(&phase));
+        let phase = Rc::clone(&phase);
         async move {
-            let response = serve_request(shard, service, client, slot, request).await;
+            let serve = async |service, request| {
+                serve_request(Rc::clone(shard), &service, client, slot, request).await
+            };
+            let response = authenticated(shard, session, request, serve).await;
             phase.set(Phase::Idle);
             Ok::<_, Infallible>(response)
         }
     });
     let mut connection = pin!(
         http1::Builder::new()
-            .max_header_size(HEAD_BYTES_MAX)
+            .max_header_size(head_bytes_max)
             .max_buf_size(READ_BYTES_MAX)
             // A client may shut down its write side and still wait for the response.
             .half_close(true)

@@ -97,6 +97,19 @@ pub(super) async fn serve_request(
     )
 }
 
+/// Rejects a request before it is routed. Its body stays unread, so the connection closes.
+pub(super) fn reject_unrouted(
+    shard: &Shard,
+    headers: &HeaderMap,
+    problem: Problem,
+) -> Response<ResponseBody> {
+    shard.counters.increment(Counter::HttpResponse(
+        NO_ROUTE,
+        (problem.status() / 100) as u8,
+    ));
+    build_response(problem.into_response(), None, request_id(headers), true)
+}
+
 /// Determines the route without reading the body. An error includes the route's
 /// metric label.
 fn parse_head(

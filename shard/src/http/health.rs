@@ -1,12 +1,27 @@
 //! `/health/live` and `/health/ready`.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use corelog_engine::disk::DiskLevel;
+use corelog_engine::time::Monotonic;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::http::{HttpResponse, health_response};
 
 use crate::mesh::CoreReport;
+use crate::semaphore::Semaphore;
 use crate::service::Service;
 use crate::shard::Shard;
+
+/// How long the result of a readiness check is reused for clients other than operators. A check visits
+/// every partition, and needs no credentials.
+const READINESS_CACHE_MS: u64 = 200;
+
+thread_local! {
+    /// Whether the broker was ready, and when that result expires.
+    static READINESS: Cell<(bool, Monotonic)> = Cell::default();
+    static READINESS_PERMIT: Rc<Semaphore> = Semaphore::new(1);
+}
 
 /// Always 200: responding at all shows that the process is live.
 pub(super) fn live() -> HttpResponse {
@@ -15,16 +30,26 @@ pub(super) fn live() -> HttpResponse {
 
 /// 200 while the broker has a controller, all logs are open and the disk is not full.
 pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
+    if service.is_operator() {
+        let problem = readiness_problem(shard, service).await;
+        return health_response(problem.as_deref().map_or(Ok(()), Err));
+    }
+    let _permit = READINESS_PERMIT.with(Rc::clone).acquire().await;
+    let (mut is_ready, expires) = READINESS.get();
+    if shard.now().monotonic >= expires {
+        is_ready = readiness_problem(shard, service).await.is_none();
+        READINESS.set((is_ready, shard.now().monotonic.plus_ms(READINESS_CACHE_MS)));
+    }
+    // The reason includes counts over all tenants.
+    health_response(is_ready.then_some(()).ok_or("the broker is not ready"))
+}
+
+async fn readiness_problem(shard: &Shard, service: &Service) -> Option<String> {
     let reports = service.core_reports().await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();
     let cores = usize::from(shard.settings().cores);
     let problem = quorum_problem(&shard.cluster_view());
-    match problem.or_else(|| not_ready_reason(&reports, cores, shard.is_stopping())) {
-        None => health_response(Ok(())),
-        // The reason includes counts over all tenants.
-        Some(_) if !service.is_operator() => health_response(Err("the broker is not ready")),
-        Some(reason) => health_response(Err(&reason)),
-    }
+    problem.or_else(|| not_ready_reason(&reports, cores, shard.is_stopping()))
 }
 
 fn not_ready_reason(reports: &[CoreReport], cores: usize, is_stopping: bool) -> Option<String> {

@@ -5,6 +5,7 @@
 //! 2. Cardinality is bounded. Per-partition series are exported only below 1,000 partitions, and
 //!    otherwise only the per-topic totals. Topics and group lags are limited to 1,000 each.
 
+mod authentication;
 mod exposition;
 mod faults;
 mod group_lags;
@@ -135,6 +136,7 @@ impl Collector for Snapshot {
         self.control_faults(&mut out)?;
         self.handshakes(&mut out)?;
         self.certificates(&mut out)?;
+        self.authentication(&mut out)?;
         self.protocols(&mut out)?;
         self.resources(&mut out)?;
         self.cluster(&mut out)?;

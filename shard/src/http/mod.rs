@@ -3,7 +3,7 @@
 //!
 //! Request flow:
 //! 1. hyper reads the request head, under a timeout set in `connection`.
-//! 2. `dispatch` selects the route and validates the headers.
+//! 2. `authentication` identifies the client. `dispatch` selects the route and validates the headers.
 //! 3. The handler reads the body, calls [`crate::service`] and builds the response.
 //!
 //! Invariants:
@@ -13,6 +13,7 @@
 //!    limit that it cannot extend.
 //! 3. No client input can cause a panic.
 
+mod authentication;
 mod dispatch;
 mod body;
 mod cluster;

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use corelog_engine::rejection::Rejection;
+use corelog_net::auth::AuthError;
 use corelog_net::kafka::Addressing;
 use corelog_wire::frame::{FrameError, HeaderError, encode_response};
 use corelog_wire::{ApiKey, DecodeError, EncodedBytes};
@@ -78,8 +79,10 @@ pub(super) enum Disconnect {
     Header(HeaderError),
     /// The request body is malformed.
     Body(DecodeError),
-    /// The API is known but not supported.
-    UnsupportedApi(ApiKey),
+    /// A SASL request arrived outside an exchange.
+    UnexpectedApi(ApiKey),
+    /// The client failed to authenticate.
+    Authentication(AuthError),
     /// A frame of this many bytes exceeds the core's memory budget.
     TooLarge(usize),
     /// A data request arrived on a connection above the connection limit.
@@ -98,8 +101,7 @@ impl Disconnect {
     pub fn unsupported_api_key(&self) -> Option<i16> {
         match self {
             Self::Header(HeaderError::UnknownApiKey { api_key, .. }) => Some(*api_key),
-            Self::Header(HeaderError::UnsupportedVersion { api, .. })
-            | Self::UnsupportedApi(api) => Some(api.code()),
+            Self::Header(HeaderError::UnsupportedVersion { api, .. }) => Some(api.code()),
             _ => None,
         }
     }
@@ -109,12 +111,13 @@ impl Disconnect {
         Some(match self {
             Self::Frame(_) | Self::TooLarge(_) => CloseReason::TooLarge,
             Self::Header(HeaderError::Malformed(_)) => CloseReason::Header,
-            Self::Header(_) | Self::UnsupportedApi(_) => CloseReason::Unsupported,
+            Self::Header(_) | Self::UnexpectedApi(_) => CloseReason::Unsupported,
             Self::Body(_) => CloseReason::Body,
             Self::SlowSender => CloseReason::SlowSender,
             Self::Acks0Rejected(_) => CloseReason::Acks0Rejected,
             Self::ConnectionLimit
             | Self::ClientClosed
+            | Self::Authentication(_)
             | Self::Idle
             | Self::Io(_)
             | Self::Encode(_)
@@ -131,6 +134,12 @@ impl From<std::io::Error> for Disconnect {
             std::io::ErrorKind::UnexpectedEof => Self::ClientClosed,
             _ => Self::Io(error),
         }
+    }
+}
+
+impl From<AuthError> for Disconnect {
+    fn from(error: AuthError) -> Self {
+        Self::Authentication(error)
     }
 }
 
@@ -151,7 +160,8 @@ impl fmt::Display for Disconnect {
             Self::Frame(error) => write!(f, "malformed frame: {error}"),
             Self::Header(error) => write!(f, "malformed or unsupported request header: {error}"),
             Self::Body(error) => write!(f, "malformed request body: {error}"),
-            Self::UnsupportedApi(api) => write!(f, "{} is not supported", api.name()),
+            Self::UnexpectedApi(api) => write!(f, "{} outside a SASL exchange", api.name()),
+            Self::Authentication(error) => write!(f, "authentication failed: {error}"),
             Self::TooLarge(bytes) => {
                 write!(f, "frame of {bytes} bytes exceeds the core's memory budget")
             }

@@ -17,6 +17,8 @@ use super::fetch_sessions::FetchSessions;
 use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
 use super::response_queue::{InFlightRequest, ResponseQueue};
+use super::sasl::Exchange;
+use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
@@ -38,6 +40,8 @@ pub(super) struct Connection {
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
     service: Service,
     addressing: Addressing,
+    routing: Routing,
+    session: Rc<Session>,
     stream: Stream,
 }
 
@@ -47,6 +51,7 @@ pub(super) async fn serve(
     stream: Stream,
     node: Option<u16>,
     slot: &ConnectionSlot,
+    session: &Rc<Session>,
 ) -> Disconnect {
     let is_local_port = |port| stream.local_address().is_ok_and(|it| it.port() == port);
     let is_external = shard.settings().external_port.is_some_and(is_local_port);
@@ -55,13 +60,21 @@ pub(super) async fn serve(
         None if is_external => (Routing::Broker, Addressing::External),
         None => (Routing::Broker, Addressing::Brokers),
     };
+    let mut reader = FrameReader::new(stream.clone());
+    let exchange = Exchange::new(shard, session, &stream, &mut reader, routing);
+    let service = match exchange.identify().await {
+        Ok(service) => service,
+        Err(reason) => return reason,
+    };
     let connection = Connection {
         shard: Rc::clone(shard),
-        service: Service::anonymous(shard, routing),
+        service,
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
         addressing,
+        routing,
+        session: Rc::clone(session),
         stream: stream.clone(),
     };
     let queue = ResponseQueue::new(shard.settings().request_bytes_per_connection);
@@ -71,7 +84,7 @@ pub(super) async fn serve(
         queue.clone(),
         Rc::clone(&writer_close_reason),
     ));
-    let reader_close_reason = read_loop(&connection, &queue, slot).await;
+    let reader_close_reason = read_loop(&connection, &queue, reader, slot).await;
     if matches!(
         reader_close_reason,
         Disconnect::ClientClosed | Disconnect::Stopping
@@ -87,9 +100,9 @@ pub(super) async fn serve(
 async fn read_loop(
     connection: &Connection,
     queue: &ResponseQueue,
+    mut reader: FrameReader,
     slot: &ConnectionSlot,
 ) -> Disconnect {
-    let mut reader = FrameReader::new(connection.stream.clone());
     loop {
         if let Err(reason) = read_request(connection, queue, &mut reader, slot).await {
             return reason;
@@ -103,7 +116,7 @@ async fn read_request(
     reader: &mut FrameReader,
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
-    let bytes = reader.next_length(queue).await?;
+    let bytes = reader.next_length(|| queue.is_idle()).await?;
     connection.service.assign_task();
     tenants::yield_if_due().await;
     if connection.shard.is_stopping() {
@@ -114,6 +127,22 @@ async fn read_request(
     }
     let shard = &connection.shard;
     let api = reader.peek_api(bytes).await?;
+    let session = &connection.session;
+    if api == Some(ApiKey::SaslHandshake) {
+        queue.drained().await;
+        let exchange = Exchange::new(
+            shard,
+            session,
+            &connection.stream,
+            reader,
+            connection.routing,
+        );
+        // Boxing keeps the state of this rare case out of every request's future.
+        return Box::pin(exchange.authenticate(bytes)).await.map(drop);
+    }
+    if session.user().is_none() {
+        shard.counters.increment(Counter::AnonymousRequest);
+    }
     let is_admin = !matches!(
         api,
         Some(ApiKey::Produce | ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)

@@ -20,11 +20,6 @@ use super::{
     replicas, topics,
 };
 
-/// Whether the API is supported and therefore advertised in ApiVersions.
-const fn is_supported(api: ApiKey) -> bool {
-    !matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
-}
-
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
 /// large, and a client that does not read them could otherwise accumulate many. The other APIs are
 /// deferred, and must neither see nor delete the effects of a later request.
@@ -44,7 +39,7 @@ pub(super) const fn is_barrier(api: ApiKey) -> bool {
 /// Decodes the request body and calls the API's handler.
 ///
 /// # Errors
-/// The reason to close the connection if the body is malformed or the API is unsupported.
+/// The reason to close the connection if the body is malformed or the request is out of sequence.
 pub(super) async fn handle_request(
     connection: &Connection,
     call: Call,
@@ -76,7 +71,7 @@ pub(super) async fn handle_request(
         ApiKey::DeleteGroups => deferred(call, body, groups::delete)?,
         ApiKey::ApiVersions => {
             let _: ApiVersionsRequest = decode(body, version)?;
-            call.ready(&ApiVersionsResponse::advertising(is_supported))
+            call.ready(&ApiVersionsResponse::advertising(|_| true))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,
         ApiKey::DeleteTopics => deferred(call, body, topics::delete)?,
@@ -110,13 +105,14 @@ pub(super) async fn handle_request(
         ApiKey::DeleteAcls => call.ready(&access::delete_acls_response(&decode(body, version)?)),
         ApiKey::AlterClientQuotas
         | ApiKey::DescribeUserScramCredentials
-        | ApiKey::AlterUserScramCredentials => return Err(Disconnect::UnsupportedApi(api)),
+        | ApiKey::AlterUserScramCredentials => return Err(Disconnect::UnexpectedApi(api)),
         ApiKey::DescribeClientQuotas => {
             let _: DescribeClientQuotasRequest = decode(body, version)?;
             call.ready(&access::describe_quotas_response())
         }
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
-            return Err(Disconnect::UnsupportedApi(api));
+            // The connection handles SaslHandshake and the exchange that follows it.
+            return Err(Disconnect::UnexpectedApi(api));
         }
     })
 }
@@ -145,7 +141,7 @@ fn deferred<R: Request + 'static>(
 
 /// Decodes a request body. Trailing bytes are ignored, as in Kafka: librdkafka's Metadata request
 /// for all topics has three.
-fn decode<M: Message>(body: Bytes, version: i16) -> Result<M, Disconnect> {
+pub(super) fn decode<M: Message>(body: Bytes, version: i16) -> Result<M, Disconnect> {
     let mut reader = Reader::new(body, DecodeLimits::REQUEST);
     M::read_body(&mut reader, version).map_err(Disconnect::Body)
 }

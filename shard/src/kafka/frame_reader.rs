@@ -9,7 +9,6 @@ use corelog_wire::ApiKey;
 use corelog_wire::frame::frame_length;
 
 use super::call::Disconnect;
-use super::response_queue::ResponseQueue;
 use crate::reservation::Reservation;
 
 /// A connection with no new or in-flight requests is closed after this time (Kafka:
@@ -43,6 +42,7 @@ pub(super) struct FrameReader {
     buffer: Box<[u8; RECEIVE_BYTES]>,
     start: usize,
     end: usize,
+    unread_length: Option<usize>,
 }
 
 impl FrameReader {
@@ -53,6 +53,7 @@ impl FrameReader {
             buffer: Box::new([0; RECEIVE_BYTES]),
             start: 0,
             end: 0,
+            unread_length: None,
         }
     }
 
@@ -60,10 +61,13 @@ impl FrameReader {
     ///
     /// # Errors
     /// If the connection is closed, idle or broken, or the length is invalid.
-    pub async fn next_length(&mut self, queue: &ResponseQueue) -> Result<usize, Disconnect> {
+    pub async fn next_length(&mut self, is_idle: impl Fn() -> bool) -> Result<usize, Disconnect> {
+        if let Some(length) = self.unread_length.take() {
+            return Ok(length);
+        }
         while self.end == self.start {
             let Some(read) = timeout(IDLE_TIMEOUT, self.receive()).await else {
-                if queue.is_idle() {
+                if is_idle() {
                     return Err(Disconnect::Idle);
                 }
                 continue;
@@ -75,6 +79,11 @@ impl FrameReader {
         prefix.copy_from_slice(&self.buffer[self.start..self.start + PREFIX_BYTES]);
         self.start += PREFIX_BYTES;
         frame_length(prefix, FRAME_BYTES_MAX).map_err(Disconnect::Frame)
+    }
+
+    /// Makes [`Self::next_length`] return the `length` that was just read again.
+    pub fn unread_length(&mut self, length: usize) {
+        self.unread_length = Some(length);
     }
 
     /// The API of the frame whose `length` was just read, if it is a known one.

@@ -1,6 +1,6 @@
 //! The Kafka protocol adapter of a core.
 //!
-//! Request flow:
+//! [`sasl`] determines the identity of a new connection. Its requests then take these steps:
 //! 1. [`connection`] reserves memory from the core's budget and reads the frame.
 //! 2. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`].
 //! 3. The pending response joins the connection's [`response_queue`].
@@ -30,21 +30,29 @@ mod partitions;
 mod produce;
 mod quorum;
 mod replicas;
+mod sasl;
 mod topics;
 
 use std::rc::Rc;
 
 use corelog_runtime::Stream;
 
+use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::shard::Shard;
 
 /// Serves a connection until it closes. `node` is the virtual node that the client connected to, if
 /// the listener advertises several per broker.
-pub async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>, slot: &ConnectionSlot) {
+pub async fn serve(
+    shard: &Rc<Shard>,
+    stream: Stream,
+    node: Option<u16>,
+    slot: &ConnectionSlot,
+    session: &Rc<Session>,
+) {
     let peer = stream.peer_address();
-    let close_reason = connection::serve(shard, stream, node, slot).await;
+    let close_reason = connection::serve(shard, stream, node, slot, session).await;
     if let Some(reason) = close_reason.metric_reason() {
         shard
             .counters

@@ -64,11 +64,6 @@ impl Service {
         }
     }
 
-    /// The service for a client that connects without credentials.
-    pub fn anonymous(shard: &Rc<Shard>, routing: Routing) -> Self {
-        Self::new(shard, Principal::anonymous(), routing)
-    }
-
     /// The service for the same principal with another routing policy.
     pub fn with_routing(&self, routing: Routing) -> Self {
         Self {

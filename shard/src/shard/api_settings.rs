@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use corelog_engine::controller::TopicDefaults;
 use corelog_engine::ids::BrokerId;
 
+use crate::authentication::AuthenticationSettings;
 use crate::links::PeerIdentity;
 use crate::resources::Resources;
 use crate::tls::TlsState;
@@ -28,6 +29,8 @@ pub struct ApiSettings {
     pub auto_create_topics: bool,
     /// Whether clients must authenticate. Otherwise an anonymous client is an operator.
     pub requires_authentication: bool,
+    /// How credentials are accepted.
+    pub authentication: AuthenticationSettings,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// The number of cores of this broker.

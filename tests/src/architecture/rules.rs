@@ -33,7 +33,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         subject: "authorization, which the service layer performs",
         patterns: &["authorize", "Authorizer", "RequestClass", "Catalog::new"],
         scope: &["shard/src/", "net/src/kafka/", "net/src/http/"],
-        allowed: &["shard/src/service/"],
+        allowed: &["shard/src/service/", "shard/src/authentication/"],
     },
     ApiRestriction {
         subject: "access to cores or metadata that bypasses the service layer",

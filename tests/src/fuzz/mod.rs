@@ -15,6 +15,7 @@
 #![allow(clippy::ptr_arg)]
 
 pub mod allocation;
+mod authentication;
 mod batches;
 mod consumer_groups;
 mod http;
@@ -77,10 +78,11 @@ impl MemoryLimits {
 
 /// All targets, in the order in which they run.
 pub fn targets() -> Vec<Target> {
-    let groups: [&[Target]; 7] = [
+    let groups: [&[Target]; 8] = [
         batches::TARGETS,
         kafka::TARGETS,
         http::TARGETS,
+        authentication::TARGETS,
         metadata::TARGETS,
         peer::TARGETS,
         consumer_groups::TARGETS,

@@ -12,6 +12,9 @@ use crate::http::route::{ROUTES, RouteSpec};
 /// Error statuses for an invalid request line or headers, possible on any request.
 const HEAD_ERRORS: &[u16] = &[400, 413, 414, 417, 431, 501];
 
+/// Error statuses for credentials that are invalid, insufficient, or cannot be verified at the moment.
+const ACCESS_ERRORS: &[u16] = &[401, 403, 429];
+
 /// Error statuses for a body that times out, has an unsupported type, or exceeds the memory budget.
 const BODY_ERRORS: &[u16] = &[408, 415, 429];
 
@@ -34,7 +37,7 @@ impl Operation {
             parameters: names.map(path_parameter).collect(),
             object: json!({ "operationId": route.label, "summary": route.summary }),
         };
-        let mut operation = (route.document)(operation.errors(HEAD_ERRORS));
+        let mut operation = (route.document)(operation.errors(HEAD_ERRORS).errors(ACCESS_ERRORS));
         if !operation.parameters.is_empty() {
             operation.object["parameters"] = json!(operation.parameters);
         }
@@ -166,7 +169,14 @@ pub fn document() -> Value {
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "paths": paths,
+        // The empty requirement covers the health checks and brokers with optional authentication.
+        "security": [{ "password": [] }, { "token": [] }, { "certificate": [] }, {}],
         "components": {
+            "securitySchemes": {
+                "password": { "type": "http", "scheme": "basic" },
+                "token": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" },
+                "certificate": { "type": "mutualTLS" },
+            },
             "schemas": take_components(),
             "responses": { "Problem": problem },
             "headers": {

@@ -109,7 +109,7 @@ impl Snapshot {
     }
 
     /// Returns one sample per core for each counter for which `labels` returns a label set.
-    fn counter_samples<'s>(
+    pub(super) fn counter_samples<'s>(
         &'s self,
         labels: impl Fn(Counter) -> Option<Labels> + Copy + 's,
     ) -> impl Iterator<Item = (Labels, u64)> + 's {

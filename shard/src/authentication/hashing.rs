@@ -1,0 +1,96 @@
+//! Runs password hashing and signature checks on the core's worker thread.
+//!
+//! Invariant: each source address has at most one job in the worker's FIFO queue. Sources are therefore
+//! served round-robin, and a flood from one source delays a login from another by one job.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+use std::rc::{Rc, Weak};
+use std::{fs, io};
+
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::{ScramCredential, ScramMechanism};
+use corelog_net::auth::AuthError;
+use corelog_net::auth::password::{self, ITERATIONS, PASSWORD_BYTES_MAX};
+use corelog_runtime::channel::local_reply;
+use corelog_runtime::{Worker, spawn_local};
+
+use crate::connection_limit::source_of;
+use crate::randomness::random_id;
+use crate::semaphore::{Permit, Semaphore};
+
+pub(super) const HASHES: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
+
+thread_local! {
+    /// The sources that have jobs. Each job belongs to an open connection, which bounds their number.
+    static SOURCES: RefCell<BTreeMap<Option<IpAddr>, Weak<Semaphore>>> = RefCell::default();
+}
+
+/// Permission to queue one job.
+pub(super) struct WorkerPermit(Permit);
+
+impl WorkerPermit {
+    /// Waits for the earlier jobs of `client`. All password changes share the source `None`.
+    pub async fn acquire(client: Option<IpAddr>) -> Self {
+        let semaphore = SOURCES.with_borrow_mut(|sources| {
+            let source = client.map(source_of);
+            sources
+                .get(&source)
+                .and_then(Weak::upgrade)
+                .unwrap_or_else(|| {
+                    let semaphore = Semaphore::new(1);
+                    sources.retain(|_, other| other.strong_count() > 0);
+                    sources.insert(source, Rc::downgrade(&semaphore));
+                    semaphore
+                })
+        });
+        Self(semaphore.acquire().await)
+    }
+
+    /// Runs `job`. If the caller is canceled, the permit is still held until the job ends, so that a
+    /// client cannot fill the queue by reconnecting.
+    pub async fn run<T: Send + 'static>(
+        self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, AuthError> {
+        let (sender, receiver) = local_reply();
+        spawn_local(async move {
+            let _ = sender.send((Worker::Passwords.run(job).await, self.0));
+        })
+        .detach();
+        match receiver.await {
+            Ok((Ok(output), _permit)) => Ok(output),
+            _ => Err(AuthError::Unavailable("too many logins are in progress")),
+        }
+    }
+}
+
+/// Derives the credentials of a new password on the worker thread.
+///
+/// # Errors
+/// If the password is empty or too long, or the worker is overloaded.
+pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, DetailedRejection> {
+    let permit = WorkerPermit::acquire(None).await;
+    let result = permit.run(move || derive(&password)).await;
+    result
+        .map_err(|error| DetailedRejection::new(Rejection::Overloaded, error.to_string()))?
+        .map_err(|message| DetailedRejection::new(Rejection::InvalidRequest, message))
+}
+
+/// Derives the credentials of the password in a file, on the calling thread.
+pub(crate) fn hash_password_file(path: &Path) -> io::Result<Vec<ScramCredential>> {
+    derive(fs::read_to_string(path)?.trim_end_matches(['\r', '\n'])).map_err(io::Error::other)
+}
+
+fn derive(password: &str) -> Result<Vec<ScramCredential>, String> {
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        return Err(format!(
+            "a password must have 1 to {PASSWORD_BYTES_MAX} bytes"
+        ));
+    }
+    let derive = |hash| password::derive(hash, password.as_bytes(), &random_id(), ITERATIONS);
+    Ok(HASHES.map(derive).to_vec())
+}

@@ -1,0 +1,127 @@
+//! The thread that loads the JSON Web Key Set and sends it to the cores.
+//!
+//! A failed load leaves the previous keys in use, so an outage of the issuer does not disconnect clients.
+
+use std::error::Error;
+use std::fs::File;
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use corelog_net::auth::token::{KEY_SET_BYTES_MAX, TokenPolicy, TokenValidator};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use ureq::Agent;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+
+use super::OauthOptions;
+use crate::mesh::{CoreSenders, ToCore};
+
+/// Minimum time between loads. Any client can request one by sending a token with an unknown key id.
+const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(2);
+
+/// Maximum time until a failed load is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+struct KeyLoader {
+    options: OauthOptions,
+    /// `None` if the key set is a file.
+    https: Option<Agent>,
+}
+
+/// Starts the thread. The returned sender requests a reload, and the thread exits when it is dropped.
+/// An unusable file is an error, but an unreachable URL is not.
+pub(super) fn start(
+    options: &OauthOptions,
+    cores: CoreSenders,
+) -> Result<SyncSender<()>, Box<dyn Error>> {
+    let is_url = options.jwks.starts_with("https://");
+    let loader = KeyLoader {
+        options: options.clone(),
+        https: is_url.then(|| https_client(options)).transpose()?,
+    };
+    if !is_url {
+        loader.load()?;
+    }
+    let (sender, requests) = sync_channel(1);
+    thread::Builder::new()
+        .name("jwks".into())
+        .spawn(move || loader.run(&requests, &cores))?;
+    Ok(sender)
+}
+
+impl KeyLoader {
+    fn run(&self, requests: &Receiver<()>, cores: &CoreSenders) {
+        loop {
+            let mut interval = Duration::from_millis(self.options.jwks_refresh_ms);
+            let loaded = self.load().map(Arc::new);
+            match &loaded {
+                Ok(validator) if validator.key_count() > 0 => {}
+                Ok(_) => {
+                    tracing::warn!("oauth_jwks has no public signing key; all tokens are rejected")
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "failed to load oauth_jwks; any previous keys stay in use");
+                    interval = interval.min(RETRY_INTERVAL);
+                }
+            }
+            let validator = loaded.ok();
+            for core in cores {
+                let _ =
+                    futures_lite::future::block_on(core.send(ToCore::TokenKeys(validator.clone())));
+            }
+            thread::sleep(RELOAD_INTERVAL_MIN);
+            let request = requests.recv_timeout(interval.saturating_sub(RELOAD_INTERVAL_MIN));
+            if request == Err(RecvTimeoutError::Disconnected) {
+                return;
+            }
+        }
+    }
+
+    fn load(&self) -> Result<TokenValidator, Box<dyn Error>> {
+        let options = &self.options;
+        let source: Box<dyn Read> = match &self.https {
+            Some(client) => Box::new(client.get(&options.jwks).call()?.into_body().into_reader()),
+            None => Box::new(File::open(&options.jwks)?),
+        };
+        let mut document = Vec::new();
+        source
+            .take(KEY_SET_BYTES_MAX as u64 + 1)
+            .read_to_end(&mut document)?;
+        let policy = TokenPolicy {
+            issuer: options.issuer.clone(),
+            audience: options.audience.clone(),
+            subject_claim: options.subject_claim.clone(),
+        };
+        Ok(TokenValidator::new(policy, &document)?)
+    }
+}
+
+#[allow(deprecated, reason = "the listeners use the same provider")]
+fn https_client(options: &OauthOptions) -> Result<Agent, Box<dyn Error>> {
+    let roots: Vec<CertificateDer<'_>> = match &options.jwks_ca_file {
+        Some(path) => CertificateDer::pem_file_iter(path)
+            .and_then(Iterator::collect)
+            .map_err(|error| format!("oauth_jwks_ca_file = {}: {error}", path.display()))?,
+        None => rustls_native_certs::load_native_certs().certs,
+    };
+    if roots.is_empty() {
+        return Err("no CA certificates found; set oauth_jwks_ca_file to a PEM file".into());
+    }
+    let roots = roots
+        .iter()
+        .map(|der| Certificate::from_der(der).to_owned());
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::Specific(Arc::new(roots.collect())))
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = Agent::config_builder()
+        .tls_config(tls.build())
+        // This also applies to redirects.
+        .https_only(true)
+        .timeout_global(Some(DOWNLOAD_TIMEOUT));
+    Ok(config.build().into())
+}

@@ -1,0 +1,318 @@
+//! The authentication state of a connection, and the sweep that closes revoked and expired sessions.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use corelog_engine::tenant::Principal;
+use corelog_engine::time::Wall;
+use corelog_net::auth::certificate::ClientCertificate;
+use corelog_net::auth::{AuthError, Credentials};
+use corelog_runtime::{Stream, clock, sleep, timeout, yield_now};
+
+use super::{LOGIN_TIMEOUT, Login};
+use crate::connection_limit::ConnectionSlot;
+use crate::counters::Counter;
+use crate::service::{Routing, Service};
+use crate::shard::Shard;
+use crate::stop_signal::StopSignal;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sessions that a sweep checks before it yields.
+const SWEEP_BATCH: u64 = 128;
+
+const CREDENTIALS_CHANGED: AuthError =
+    AuthError::Unavailable("the user's credentials have changed");
+
+/// The authentication state of one connection.
+pub struct Session {
+    shard: Rc<Shard>,
+    id: u64,
+    client: IpAddr,
+    is_tls: Cell<bool>,
+    slot: Rc<ConnectionSlot>,
+    certificate: OnceCell<Result<ClientCertificate, AuthError>>,
+    /// The latest login and its service.
+    current: RefCell<Option<(Login, Service)>>,
+    anonymous: OnceCell<Service>,
+    /// Whether the previous sweep found the login invalid.
+    is_closing: Cell<bool>,
+    closed: Rc<StopSignal>,
+}
+
+impl Session {
+    /// Creates the session of a new connection.
+    pub(crate) fn new(shard: &Rc<Shard>, client: IpAddr, slot: &Rc<ConnectionSlot>) -> Rc<Self> {
+        let next_id = &shard.sessions.next_id;
+        Rc::new(Self {
+            shard: Rc::clone(shard),
+            id: next_id.replace(next_id.get() + 1),
+            client: client.to_canonical(),
+            is_tls: Cell::new(false),
+            slot: Rc::clone(slot),
+            certificate: OnceCell::new(),
+            current: RefCell::default(),
+            anonymous: OnceCell::new(),
+            is_closing: Cell::new(false),
+            closed: Rc::default(),
+        })
+    }
+
+    /// Records the outcome of the TLS handshake, if there was one.
+    pub(crate) fn set_transport(&self, stream: &Stream) {
+        self.is_tls.set(stream.is_tls());
+        if let Some(der) = stream.peer_certificate() {
+            self.certificate
+                .get_or_init(|| ClientCertificate::parse(&der));
+        }
+    }
+
+    /// Completes when the connection must close.
+    pub(crate) async fn ended(&self) {
+        if self.shard.settings().requires_authentication {
+            timeout(LOGIN_TIMEOUT, self.closed.wait()).await;
+            if self.user().is_none() {
+                self.close("login_timeout");
+            }
+        }
+        self.closed.wait().await;
+    }
+
+    /// The authenticated user.
+    pub(crate) fn user(&self) -> Option<Rc<str>> {
+        let current = self.current.borrow();
+        current.as_ref().map(|(login, _)| Rc::clone(&login.user))
+    }
+
+    /// The client's address.
+    pub(crate) fn client(&self) -> IpAddr {
+        self.client
+    }
+
+    /// Checks that credentials may be sent on this connection.
+    pub(crate) fn check_transport(&self) -> Result<(), AuthError> {
+        let is_allowed = self.is_tls.get()
+            || self.client.is_loopback()
+            || self
+                .shard
+                .settings()
+                .authentication
+                .allow_plaintext_credentials;
+        is_allowed.then_some(()).ok_or(AuthError::TlsRequired)
+    }
+
+    /// Verifies a password or a token.
+    pub(crate) async fn verify(&self, credentials: Credentials<'_>) -> Result<Login, AuthError> {
+        self.check_transport()?;
+        self.shard
+            .verifier
+            .verify(&self.shard, self.client, credentials)
+            .await
+    }
+
+    /// Checks that a re-authentication keeps the identity of the connection (KIP-368).
+    pub(crate) fn check_renewal(&self, login: &Login) -> Result<(), AuthError> {
+        match &*self.current.borrow() {
+            Some((old, _)) if old.user != login.user => Err(AuthError::IdentityMismatch),
+            Some((old, _)) if old.version != login.version => Err(CREDENTIALS_CHANGED),
+            None if self.anonymous.get().is_some() => Err(AuthError::IdentityMismatch),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes `login` the identity of the connection and returns its service.
+    pub(crate) fn log_in(
+        self: &Rc<Self>,
+        mechanism: &'static str,
+        login: Login,
+        routing: Routing,
+    ) -> Result<Service, AuthError> {
+        let shard = &self.shard;
+        if login.is_revoked(shard) {
+            return Err(CREDENTIALS_CHANGED);
+        }
+        if login.is_stale(shard) {
+            return Err(AuthError::Stale);
+        }
+        if let Some(expires) = self.expiry(&login) {
+            if expires <= clock::wall() {
+                return Err(AuthError::Expired);
+            }
+            shard.sessions.sweep_at(expires);
+        }
+        let mut current = self.current.borrow_mut();
+        let service = match &*current {
+            Some((old, service)) if old.user == login.user && old.version == login.version => {
+                service.clone()
+            }
+            _ => {
+                let host = self.client.to_string();
+                let principal = shard.image(|image| image.registry().principal(&login.user, host));
+                let service = Service::new(shard, principal.ok_or(CREDENTIALS_CHANGED)?, routing);
+                shard
+                    .sessions
+                    .authenticated
+                    .borrow_mut()
+                    .insert(self.id, Rc::downgrade(self));
+                self.slot.promote();
+                service
+            }
+        };
+        *current = Some((login, service.clone()));
+        self.is_closing.set(false);
+        shard.counters.increment(Counter::Authentication(mechanism));
+        Ok(service)
+    }
+
+    /// The service for a client that sent no password or token: that of its certificate, or else the
+    /// anonymous one. Failures are recorded.
+    pub(crate) fn log_in_implicitly(
+        self: &Rc<Self>,
+        routing: Routing,
+    ) -> Result<Service, AuthError> {
+        let Some(certificate) = self.certificate.get() else {
+            if !self.shard.settings().requires_authentication {
+                return Ok(self.anonymous(routing));
+            }
+            let error = self.check_transport().err().unwrap_or(AuthError::Missing);
+            return Err(self.record_failure("none", "", error));
+        };
+        let user = certificate.as_ref().ok().and_then(|it| it.user.as_deref());
+        user.ok_or(AuthError::InvalidCertificate)
+            .and_then(|user| Login::current(&self.shard, user).ok_or(AuthError::UnknownSubject))
+            .and_then(|login| self.log_in("certificate", login, routing))
+            .map_err(|error| self.record_failure("certificate", user.unwrap_or_default(), error))
+    }
+
+    /// The service without credentials. It has no rights if authentication is required.
+    pub(crate) fn anonymous(&self, routing: Routing) -> Service {
+        let service = self.anonymous.get_or_init(|| {
+            let principal = Principal {
+                host: self.client.to_string(),
+                ..Principal::anonymous()
+            };
+            Service::new(&self.shard, principal, routing)
+        });
+        service.clone()
+    }
+
+    /// Counts and audits a failed attempt by the claimed `user`, and returns `error`.
+    pub(crate) fn record_failure(
+        &self,
+        mechanism: &'static str,
+        user: &str,
+        error: AuthError,
+    ) -> AuthError {
+        let shard = &self.shard;
+        shard
+            .counters
+            .increment(Counter::AuthenticationFailure(mechanism, error.label()));
+        shard
+            .audit
+            .authentication_failed(user, &self.client.to_string(), mechanism, error);
+        error
+    }
+
+    /// Whether the client presented a certificate.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.certificate.get().is_some()
+    }
+
+    /// A certificate limits the session even if a password or token determines the user.
+    fn expiry(&self, login: &Login) -> Option<Wall> {
+        let certificate = self.certificate.get().into_iter().flatten();
+        certificate.map(|it| it.expires).chain(login.expires).min()
+    }
+
+    /// Closes the connection at the second sweep that finds its login invalid. The delay lets responses
+    /// reach the client, such as the response to a change of its own password.
+    fn sweep(&self, now: Wall) {
+        let Some((login, _)) = &*self.current.borrow() else {
+            return;
+        };
+        let reason = match self.expiry(login) {
+            _ if login.is_revoked(&self.shard) => "revoked",
+            _ if login.is_stale(&self.shard) => "stale",
+            Some(expires) if expires <= now => "expired",
+            Some(expires) => return self.shard.sessions.sweep_at(expires),
+            None => return,
+        };
+        if self.is_closing.replace(true) {
+            self.close(reason);
+        } else {
+            self.shard.sessions.request_sweep();
+        }
+    }
+
+    fn close(&self, reason: &'static str) {
+        self.shard
+            .counters
+            .increment(Counter::SessionClosed(reason));
+        tracing::debug!(client = %self.client, reason, "closing a client session");
+        self.closed.trigger();
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.shard
+            .sessions
+            .authenticated
+            .borrow_mut()
+            .remove(&self.id);
+    }
+}
+
+/// The sessions of one core.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    next_id: Cell<u64>,
+    authenticated: RefCell<BTreeMap<u64, Weak<Session>>>,
+    /// The earliest time at which a login can be invalid. Until then, idle sessions cost nothing.
+    sweep_due: Cell<Option<Wall>>,
+}
+
+impl Sessions {
+    /// Schedules a sweep because users or signing keys may have changed.
+    pub fn request_sweep(&self) {
+        self.sweep_at(Wall(0));
+    }
+
+    fn sweep_at(&self, time: Wall) {
+        let due = self.sweep_due.get().map_or(time, |due| due.min(time));
+        self.sweep_due.set(Some(due));
+    }
+
+    fn last_before(&self, id: u64) -> Option<Rc<Session>> {
+        self.authenticated
+            .borrow()
+            .range(..id)
+            .next_back()?
+            .1
+            .upgrade()
+    }
+}
+
+/// Closes revoked and expired sessions until the core stops.
+pub(crate) async fn sweep_sessions(shard: Rc<Shard>) {
+    let sessions = &shard.sessions;
+    while !shard.is_stopping() {
+        sleep(SWEEP_INTERVAL).await;
+        let now = clock::wall();
+        if sessions.sweep_due.get().is_none_or(|due| now < due) && !shard.has_stale_credentials() {
+            continue;
+        }
+        sessions.sweep_due.set(None);
+        let (mut cursor, mut count) = (u64::MAX, 0_u64);
+        while let Some(session) = sessions.last_before(cursor) {
+            session.sweep(now);
+            (cursor, count) = (session.id, count + 1);
+            if count.is_multiple_of(SWEEP_BATCH) {
+                yield_now().await;
+            }
+        }
+    }
+}

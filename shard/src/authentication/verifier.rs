@@ -1,0 +1,233 @@
+//! Verifies passwords and tokens, and caches the successes because HTTP repeats them in every request.
+//!
+//! Invariant: a cached login is used only while it is valid, so the cache never delays a revocation.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_engine::ids::CredentialVersion;
+use corelog_engine::tenant::{Role, ScramCredential, ScramMechanism};
+use corelog_engine::time::Wall;
+use corelog_net::auth::token::{SigningKey, Token, TokenValidator};
+use corelog_net::auth::{AuthError, CredentialHasher, Credentials, password};
+use corelog_runtime::{clock, timeout};
+
+use super::hashing::{HASHES, WorkerPermit};
+use crate::counters::Counter;
+use crate::randomness::random_id;
+use crate::shard::Shard;
+use crate::stop_signal::StopSignal;
+
+const CACHE_ENTRIES_MAX: usize = 4096;
+
+/// How long a token with an unknown key waits for a reload of the key set.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_KEYS: AuthError = AuthError::Unavailable("the broker has not loaded oauth_jwks yet");
+
+/// An authenticated user, with the conditions under which the authentication remains valid.
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    pub user: Rc<str>,
+    pub(super) version: CredentialVersion,
+    /// The expiry of the token.
+    pub expires: Option<Wall>,
+    /// The key that signed the token.
+    key: Option<Arc<SigningKey>>,
+}
+
+impl Login {
+    /// A login with the user's current credential version, or `None` if there is no such user.
+    pub(super) fn current(shard: &Shard, user: &str) -> Option<Self> {
+        Some(Self {
+            version: credential_version(shard, user)?,
+            user: user.into(),
+            expires: None,
+            key: None,
+        })
+    }
+
+    /// Whether the broker may have missed a revocation. Operators keep access so that they can end the outage.
+    pub(super) fn is_stale(&self, shard: &Shard) -> bool {
+        shard.has_stale_credentials()
+            && shard.image(|image| Some(image.registry().user(&self.user)?.role))
+                != Some(Role::Operator)
+    }
+
+    /// Whether the user was deleted, its credentials changed, or the signing key was withdrawn.
+    pub(super) fn is_revoked(&self, shard: &Shard) -> bool {
+        let tokens = shard.verifier.tokens.borrow();
+        let key = self.key.as_ref().zip(tokens.as_ref());
+        credential_version(shard, &self.user) != Some(self.version)
+            || key.is_some_and(|(key, tokens)| !tokens.contains(key))
+    }
+}
+
+fn credential_version(shard: &Shard, user: &str) -> Option<CredentialVersion> {
+    shard.image(|image| Some(image.registry().user(user)?.version))
+}
+
+/// The credential verifier of one core.
+pub(crate) struct Verifier {
+    hasher: CredentialHasher,
+    cache: RefCell<BTreeMap<[u8; 32], Login>>,
+    tokens: RefCell<Option<Arc<TokenValidator>>>,
+    /// Triggered and replaced after each attempt to load the key set.
+    reloaded: RefCell<Rc<StopSignal>>,
+}
+
+impl Verifier {
+    pub fn new() -> Self {
+        Self {
+            hasher: CredentialHasher::new(random_id()),
+            cache: RefCell::default(),
+            tokens: RefCell::default(),
+            reloaded: RefCell::default(),
+        }
+    }
+
+    /// Applies the outcome of an attempt to load the key set.
+    pub fn on_keys(&self, shard: &Shard, loaded: Option<Arc<TokenValidator>>) {
+        if loaded.is_some() {
+            self.tokens.replace(loaded);
+            shard.sessions.request_sweep();
+        } else if shard.core().get() == 0 {
+            shard.counters.increment(Counter::KeySetLoadFailure);
+        }
+        self.reloaded.take().trigger();
+    }
+
+    /// The user's stored credential or a decoy, and the login that a matching password proves.
+    pub fn credential(
+        shard: &Shard,
+        user: &str,
+        hash: ScramMechanism,
+    ) -> (ScramCredential, Option<Login>) {
+        // The cluster id is random, the same on all brokers, and hidden from unauthenticated clients.
+        let decoy = password::decoy(hash, shard.settings().cluster.as_bytes(), user);
+        let stored = shard.image(|image| {
+            let credentials = &image.registry().user(user)?.credentials;
+            credentials.iter().find(|it| it.mechanism == hash).cloned()
+        });
+        match stored {
+            Some(stored) => (stored, Login::current(shard, user)),
+            None => (decoy, None),
+        }
+    }
+
+    /// Verifies credentials that `client` sent.
+    pub(super) async fn verify(
+        &self,
+        shard: &Shard,
+        client: IpAddr,
+        credentials: Credentials<'_>,
+    ) -> Result<Login, AuthError> {
+        let digest = self.hasher.digest(credentials);
+        if let Some(login) = self.cached(shard, &digest) {
+            return Ok(login);
+        }
+        let permit = WorkerPermit::acquire(Some(client)).await;
+        // A client often opens many connections at once.
+        if let Some(login) = self.cached(shard, &digest) {
+            return Ok(login);
+        }
+        shard.counters.increment(Counter::CredentialVerification);
+        let login = match credentials {
+            Credentials::Password { user, password } => {
+                let (stored, logins): (Vec<_>, Vec<_>) = HASHES
+                    .iter()
+                    .map(|hash| Self::credential(shard, user, *hash))
+                    .unzip();
+                let password = password.as_bytes().to_vec();
+                let find = move || stored.iter().position(|it| password::verify(it, &password));
+                let matched = permit.run(find).await?;
+                matched
+                    .and_then(|index| logins[index].clone())
+                    .ok_or(AuthError::InvalidPassword)?
+            }
+            Credentials::Token(token) => self.verify_token(shard, client, permit, token).await?,
+        };
+        self.insert(digest, login.clone());
+        Ok(login)
+    }
+
+    async fn verify_token(
+        &self,
+        shard: &Shard,
+        client: IpAddr,
+        permit: WorkerPermit,
+        token: &str,
+    ) -> Result<Login, AuthError> {
+        let reload = shard.settings().authentication.reload_keys.as_ref();
+        let reload = reload.ok_or(AuthError::UnsupportedMechanism)?;
+        let token = match self.validate(permit, token).await {
+            // The issuer may have rotated its keys, and Kafka clients do not retry a rejected login.
+            Err(AuthError::UnknownKey | NO_KEYS) => {
+                let reloaded = self.reloaded.borrow().wait();
+                let _ = reload.try_send(());
+                timeout(RELOAD_TIMEOUT, reloaded).await;
+                self.validate(WorkerPermit::acquire(Some(client)).await, token)
+                    .await?
+            }
+            result => result?,
+        };
+        Ok(Login {
+            expires: Some(token.expires),
+            key: Some(token.key),
+            ..Login::current(shard, &token.user).ok_or(AuthError::UnknownSubject)?
+        })
+    }
+
+    async fn validate(&self, permit: WorkerPermit, token: &str) -> Result<Token, AuthError> {
+        let validator = self.tokens.borrow().clone().ok_or(NO_KEYS)?;
+        let token = token.to_owned();
+        permit
+            .run(move || validator.validate(&token, clock::wall()))
+            .await?
+    }
+
+    fn cached(&self, shard: &Shard, digest: &[u8; 32]) -> Option<Login> {
+        let login = self.cache.borrow().get(digest)?.clone();
+        let is_expired = login.expires.is_some_and(|it| it <= clock::wall());
+        (!is_expired && !login.is_revoked(shard)).then_some(login)
+    }
+
+    fn insert(&self, digest: [u8; 32], login: Login) {
+        let mut cache = self.cache.borrow_mut();
+        // Digests are uniformly distributed, so evicting the next one evicts a random entry.
+        if cache.len() >= CACHE_ENTRIES_MAX
+            && let Some((&next, _)) = cache.range(digest..).next().or(cache.first_key_value())
+        {
+            cache.remove(&next);
+        }
+        cache.insert(digest, login);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cache_is_bounded_and_admits_new_entries() {
+        let verifier = Verifier::new();
+        let login = Login {
+            user: "alice".into(),
+            version: CredentialVersion(1),
+            expires: None,
+            key: None,
+        };
+        for number in 0..2 * CACHE_ENTRIES_MAX {
+            let digest = verifier
+                .hasher
+                .digest(Credentials::Token(&number.to_string()));
+            verifier.insert(digest, login.clone());
+            assert!(verifier.cache.borrow().contains_key(&digest));
+        }
+        assert_eq!(verifier.cache.borrow().len(), CACHE_ENTRIES_MAX);
+    }
+}

@@ -1,0 +1,96 @@
+//! Determines the identity of each HTTP request before it is routed and before its body is read.
+
+use std::rc::Rc;
+
+use corelog_net::auth::Credentials;
+use corelog_net::auth::http::{check_host, check_origin, parse_authorization};
+use corelog_net::http::Problem;
+use hyper::body::Incoming;
+use hyper::header::{
+    AUTHORIZATION, CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, WWW_AUTHENTICATE,
+};
+use hyper::{Request, Response, StatusCode};
+
+use super::body::ResponseBody;
+use super::dispatch::reject_unrouted;
+use crate::authentication::Session;
+use crate::counters::{AdmissionRejection, Counter};
+use crate::service::{Routing, Service};
+use crate::shard::Shard;
+
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const BASIC_CHALLENGE: HeaderValue =
+    HeaderValue::from_static("Basic realm=\"corelog\", charset=\"UTF-8\"");
+const BEARER_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"corelog\"");
+
+/// Passes the request to `serve` with the service of its sender, or rejects it.
+pub(super) async fn authenticated(
+    shard: &Shard,
+    session: &Rc<Session>,
+    request: Request<Incoming>,
+    serve: impl AsyncFnOnce(Service, Request<Incoming>) -> Response<ResponseBody>,
+) -> Response<ResponseBody> {
+    let settings = shard.settings();
+    let mut response = match identify(shard, session, &request).await {
+        Ok(service) => serve(service, request).await,
+        Err(problem) => reject_unrouted(shard, request.headers(), problem),
+    };
+    let is_challenge = response.status() == StatusCode::UNAUTHORIZED;
+    let headers = response.headers_mut();
+    if is_challenge {
+        headers.append(WWW_AUTHENTICATE, BASIC_CHALLENGE);
+        if settings.authentication.accepts_tokens() {
+            headers.append(WWW_AUTHENTICATE, BEARER_CHALLENGE);
+        }
+    }
+    // An unauthenticated connection gets one request, which bounds the bytes that it can have parsed.
+    if settings.requires_authentication && session.user().is_none() {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+async fn identify(
+    shard: &Shard,
+    session: &Rc<Session>,
+    request: &Request<Incoming>,
+) -> Result<Service, Problem> {
+    let header = |name: HeaderName| request.headers().get(name).map(HeaderValue::as_bytes);
+    let count = |_: &Problem| {
+        shard
+            .counters
+            .record_rejection(AdmissionRejection::CrossOrigin)
+    };
+    let host = header(HOST).unwrap_or_default();
+    check_origin(host, header(ORIGIN), header(SEC_FETCH_SITE)).inspect_err(count)?;
+    if let Some(header) = header(AUTHORIZATION) {
+        return log_in(session, header).await;
+    }
+    if matches!(request.uri().path(), "/health/live" | "/health/ready") {
+        return Ok(session.anonymous(Routing::Cluster));
+    }
+    let service = session.log_in_implicitly(Routing::Cluster)?;
+    if !session.has_certificate() {
+        let settings = &shard.settings().authentication;
+        if settings.restricts_remote_hosts || session.client().is_loopback() {
+            check_host(host, &settings.allowed_hosts).inspect_err(count)?;
+        }
+        shard.counters.increment(Counter::AnonymousRequest);
+    }
+    Ok(service)
+}
+
+async fn log_in(session: &Rc<Session>, header: &[u8]) -> Result<Service, Problem> {
+    let mut buffer = Vec::new();
+    let parsed = session
+        .check_transport()
+        .and(parse_authorization(header, &mut buffer));
+    let credentials = parsed.map_err(|error| session.record_failure("none", "", error))?;
+    let (mechanism, user) = match credentials {
+        Credentials::Password { user, .. } => ("Basic", user),
+        Credentials::Token(_) => ("Bearer", ""),
+    };
+    let login = session.verify(credentials).await;
+    let service = login.and_then(|login| session.log_in(mechanism, login, Routing::Cluster));
+    Ok(service.map_err(|error| session.record_failure(mechanism, user, error))?)
+}

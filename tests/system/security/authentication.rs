@@ -1,0 +1,319 @@
+//! Passwords, certificates, revocation, and the limits on unauthenticated connections.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, SystemTime};
+
+use corelog_tests::access::Access;
+use corelog_tests::broker::{Broker, Options};
+use corelog_tests::{kafka, wait};
+use corelog_wire::frame::encode_request;
+use corelog_wire::{
+    ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, Request,
+    SaslAuthenticateRequest, SaslHandshakeRequest,
+};
+use serde_json::{Value, json};
+
+use super::{OPERATOR, Secured, Setup, password};
+
+/// The user that HTTP sees, or the error status.
+pub(super) fn whoami(secured: &Secured, access: &Access) -> Result<String, u16> {
+    let response = secured.request(0, access, "GET", "/v1/whoami", &Value::Null);
+    let user = response.json().unwrap()["user"].as_str().map(String::from);
+    user.ok_or(response.status)
+}
+
+pub(super) fn is_served(connection: &mut kafka::Connection) -> bool {
+    connection.request(&MetadataRequest::default(), 9).is_ok()
+}
+
+/// Sums the series that have a label with this value.
+pub(super) fn count(secured: &Secured, metric: &str, label: &str) -> u64 {
+    let (metrics, label) = (secured.metrics(0), format!("{label:?}"));
+    let series = metrics
+        .lines()
+        .filter(|line| line.starts_with(metric) && line.contains(&label));
+    series
+        .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+        .sum()
+}
+
+pub(super) fn wait_for_closed_sessions(secured: &Secured, reason: &str, expected: u64) {
+    wait::for_state(
+        || count(secured, "corelog_sessions_closed", reason),
+        |closed| *closed >= expected,
+    );
+}
+
+/// Reads until the broker closes the connection.
+fn read_until_closed(mut socket: &TcpStream) -> String {
+    socket.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
+    let mut received = Vec::new();
+    if let Err(error) = socket.read_to_end(&mut received) {
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    }
+    String::from_utf8_lossy(&received).into()
+}
+
+fn send(mut socket: &TcpStream, request: &impl Request, version: i16) {
+    socket
+        .write_all(
+            &encode_request(1, None, version, request)
+                .unwrap()
+                .into_bytes(),
+        )
+        .unwrap();
+}
+
+fn receive(mut socket: &TcpStream) -> Vec<u8> {
+    let mut length = [0; 4];
+    socket.read_exact(&mut length).unwrap();
+    let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+    socket.read_exact(&mut frame).unwrap();
+    frame
+}
+
+/// Selects PLAIN with SaslHandshake version 0, after which messages have no Kafka header.
+fn raw_handshake(broker: &Broker) -> TcpStream {
+    let socket = TcpStream::connect(broker.kafka_address()).unwrap();
+    send(
+        &socket,
+        &SaslHandshakeRequest {
+            mechanism: "PLAIN".into(),
+        },
+        0,
+    );
+    receive(&socket);
+    socket
+}
+
+fn raw_login(broker: &Broker, user: &str) -> TcpStream {
+    let mut socket = raw_handshake(broker);
+    let message = format!("\0{user}\0{}", password(user));
+    socket
+        .write_all(&[&(message.len() as u32).to_be_bytes(), message.as_bytes()].concat())
+        .unwrap();
+    assert!(receive(&socket).is_empty());
+    socket
+}
+
+/// Sends a first message and, if it is challenged, a wrong SCRAM proof. Returns the salt with the
+/// iteration count, and the error message.
+fn failed_login(secured: &Secured, mechanism: &str, message: String) -> (String, String) {
+    let mut kafka = secured.kafka(0, &secured.anonymous());
+    kafka
+        .request(
+            &SaslHandshakeRequest {
+                mechanism: mechanism.into(),
+            },
+            1,
+        )
+        .unwrap();
+    let mut step = |text: String| {
+        kafka
+            .request(
+                &SaslAuthenticateRequest {
+                    auth_bytes: text.into(),
+                },
+                1,
+            )
+            .unwrap()
+    };
+    let mut response = step(message);
+    let challenge = String::from_utf8(response.auth_bytes.to_vec()).unwrap();
+    let (nonce, salt) = challenge.split_once(',').unwrap_or_default();
+    if !nonce.is_empty() {
+        response = step(format!("c=biws,{nonce},p={}=", "A".repeat(43)));
+    }
+    assert_eq!(response.error_code, ErrorCode::SASL_AUTHENTICATION_FAILED);
+    assert!(!is_served(&mut kafka));
+    (salt.into(), response.error_message.unwrap().as_str().into())
+}
+
+#[test]
+fn wrong_passwords_and_unknown_users_fail_alike_and_are_never_logged() {
+    let secured = Setup::standalone().cores(1).start();
+    let (users, secret) = ([OPERATOR, "unknown", "unknown"], password(OPERATOR));
+    let plain = users.map(|user| failed_login(&secured, "PLAIN", format!("\0{user}\0{secret}x")));
+    assert_eq!(plain[0], plain[1]);
+    let [known, unknown, again] =
+        users.map(|user| failed_login(&secured, "SCRAM-SHA-256", format!("n,,n={user},r=1")));
+    assert_eq!(unknown, again);
+    assert_eq!((known.0.len(), known.1), (unknown.0.len(), unknown.1));
+    let http = users.map(|user| {
+        let access = secured
+            .anonymous()
+            .with_password(user, &format!("{secret}x"));
+        secured.request(0, &access, "GET", "/v1/topics", &Value::Null)
+    });
+    assert_eq!((http[0].status, &http[0].body), (401, &http[1].body));
+    assert!(
+        http[0]
+            .header("www-authenticate")
+            .unwrap()
+            .starts_with("Basic")
+    );
+    assert_eq!(
+        count(
+            &secured,
+            "corelog_authentication_failures",
+            "invalid_password"
+        ),
+        9
+    );
+
+    // Each scrape authenticates, but the password is not hashed again.
+    let verifications = || secured.counter("corelog_credential_verifications_total");
+    assert_eq!(verifications(), verifications());
+
+    failed_login(&secured, "PLAIN", format!("other\0{OPERATOR}\0{secret}"));
+    let path = secured.broker(0).data_directory().join("audit/denied.log");
+    let audit = wait::for_value("the failures are audited", || {
+        std::fs::read_to_string(&path)
+            .ok()
+            .filter(|text| text.contains("Basic"))
+    });
+    assert!(!(audit + &secured.logs()).contains(&secret));
+}
+
+#[test]
+fn revocation_closes_idle_and_waiting_connections_on_every_broker() {
+    let secured = Setup::zones().start();
+    let alice = secured.create_user("default", "alice", "admin");
+    secured.create_user("default", "bob", "admin");
+    secured.create_topic("alice", "orders", 1);
+    let mut sockets: Vec<_> = (0..3)
+        .map(|index| raw_login(secured.broker(index), "alice"))
+        .collect();
+    let fetch = FetchRequest {
+        max_wait_ms: i32::MAX,
+        min_bytes: 1,
+        topics: vec![FetchTopic {
+            topic: "orders".into(),
+            partitions: vec![FetchPartition::default()],
+            ..FetchTopic::default()
+        }],
+        ..FetchRequest::default()
+    };
+    send(&sockets[secured.leader("alice", "orders", 0)], &fetch, 11);
+    sockets.push(raw_login(secured.broker(2), "bob"));
+    let mut http = secured.http(0, &alice);
+    assert_eq!(http.request("GET", "/v1/topics", b"").unwrap().status, 200);
+    let mut operator = secured.kafka(0, &secured.user(OPERATOR));
+
+    secured.change(
+        "PATCH",
+        "/v1/users/alice",
+        &json!({ "password": "another password" }),
+    );
+    // A new user with the same name and password does not inherit the session.
+    secured.change("DELETE", "/v1/users/bob", &Value::Null);
+    secured.create_user("default", "bob", "admin");
+    for socket in &sockets {
+        read_until_closed(socket);
+    }
+    wait_for_closed_sessions(&secured, "revoked", 2);
+    assert!(http.request("GET", "/v1/topics", b"").is_err());
+    assert_eq!(whoami(&secured, &alice), Err(401));
+    assert!(is_served(&mut operator));
+}
+
+#[test]
+fn certificate_identifies_a_user_until_it_expires() {
+    let secured = Setup::standalone().tls().start();
+    secured.create_user("default", "alice", "admin");
+    let unknown = secured.certificate("unknown");
+    assert_eq!(whoami(&secured, &unknown), Err(401));
+    assert!(!is_served(&mut secured.kafka(0, &unknown)));
+    let with_password = unknown.with_password(OPERATOR, &password(OPERATOR));
+    assert_eq!(whoami(&secured, &with_password).unwrap(), OPERATOR);
+    assert!(is_served(&mut secured.kafka(0, &with_password)));
+
+    let issue = |change: fn(&mut rcgen::CertificateParams)| {
+        let identity = secured.authority.issue_with("alice", change).unwrap();
+        secured.authority.access(Some(&identity)).unwrap()
+    };
+    let two_names = issue(|it| {
+        it.distinguished_name
+            .push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), OPERATOR)
+    });
+    assert_eq!(whoami(&secured, &two_names), Err(401));
+
+    let alice = secured.certificate("alice");
+    assert_eq!(whoami(&secured, &alice).unwrap(), "alice");
+    let mut silent = secured.kafka(0, &alice);
+    let short = issue(|it| it.not_after = (SystemTime::now() + Duration::from_secs(10)).into());
+    let mut expiring = secured.kafka(0, &short);
+    assert!(is_served(&mut expiring));
+    wait_for_closed_sessions(&secured, "expired", 1);
+    assert!(!is_served(&mut expiring));
+    assert!(is_served(&mut silent));
+}
+
+#[test]
+fn unauthenticated_connections_are_bounded_and_lock_no_client_out() {
+    let secured = Setup::standalone()
+        .cores(1)
+        .flag("--connections-per-core-max", 4)
+        .start();
+    let (broker, operator) = (secured.broker(0), secured.user(OPERATOR));
+    let mut oversized = raw_handshake(broker);
+    oversized.write_all(&20_000_u32.to_be_bytes()).unwrap();
+    read_until_closed(&oversized);
+    assert_eq!(
+        count(&secured, "corelog_authentication_failures", "malformed"),
+        1
+    );
+    let header = format!("padding: {}\r\n", "x".repeat(20_000));
+    let response =
+        secured
+            .http(0, &secured.anonymous())
+            .request_with("GET", "/health/live", &header, b"");
+    assert_eq!(response.unwrap().status, 431);
+
+    // The last two connections are in the admin reserve.
+    let mut clients: Vec<_> = (0..6).map(|_| secured.kafka(0, &operator)).collect();
+    let flood: Vec<_> = (0..100).map(|_| raw_handshake(broker)).collect();
+    let silent = TcpStream::connect(broker.http_address()).unwrap();
+    clients.push(secured.kafka(0, &operator));
+    for socket in flood.iter().chain([&silent]) {
+        read_until_closed(socket);
+    }
+    assert!(clients.iter_mut().all(is_served));
+    wait_for_closed_sessions(&secured, "evicted", 1);
+    wait_for_closed_sessions(&secured, "login_timeout", 1);
+}
+
+#[test]
+fn web_pages_cannot_use_an_open_broker() {
+    let broker = Broker::start(Options::default()).unwrap();
+    broker
+        .http()
+        .unwrap()
+        .post("/v1/topics", &json!({ "name": "orders" }))
+        .unwrap();
+    for (headers, status) in [
+        ("host: localhost\r\norigin: https://site.example", 403),
+        ("host: localhost\r\nsec-fetch-site: same-site", 403),
+        // After DNS rebinding, the browser considers the request same-origin.
+        ("host: site.example\r\norigin: http://site.example", 403),
+        ("host: localhost\r\norigin: http://localhost", 200),
+    ] {
+        let mut socket = TcpStream::connect(broker.http_address()).unwrap();
+        let rest = "connection: close\r\ncontent-type: text/plain\r\ncontent-length: 1\r\n\r\nx";
+        write!(
+            socket,
+            "POST /v1/topics/orders/messages:publish HTTP/1.1\r\n{headers}\r\n{rest}"
+        )
+        .unwrap();
+        let response = read_until_closed(&socket);
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{headers}: {response}"
+        );
+    }
+    assert_eq!(
+        broker.counter("corelog_published_records_total").unwrap(),
+        1
+    );
+}
