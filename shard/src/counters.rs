@@ -35,6 +35,8 @@ pub enum Counter {
     AnonymousRequest,
     /// A password or token that was not in the cache.
     CredentialVerification,
+    /// A Kafka connection renewed its session (KIP-368).
+    Reauthentication,
     /// A failed attempt to load the keys that sign tokens.
     KeySetLoadFailure,
     /// An operation rejected before it reached the engine.

@@ -9,8 +9,9 @@
 //! 2. Results are returned in request order, regardless of the order in which the engine completes
 //!    them.
 
-pub mod access;
+pub mod acls;
 mod addressing;
+pub mod client_quotas;
 pub mod cluster;
 pub mod configs;
 pub mod fetch;
@@ -23,6 +24,7 @@ pub mod offsets;
 pub mod partitions;
 pub mod produce;
 pub mod replicas;
+pub mod scram_credentials;
 #[cfg(test)]
 mod tests;
 mod topic_key;
@@ -61,6 +63,10 @@ pub fn error_code_and_message<T>(
             Some(WireString::from(rejection.detail.as_str())),
         ),
     }
+}
+
+fn invalid_request(detail: impl Into<String>) -> DetailedRejection {
+    DetailedRejection::new(Rejection::InvalidRequest, detail)
 }
 
 /// Iterates over the first item for each key, in order, so that a repeated request entry produces

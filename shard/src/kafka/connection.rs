@@ -138,7 +138,9 @@ async fn read_request(
             connection.routing,
         );
         // Boxing keeps the state of this rare case out of every request's future.
-        return Box::pin(exchange.authenticate(bytes)).await.map(drop);
+        Box::pin(exchange.authenticate(bytes)).await?;
+shard.counters.increment(Counter::Reauthentication);
+return Ok(());
     }
     if session.user().is_none() {
         shard.counters.increment(Counter::AnonymousRequest);

@@ -5,10 +5,9 @@
 //! [`Pending`] response themselves.
 
 use bytes::Bytes;
-use corelog_net::kafka::access;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, DescribeAclsRequest,
-    DescribeClientQuotasRequest, FindCoordinatorRequest, Message, MetadataRequest, Reader, Request,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits,
+    FindCoordinatorRequest, Message, MetadataRequest, Reader, Request,
     WireString,
 };
 
@@ -17,7 +16,7 @@ use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
     cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions, produce, quorum,
-    replicas, topics,
+    replicas, tenants, topics,
 };
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -97,19 +96,13 @@ pub(super) async fn handle_request(
         ApiKey::DescribeLogDirs => deferred(call, body, logs::describe)?,
         ApiKey::DescribeProducers => deferred(call, body, logs::describe_producers)?,
         ApiKey::OffsetDelete => deferred(call, body, group_offsets::delete)?,
-        ApiKey::DescribeAcls => {
-            let _: DescribeAclsRequest = decode(body, version)?;
-            call.ready(&access::describe_acls_response())
-        }
-        ApiKey::CreateAcls => call.ready(&access::create_acls_response(&decode(body, version)?)),
-        ApiKey::DeleteAcls => call.ready(&access::delete_acls_response(&decode(body, version)?)),
-        ApiKey::AlterClientQuotas
-        | ApiKey::DescribeUserScramCredentials
-        | ApiKey::AlterUserScramCredentials => return Err(Disconnect::UnexpectedApi(api)),
-        ApiKey::DescribeClientQuotas => {
-            let _: DescribeClientQuotasRequest = decode(body, version)?;
-            call.ready(&access::describe_quotas_response())
-        }
+        ApiKey::DescribeAcls => deferred(call, body, tenants::describe_acls)?,
+        ApiKey::CreateAcls => deferred(call, body, tenants::create_acls)?,
+        ApiKey::DeleteAcls => deferred(call, body, tenants::delete_acls)?,
+        ApiKey::DescribeClientQuotas => deferred(call, body, tenants::describe_quotas)?,
+        ApiKey::AlterClientQuotas => deferred(call, body, tenants::alter_quotas)?,
+        ApiKey::DescribeUserScramCredentials => deferred(call, body, tenants::describe_credentials)?,
+        ApiKey::AlterUserScramCredentials => deferred(call, body, tenants::alter_credentials)?,
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
             // The connection handles SaslHandshake and the exchange that follows it.
             return Err(Disconnect::UnexpectedApi(api));

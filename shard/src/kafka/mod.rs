@@ -31,6 +31,7 @@ mod produce;
 mod quorum;
 mod replicas;
 mod sasl;
+mod tenants;
 mod topics;
 
 use std::rc::Rc;

@@ -1,10 +1,9 @@
-//! Admin requests that describe topics, log directories, producers, ACLs and quotas.
+//! Admin requests that describe topics, log directories and producers.
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::kafka::Connection;
 use corelog_wire::{
-    AclCreation, ApiVersionsRequest, CreateAclsRequest, DeleteAclsFilter, DeleteAclsRequest,
-    DescribeAclsRequest, DescribeClientQuotasRequest, DescribeLogDirsRequest,
+    ApiVersionsRequest, DescribeLogDirsRequest,
     DescribeProducersRequest, DescribeProducersRequestTopic, DescribeTopicPartitionsRequest,
     ErrorCode, MetadataRequest, MetadataRequestTopic,
 };
@@ -95,36 +94,6 @@ fn describe_producers_lists_active_producers() {
     assert_eq!(producer.current_txn_start_offset, -1);
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(partitions[1].error_code, unknown);
-}
-
-#[test]
-fn acl_requests_report_security_disabled_and_quotas_are_empty() {
-    let fixture = Fixture::start();
-    let kafka = &mut Connection::open(&fixture.broker.kafka_address()).unwrap();
-    for version in 1..=3 {
-        let listed = kafka
-            .request(&DescribeAclsRequest::default(), version)
-            .unwrap();
-        assert_eq!(listed.error_code, ErrorCode::SECURITY_DISABLED);
-        let create_request = CreateAclsRequest {
-            creations: vec![AclCreation::default(); 2],
-        };
-        let created = kafka.request(&create_request, version).unwrap().results;
-        let filter = DeleteAclsRequest {
-            filters: vec![DeleteAclsFilter::default()],
-        };
-        let removed = kafka.request(&filter, version).unwrap().filter_results;
-        let codes = created.iter().map(|it| it.error_code);
-        let codes: Vec<ErrorCode> = codes
-            .chain(removed.iter().map(|it| it.error_code))
-            .collect();
-        assert_eq!(codes, [ErrorCode::SECURITY_DISABLED; 3]);
-    }
-    let quotas = kafka
-        .request(&DescribeClientQuotasRequest::default(), 1)
-        .unwrap();
-    assert_eq!(quotas.error_code, ErrorCode::NONE);
-    assert_eq!(quotas.entries, Some(Vec::new()));
 }
 
 /// Requests metadata for one topic and returns the topic's error code.
