@@ -149,11 +149,20 @@ def sasl_settings(users, kinds):
     return settings
 
 
+def authorizer_settings(super_user):
+    # The brokers connect to each other and to the controllers anonymously.
+    return {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users": f"User:ANONYMOUS;User:{super_user}",
+    }
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--one", action="store_true", help="start one broker instead of three")
     parser.add_argument("--directory", type=pathlib.Path, help="parent of the temporary data directory")
     parser.add_argument("--user", action="append", default=[], metavar="NAME:PASSWORD", help="add a SASL user (repeatable)")
+    parser.add_argument("--super-user", metavar="NAME", help="enforce ACLs for all other SASL users")
     parser.add_argument("--tls", action="store_true", help="add TLS listeners with a self-signed certificate")
     parser.add_argument("--port", type=int, help="port of the first listener (default: a free port)")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="override a broker setting")
@@ -163,10 +172,12 @@ def main():
     if arguments.directory:
         arguments.directory.mkdir(parents=True, exist_ok=True)
     directory = pathlib.Path(tempfile.mkdtemp(prefix="kafka-", dir=arguments.directory))
+    settings = authorizer_settings(arguments.super_user) if arguments.super_user else {}
+    settings |= dict(pair.split("=", 1) for pair in arguments.set)
     kafka = None
     try:
         kafka = Kafka(
-            directory, 1 if arguments.pair else 3, dict(pair.split("=", 1) for pair in arguments.set), heap_mb=512,
+            directory, 1 if arguments.one else 3, settings, heap_mb=512,
             users=dict(pair.split(":", 1) for pair in arguments.user), tls=arguments.tls,
             ports=[arguments.port] if arguments.port else [], quick=True,
         )

@@ -152,7 +152,7 @@ def acks0_publish_is_stored_without_response():
     connection = Connection()
     topic = new_topic(connection, 1)
     connection.send(PRODUCE, 7, publish_body(topic, 0, batch(b"silent"), acks=0))
-    assert publish(connection, topic, 0, b"answered") == 1
+    assert publish(connection, topic, 0, b"acknowledged") == 1
 
 
 def legacy_and_invalid_batches_are_rejected():

@@ -511,7 +511,7 @@ impl Admin {
         };
         match response["error"].as_i64() {
             Some(code) => Err(code),
-            None => Ok(response["answer"].take()),
+            None => Ok(response["response"].take()),
         }
     }
 

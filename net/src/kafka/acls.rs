@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::tenant::{Acl, AclFilter, AclOperation, PatternFilter, PatternType, Permission, ResourceType};
+use corelog_engine::tenant::{
+    Acl, AclFilter, AclOperation, PatternFilter, PatternType, Permission, ResourceType,
+};
 use corelog_wire::{
     AclCreation, AclDescription, DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl,
     DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse, WireString,
@@ -24,24 +26,38 @@ const OPERATION_MAX: i8 = 15;
 
 fn resource_type(code: i8) -> Option<ResourceType> {
     use ResourceType::{Cluster, Group, Topic, TransactionalId};
-    [Topic, Group, Cluster, TransactionalId].into_iter().find(|it| *it as i8 == code)
+    [Topic, Group, Cluster, TransactionalId]
+        .into_iter()
+        .find(|it| *it as i8 == code)
 }
 
 fn pattern_type(code: i8) -> Option<PatternType> {
-    [PatternType::Literal, PatternType::Prefixed].into_iter().find(|it| *it as i8 == code)
+    [PatternType::Literal, PatternType::Prefixed]
+        .into_iter()
+        .find(|it| *it as i8 == code)
 }
 
 fn operation(code: i8) -> Option<AclOperation> {
     let all = [
-        AclOperation::All, AclOperation::Read, AclOperation::Write, AclOperation::Create, AclOperation::Delete,
-        AclOperation::Alter, AclOperation::Describe, AclOperation::ClusterAction, AclOperation::DescribeConfigs,
-        AclOperation::AlterConfigs, AclOperation::IdempotentWrite,
+        AclOperation::All,
+        AclOperation::Read,
+        AclOperation::Write,
+        AclOperation::Create,
+        AclOperation::Delete,
+        AclOperation::Alter,
+        AclOperation::Describe,
+        AclOperation::ClusterAction,
+        AclOperation::DescribeConfigs,
+        AclOperation::AlterConfigs,
+        AclOperation::IdempotentWrite,
     ];
     all.into_iter().find(|it| *it as i8 == code)
 }
 
 fn permission(code: i8) -> Option<Permission> {
-    [Permission::Deny, Permission::Allow].into_iter().find(|it| *it as i8 == code)
+    [Permission::Deny, Permission::Allow]
+        .into_iter()
+        .find(|it| *it as i8 == code)
 }
 
 fn unsupported(field: &str, code: i8) -> DetailedRejection {
@@ -68,7 +84,9 @@ pub fn creation(entry: &AclCreation) -> Result<Acl, DetailedRejection> {
     }
     let principal = entry.principal.as_str();
     let user = principal.strip_prefix(PRINCIPAL_PREFIX).ok_or_else(|| {
-        invalid_request(format!("principal `{principal:.128}` must be User:NAME or User:*"))
+        invalid_request(format!(
+            "principal `{principal:.128}` must be User:NAME or User:*"
+        ))
     })?;
     let acl = Acl {
         user: user.to_owned(),
@@ -90,8 +108,16 @@ pub fn creation(entry: &AclCreation) -> Result<Acl, DetailedRejection> {
 /// `InvalidRequest` for a code that Kafka does not define.
 pub fn filter(entry: &DeleteAclsFilter) -> Result<Option<AclFilter>, DetailedRejection> {
     for (field, code, max) in [
-        ("resource type", entry.resource_type_filter, RESOURCE_TYPE_MAX),
-        ("pattern type", entry.pattern_type_filter, PatternType::Prefixed as i8),
+        (
+            "resource type",
+            entry.resource_type_filter,
+            RESOURCE_TYPE_MAX,
+        ),
+        (
+            "pattern type",
+            entry.pattern_type_filter,
+            PatternType::Prefixed as i8,
+        ),
         ("operation", entry.operation, OPERATION_MAX),
         ("permission", entry.permission_type, Permission::Allow as i8),
     ] {
@@ -131,7 +157,9 @@ fn satisfiable_filter(entry: &DeleteAclsFilter) -> Option<AclFilter> {
 ///
 /// # Errors
 /// See [`filter`].
-pub fn describe_filter(request: DescribeAclsRequest) -> Result<Option<AclFilter>, DetailedRejection> {
+pub fn describe_filter(
+    request: DescribeAclsRequest,
+) -> Result<Option<AclFilter>, DetailedRejection> {
     filter(&DeleteAclsFilter {
         resource_type_filter: request.resource_type_filter,
         resource_name_filter: request.resource_name_filter,
@@ -148,12 +176,14 @@ pub fn describe_response(outcome: &Result<Vec<Acl>, DetailedRejection>) -> Descr
     let mut resources = BTreeMap::new();
     for acl in outcome.iter().flatten() {
         let key = (acl.resource_type, &acl.resource, acl.pattern_type);
-        let resource = resources.entry(key).or_insert_with(|| DescribeAclsResource {
-            resource_type: acl.resource_type as i8,
-            resource_name: acl.resource.as_str().into(),
-            pattern_type: acl.pattern_type as i8,
-            acls: Vec::new(),
-        });
+        let resource = resources
+            .entry(key)
+            .or_insert_with(|| DescribeAclsResource {
+                resource_type: acl.resource_type as i8,
+                resource_name: acl.resource.as_str().into(),
+                pattern_type: acl.pattern_type as i8,
+                acls: Vec::new(),
+            });
         resource.acls.push(AclDescription {
             principal: principal(acl),
             host: acl.host.as_str().into(),

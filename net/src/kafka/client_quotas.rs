@@ -8,13 +8,15 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::limits::QUOTA_MAX;
 use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
 use corelog_wire::{
-    DescribeClientQuotasRequest, QuotaAlteration, QuotaEntity, QuotaEntry, QuotaOperation, QuotaValue, WireString,
+    DescribeClientQuotasRequest, QuotaAlteration, QuotaEntity, QuotaEntry, QuotaOperation,
+    QuotaValue, WireString,
 };
 
 use super::invalid_request;
 
 /// Explains the mapping in error messages.
-pub const ENTITY_HINT: &str = "quotas belong to tenants; use --entity-type users --entity-name TENANT";
+pub const ENTITY_HINT: &str =
+    "quotas belong to tenants; use --entity-type users --entity-name TENANT";
 
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
@@ -46,15 +48,24 @@ pub fn check_filter(request: &DescribeClientQuotasRequest) -> Result<(), Detaile
         }
         if ![USER, CLIENT_ID, IP].contains(&entity_type) {
             let detail = format!("unknown entity type `{entity_type:.64}`: {ENTITY_HINT}");
-            return Err(DetailedRejection::new(Rejection::UnsupportedVersion, detail));
+            return Err(DetailedRejection::new(
+                Rejection::UnsupportedVersion,
+                detail,
+            ));
         }
         match (component.match_type, &component.match_name) {
             (MATCH_EXACT, Some(_)) | (MATCH_DEFAULT | MATCH_ANY, None) => types.push(entity_type),
-            _ => return Err(invalid_request("the match type must be 0 with a name, or 1 or 2 without a name")),
+            _ => {
+                return Err(invalid_request(
+                    "the match type must be 0 with a name, or 1 or 2 without a name",
+                ));
+            }
         }
     }
     if types.contains(&IP) && types.len() > 1 {
-        return Err(invalid_request("entity type ip cannot be combined with another"));
+        return Err(invalid_request(
+            "entity type ip cannot be combined with another",
+        ));
     }
     Ok(())
 }
@@ -91,7 +102,9 @@ pub fn alteration(entry: &QuotaAlteration) -> Result<(&str, TenantPatch), Detail
         _ => None,
     };
     let tenant = tenant.ok_or_else(|| {
-        invalid_request(format!("default, client id and IP quotas are not supported: {ENTITY_HINT}"))
+        invalid_request(format!(
+            "default, client id and IP quotas are not supported: {ENTITY_HINT}"
+        ))
     })?;
     let mut patch = TenantPatch::default();
     for operation in &entry.ops {
@@ -115,7 +128,9 @@ fn limit(operation: &QuotaOperation) -> Result<Option<u64>, DetailedRejection> {
     let value = f64::from_bits(operation.value_bits.cast_unsigned());
     if !(0.0..=QUOTA_MAX as f64).contains(&value) || value.fract() != 0.0 {
         let key = &operation.key;
-        return Err(invalid_request(format!("{key} must be a whole number from 0 to {QUOTA_MAX}, got {value:?}")));
+        return Err(invalid_request(format!(
+            "{key} must be a whole number from 0 to {QUOTA_MAX}, got {value:?}"
+        )));
     }
     Ok(Some(value as u64))
 }

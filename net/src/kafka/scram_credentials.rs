@@ -22,7 +22,10 @@ pub fn describe_response(
     users: &Result<Vec<UserDescription>, DetailedRejection>,
 ) -> DescribeUserScramCredentialsResponse {
     let (error_code, error_message) = error_code_and_message(users);
-    let visible = users.iter().flatten().filter(|user| !user.credentials.is_empty());
+    let visible = users
+        .iter()
+        .flatten()
+        .filter(|user| !user.credentials.is_empty());
     let visible: BTreeMap<_, _> = visible.map(|user| (user.name.as_str(), user)).collect();
     let requested = request.users.as_deref().unwrap_or_default();
     let mut results = Vec::new();
@@ -38,12 +41,23 @@ pub fn describe_response(
         };
         results.push(match visible.get(user.name.as_str()) {
             _ if users.is_err() => failure(error_code, "the request was rejected"),
-            _ if unique.is_err() => failure(ErrorCode::DUPLICATE_RESOURCE, "the request lists the user twice"),
-            None => failure(ErrorCode::RESOURCE_NOT_FOUND, "the user has no SCRAM credentials"),
+            _ if unique.is_err() => failure(
+                ErrorCode::DUPLICATE_RESOURCE,
+                "the request lists the user twice",
+            ),
+            None => failure(
+                ErrorCode::RESOURCE_NOT_FOUND,
+                "the user has no SCRAM credentials",
+            ),
             Some(user) => description(user),
         });
     }
-    DescribeUserScramCredentialsResponse { error_code, error_message, results, ..Default::default() }
+    DescribeUserScramCredentialsResponse {
+        error_code,
+        error_message,
+        results,
+        ..Default::default()
+    }
 }
 
 fn description(user: &UserDescription) -> DescribeUserScramCredentialsResult {
@@ -66,10 +80,16 @@ pub struct Alteration<'a> {
 }
 
 /// Groups the entries of a request by user name.
-pub fn alterations(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&WireString, Alteration<'_>> {
+pub fn alterations(
+    request: &AlterUserScramCredentialsRequest,
+) -> BTreeMap<&WireString, Alteration<'_>> {
     let mut users: BTreeMap<_, Alteration<'_>> = BTreeMap::new();
     for entry in &request.deletions {
-        users.entry(&entry.name).or_default().deletions.push(entry.mechanism);
+        users
+            .entry(&entry.name)
+            .or_default()
+            .deletions
+            .push(entry.mechanism);
     }
     for entry in &request.upsertions {
         users.entry(&entry.name).or_default().upsertions.push(entry);
@@ -84,13 +104,17 @@ impl Alteration<'_> {
     /// UNACCEPTABLE_CREDENTIAL, UNSUPPORTED_SASL_MECHANISM or DUPLICATE_RESOURCE.
     pub fn patch(&self, user: &str) -> Result<UserPatch, DetailedRejection> {
         if user.is_empty() {
-            return Err(DetailedRejection::new(Rejection::UnacceptableCredential, "the user name is empty"));
+            return Err(DetailedRejection::new(
+                Rejection::UnacceptableCredential,
+                "the user name is empty",
+            ));
         }
         let is_mixed = !self.deletions.is_empty() && !self.upsertions.is_empty();
         let mut seen = Vec::new();
         let mut unique_mechanism = |code| {
             if is_mixed || seen.contains(&code) {
-                let detail = "a request may either set or delete a user's credentials, once per mechanism";
+                let detail =
+                    "a request may either set or delete a user's credentials, once per mechanism";
                 // This rejection has the code DUPLICATE_RESOURCE.
                 return Err(DetailedRejection::new(Rejection::UserAlreadyExists, detail));
             }
@@ -104,8 +128,11 @@ impl Alteration<'_> {
         for entry in &self.upsertions {
             let mechanism = unique_mechanism(entry.mechanism)?;
             let iterations = entry.iterations.cast_unsigned();
-            let credential = password::from_salted(mechanism, &entry.salted_password, &entry.salt, iterations);
-            patch.set_credentials.push(credential.ok_or_else(|| unacceptable(entry))?);
+            let credential =
+                password::from_salted(mechanism, &entry.salted_password, &entry.salt, iterations);
+            patch
+                .set_credentials
+                .push(credential.ok_or_else(|| unacceptable(entry))?);
         }
         Ok(patch)
     }
@@ -123,7 +150,9 @@ fn unacceptable(entry: &ScramCredentialUpsertion) -> DetailedRejection {
     let detail = format!(
         "a credential needs {SCRAM_ITERATIONS:?} iterations (got {}), {SALT_BYTES:?} bytes of salt \
          (got {}) and a salted password as long as the hash (got {} bytes)",
-        entry.iterations, entry.salt.len(), entry.salted_password.len()
+        entry.iterations,
+        entry.salt.len(),
+        entry.salted_password.len()
     );
     DetailedRejection::new(Rejection::UnacceptableCredential, detail)
 }

@@ -139,8 +139,8 @@ async fn read_request(
         );
         // Boxing keeps the state of this rare case out of every request's future.
         Box::pin(exchange.authenticate(bytes)).await?;
-shard.counters.increment(Counter::Reauthentication);
-return Ok(());
+        shard.counters.increment(Counter::Reauthentication);
+        return Ok(());
     }
     if session.user().is_none() {
         shard.counters.increment(Counter::AnonymousRequest);

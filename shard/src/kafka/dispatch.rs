@@ -6,9 +6,8 @@
 
 use bytes::Bytes;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits,
-    FindCoordinatorRequest, Message, MetadataRequest, Reader, Request,
-    WireString,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, FindCoordinatorRequest, Message,
+    MetadataRequest, Reader, Request, WireString,
 };
 
 use super::call::{Call, Disconnect, Pending};
@@ -101,7 +100,9 @@ pub(super) async fn handle_request(
         ApiKey::DeleteAcls => deferred(call, body, tenants::delete_acls)?,
         ApiKey::DescribeClientQuotas => deferred(call, body, tenants::describe_quotas)?,
         ApiKey::AlterClientQuotas => deferred(call, body, tenants::alter_quotas)?,
-        ApiKey::DescribeUserScramCredentials => deferred(call, body, tenants::describe_credentials)?,
+        ApiKey::DescribeUserScramCredentials => {
+            deferred(call, body, tenants::describe_credentials)?
+        }
         ApiKey::AlterUserScramCredentials => deferred(call, body, tenants::alter_credentials)?,
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
             // The connection handles SaslHandshake and the exchange that follows it.

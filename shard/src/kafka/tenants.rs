@@ -6,7 +6,9 @@
 use corelog_engine::admission::{Action, TenantAccess};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
-use corelog_net::kafka::{acls, client_quotas, error_code_and_message, reject_duplicates, scram_credentials};
+use corelog_net::kafka::{
+    acls, client_quotas, error_code_and_message, reject_duplicates, scram_credentials,
+};
 use corelog_wire::{
     AclCreationResult, AlterClientQuotasRequest, AlterClientQuotasResponse,
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
@@ -36,7 +38,10 @@ fn admit(call: &Call, action: Action<'_>, entries: usize) -> Result<(), Detailed
 }
 
 /// DescribeAcls: the matching ACLs of the client's tenant.
-pub(super) async fn describe_acls(call: &Call, request: DescribeAclsRequest) -> DescribeAclsResponse {
+pub(super) async fn describe_acls(
+    call: &Call,
+    request: DescribeAclsRequest,
+) -> DescribeAclsResponse {
     let admitted = admit(call, own_tenant(call, TenantAccess::DescribeAcls), 1);
     let outcome = admitted.and_then(|()| match acls::describe_filter(request)? {
         Some(filter) => call.service.acls(None, &filter),
@@ -48,25 +53,44 @@ pub(super) async fn describe_acls(call: &Call, request: DescribeAclsRequest) -> 
 /// CreateAcls: creates the valid ACLs in one metadata change.
 pub(super) async fn create_acls(call: &Call, request: CreateAclsRequest) -> CreateAclsResponse {
     let entries = request.creations.iter();
-    let admitted = admit(call, own_tenant(call, TenantAccess::AlterAcls), entries.len());
-    let parsed: Vec<_> = entries.map(|entry| admitted.clone().and_then(|()| acls::creation(entry))).collect();
+    let admitted = admit(
+        call,
+        own_tenant(call, TenantAccess::AlterAcls),
+        entries.len(),
+    );
+    let parsed: Vec<_> = entries
+        .map(|entry| admitted.clone().and_then(|()| acls::creation(entry)))
+        .collect();
     let valid: Vec<_> = parsed.iter().flatten().cloned().collect();
     let created = match valid.is_empty() {
         true => Ok(()),
         false => call.service.create_acls(None, valid).await,
     };
     let results = parsed.into_iter().map(|acl| {
-        let (error_code, error_message) = error_code_and_message(&acl.and_then(|_| created.clone()));
-        AclCreationResult { error_code, error_message }
+        let (error_code, error_message) =
+            error_code_and_message(&acl.and_then(|_| created.clone()));
+        AclCreationResult {
+            error_code,
+            error_message,
+        }
     });
-    CreateAclsResponse { results: results.collect(), ..Default::default() }
+    CreateAclsResponse {
+        results: results.collect(),
+        ..Default::default()
+    }
 }
 
 /// DeleteAcls: deletes the matches of all valid filters.
 pub(super) async fn delete_acls(call: &Call, request: DeleteAclsRequest) -> DeleteAclsResponse {
     let entries = request.filters.iter();
-    let admitted = admit(call, own_tenant(call, TenantAccess::AlterAcls), entries.len());
-    let parsed: Vec<_> = entries.map(|entry| admitted.clone().and_then(|()| acls::filter(entry))).collect();
+    let admitted = admit(
+        call,
+        own_tenant(call, TenantAccess::AlterAcls),
+        entries.len(),
+    );
+    let parsed: Vec<_> = entries
+        .map(|entry| admitted.clone().and_then(|()| acls::filter(entry)))
+        .collect();
     let valid: Vec<_> = parsed.iter().flatten().flatten().cloned().collect();
     let deleted = match valid.is_empty() {
         true => Ok(Vec::new()),
@@ -80,18 +104,31 @@ pub(super) async fn delete_acls(call: &Call, request: DeleteAclsRequest) -> Dele
             (Some(_), Err(error)) => Err(error.clone()),
         }))
     });
-    DeleteAclsResponse { filter_results: results.collect(), ..Default::default() }
+    DeleteAclsResponse {
+        filter_results: results.collect(),
+        ..Default::default()
+    }
 }
 
 /// DescribeUserScramCredentials: the users of the client's tenant, or all users for an operator.
-pub(super) async fn describe_credentials(call: &Call, request: DescribeUserScramCredentialsRequest) -> DescribeUserScramCredentialsResponse {
+pub(super) async fn describe_credentials(
+    call: &Call,
+    request: DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
     scram_credentials::describe_response(&request, &call.service.users())
 }
 
 /// AlterUserScramCredentials. An unknown user is created in the client's tenant.
-pub(super) async fn alter_credentials(call: &Call, request: AlterUserScramCredentialsRequest) -> AlterUserScramCredentialsResponse {
+pub(super) async fn alter_credentials(
+    call: &Call,
+    request: AlterUserScramCredentialsRequest,
+) -> AlterUserScramCredentialsResponse {
     let users = scram_credentials::alterations(&request);
-    let admitted = admit(call, own_tenant(call, TenantAccess::AlterUsers), users.len());
+    let admitted = admit(
+        call,
+        own_tenant(call, TenantAccess::AlterUsers),
+        users.len(),
+    );
     let mut response = AlterUserScramCredentialsResponse::default();
     for (user, alteration) in users {
         let outcome = match admitted.clone().and_then(|()| alteration.patch(user)) {
@@ -99,15 +136,25 @@ pub(super) async fn alter_credentials(call: &Call, request: AlterUserScramCreden
             Err(error) => Err(error),
         };
         let (error_code, error_message) = error_code_and_message(&outcome);
-        response.results.push(AlterUserScramCredentialsResult { user: user.clone(), error_code, error_message });
+        response.results.push(AlterUserScramCredentialsResult {
+            user: user.clone(),
+            error_code,
+            error_message,
+        });
     }
     response
 }
 
 /// DescribeClientQuotas: the quotas of the client's tenant, or of all tenants for an operator.
-pub(super) async fn describe_quotas(call: &Call, request: DescribeClientQuotasRequest) -> DescribeClientQuotasResponse {
-    let entries = call.service.tenants(|tenant| client_quotas::entry(&request, tenant));
-    let entries = entries.and_then(|entries| client_quotas::check_filter(&request).map(|()| entries));
+pub(super) async fn describe_quotas(
+    call: &Call,
+    request: DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    let entries = call
+        .service
+        .tenants(|tenant| client_quotas::entry(&request, tenant));
+    let entries =
+        entries.and_then(|entries| client_quotas::check_filter(&request).map(|()| entries));
     let (error_code, error_message) = error_code_and_message(&entries);
     DescribeClientQuotasResponse {
         error_code,
@@ -118,23 +165,41 @@ pub(super) async fn describe_quotas(call: &Call, request: DescribeClientQuotasRe
 }
 
 /// AlterClientQuotas: one metadata change per tenant.
-pub(super) async fn alter_quotas(call: &Call, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
+pub(super) async fn alter_quotas(
+    call: &Call,
+    request: AlterClientQuotasRequest,
+) -> AlterClientQuotasResponse {
     let admitted = admit(call, Action::AlterTenants, request.entries.len());
     let entries = reject_duplicates(&request.entries, |entry| {
-        Vec::from_iter(entry.entity.iter().map(|it| (&it.entity_type, &it.entity_name)))
+        Vec::from_iter(
+            entry
+                .entity
+                .iter()
+                .map(|it| (&it.entity_type, &it.entity_name)),
+        )
     });
     let mut response = AlterClientQuotasResponse::default();
     for (entry, unique) in entries {
         let checked = admitted.clone().and(unique);
         let mut outcome = match checked.and_then(|()| client_quotas::alteration(entry)) {
-            Ok((tenant, patch)) => call.service.alter_tenant(tenant, patch, request.validate_only).await,
+            Ok((tenant, patch)) => {
+                call.service
+                    .alter_tenant(tenant, patch, request.validate_only)
+                    .await
+            }
             Err(error) => Err(error),
         };
-        if let Err(error) = &mut outcome && error.rejection == Rejection::UnknownTenant {
+        if let Err(error) = &mut outcome
+            && error.rejection == Rejection::UnknownTenant
+        {
             error.detail = format!("{}: {}", error.detail, client_quotas::ENTITY_HINT);
         }
         let (error_code, error_message) = error_code_and_message(&outcome);
-        response.entries.push(QuotaAlterationResult { error_code, error_message, entity: entry.entity.clone() });
+        response.entries.push(QuotaAlterationResult {
+            error_code,
+            error_message,
+            entity: entry.entity.clone(),
+        });
     }
     response
 }

@@ -1,5 +1,6 @@
 import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.BufferedReader;
+import java.io.FileReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.time.Duration;
@@ -35,7 +36,7 @@ import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Test driver for the Apache Kafka Java client. See {@code docs/KAFKA.md} for the shared command-line interface. */
+/** Test driver for the Apache Kafka Java client. See {@code docs/kafka.md} for the shared command-line interface. */
 public final class JavaClient {
     private static final ObjectMapper JSON = new ObjectMapper();
 
@@ -49,13 +50,19 @@ public final class JavaClient {
     public static void main(String[] arguments) throws Exception {
         Properties properties = new Properties();
         properties.put("bootstrap.servers", arguments[1]);
+        var security = JSON.readTree(System.getenv().getOrDefault("CORELOG_SECURITY", "{}"));
+        if (security.has("properties_file")) {
+            try (var file = new FileReader(security.get("properties_file").asText())) {
+                properties.load(file);
+            }
+        }
         switch (arguments[0]) {
             case "produce" -> {
                 for (String codec : arguments[4].split(",")) {
                     int count = Integer.parseInt(arguments[5]);
                     produce(properties, arguments[2], arguments[3], codec, count, Long.parseLong(arguments[6]));
                 }
-                emit("answer", null);
+                emit("response", null);
             }
             case "consume" -> consume(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
             case "probe" -> probe(properties, arguments[2], Integer.parseInt(arguments[3]));
@@ -105,7 +112,7 @@ public final class JavaClient {
                 for (var acknowledgement : sent) {
                     acknowledgement.get();
                 }
-                emit("answer", null);
+                emit("response", null);
                 Thread.sleep(10);
             }
         }
@@ -268,7 +275,7 @@ public final class JavaClient {
             for (String line = lines.readLine(); line != null; line = lines.readLine()) {
                 String[] words = line.split(" ");
                 try {
-                    emit("answer", calls.get(words[0]).execute(words));
+                    emit("response", calls.get(words[0]).execute(words));
                 } catch (ExecutionException error) {
                     if (!(error.getCause() instanceof ApiException brokerError)) {
                         throw error;

@@ -1,4 +1,4 @@
-// Test driver for kafkajs with the usual codec plugins. See `docs/KAFKA.md` for the shared command-line interface.
+// Test driver for kafkajs with the usual codec plugins. See `docs/kafka.md` for the shared command-line interface.
 'use strict'
 
 const readline = require('readline')
@@ -56,7 +56,7 @@ async function produce(kafka, topic, prefix, codecs, count, pauseMs) {
     await send([record(`${prefix}-${codec}`, null)])
   }
   await producer.disconnect()
-  emit({ answer: null })
+  emit({ response: null })
 }
 
 async function consume(kafka, topic, group, fromMs) {
@@ -170,7 +170,7 @@ async function administer(kafka) {
     const [call, ...words] = line.split(' ')
     try {
       const response = await calls[call](...words)
-      emit(response && response.error ? response : { answer: response === undefined ? null : response })
+      emit(response && response.error ? response : { response: response === undefined ? null : response })
     } catch (error) {
       emit({ error: codeOf(error) })
     }

@@ -159,7 +159,7 @@ async def administer(brokers):
     loop = asyncio.get_running_loop()
     while words := (await loop.run_in_executor(None, sys.stdin.readline)).split():
         try:
-            line.emit({"answer": await calls[words[0]](*words[1:])})
+            line.emit({"response": await calls[words[0]](*words[1:])})
         except BrokerResponseError as error:
             line.emit_error(error, error.errno)
     await client.close()

@@ -1,6 +1,8 @@
 """Test driver for confluent-kafka, which wraps librdkafka."""
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupState, KafkaException, Producer, TopicPartition
+import time
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupState, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
 import line
@@ -9,9 +11,21 @@ import line
 REBALANCING = {22, 25, 27}
 
 
+def connection(brokers):
+    def on_error(error):
+        # librdkafka reports a failed login to this callback and reconnects.
+        if error.code() == KafkaError._AUTHENTICATION:
+            raise KafkaException(error)
+
+    settings = {"bootstrap.servers": brokers, "error_cb": on_error, **line.LIBRDKAFKA_SECURITY}
+    if "token_file" in line.SECURITY:
+        settings["oauth_cb"] = lambda _: (line.token(), time.time() + line.TIMEOUT_S)
+    return settings
+
+
 def produce(brokers, topic, codec, records, pause_s):
     producer = Producer({
-        "bootstrap.servers": brokers,
+        **connection(brokers),
         "compression.type": codec,
         "enable.idempotence": True,
         "partitioner": "murmur2_random",
@@ -31,7 +45,7 @@ def produce(brokers, topic, codec, records, pause_s):
 
 
 def probe(brokers, topic, partitions):
-    producer = Producer({"bootstrap.servers": brokers})
+    producer = Producer(connection(brokers))
     while True:
         errors = []
         for partition in range(partitions):
@@ -39,13 +53,13 @@ def probe(brokers, topic, partitions):
         while len(errors) < partitions:
             producer.poll(0.01)
         assert not any(errors), errors
-        line.emit({"answer": None})
+        line.emit({"response": None})
         producer.poll(0.01)
 
 
 def consume(brokers, topic, group, from_ms):
     consumer = Consumer({
-        "bootstrap.servers": brokers,
+        **connection(brokers),
         "group.id": group or "none",
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
@@ -83,7 +97,7 @@ def consume(brokers, topic, group, from_ms):
 
 
 def admin(brokers):
-    client = AdminClient({"bootstrap.servers": brokers})
+    client = AdminClient(connection(brokers))
 
     def result(futures):
         (future,) = futures.values()
@@ -104,16 +118,16 @@ def admin(brokers):
 
     # The admin client never refreshes its cached group coordinator, so use a new client.
     def describe_group(group):
-        client = AdminClient({"bootstrap.servers": brokers})
+        client = AdminClient(connection(brokers))
         described = result(client.describe_consumer_groups([group]))
         return len(described.members) if described.state != ConsumerGroupState.DEAD else None
 
     def delete_group(group):
-        client = AdminClient({"bootstrap.servers": brokers})
+        client = AdminClient(connection(brokers))
         result(client.delete_consumer_groups([group]))
 
     def offsets(topic, time_ms):
-        consumer = Consumer({"bootstrap.servers": brokers, "group.id": "none"})
+        consumer = Consumer({**connection(brokers), "group.id": "none"})
         partitions = consumer.list_topics(topic, line.TIMEOUT_S).topics[topic].partitions
         wanted = [TopicPartition(topic, number, int(time_ms)) for number in sorted(partitions)]
         found = consumer.offsets_for_times(wanted, line.TIMEOUT_S)
@@ -137,7 +151,7 @@ def admin(brokers):
 
     def publish(topic, length):
         outcomes = []
-        producer = Producer({"bootstrap.servers": brokers})
+        producer = Producer(connection(brokers))
         producer.produce(topic, value=b"x" * int(length), on_delivery=lambda error, _: outcomes.append(error))
         assert producer.flush(line.TIMEOUT_S) == 0
         if outcomes[0] is not None:
@@ -152,7 +166,7 @@ def admin(brokers):
 
     for call, *words in line.read_commands():
         try:
-            line.emit({"answer": calls[call](*words)})
+            line.emit({"response": calls[call](*words)})
         except KafkaException as error:
             line.emit_error(error, error.args[0].code())
 

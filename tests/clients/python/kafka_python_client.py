@@ -5,13 +5,27 @@ import time
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition, errors
 from kafka.admin import ConfigResource, NewTopic
 from kafka.errors import BrokerResponseError, CommitFailedError, RebalanceInProgressError
+from kafka.net.sasl.oauth import AbstractTokenProvider
 
 import line
 
 
+class TokenProvider(AbstractTokenProvider):
+    def token(self):
+        return line.token()
+
+
+def connection(brokers):
+    security = line.security_settings(
+        protocol="security_protocol", ca_file="ssl_cafile", certificate_file="ssl_certfile", key_file="ssl_keyfile",
+        mechanism="sasl_mechanism", user="sasl_plain_username", password="sasl_plain_password",
+    )
+    return {"bootstrap_servers": brokers.split(","), "sasl_oauth_token_provider": TokenProvider(), **security}
+
+
 def produce(brokers, topic, codec, records, pause_s):
     producer = KafkaProducer(
-        bootstrap_servers=brokers.split(","),
+        **connection(brokers),
         compression_type=None if codec == "none" else codec,
         enable_idempotence=True,
         linger_ms=50,
@@ -38,7 +52,7 @@ class Listener(ConsumerRebalanceListener):
 
 def consume(brokers, topic, group, from_ms):
     consumer = KafkaConsumer(
-        bootstrap_servers=brokers.split(","),
+        **connection(brokers),
         group_id=group,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
@@ -74,7 +88,7 @@ def consume(brokers, topic, group, from_ms):
 
 
 def admin(brokers):
-    client = KafkaAdminClient(bootstrap_servers=brokers.split(","))
+    client = KafkaAdminClient(**connection(brokers))
 
     def create(topic, partitions, *configs):
         configs = dict(item.split("=") for item in configs)
@@ -88,20 +102,20 @@ def admin(brokers):
 
     # The admin client never refreshes its cached group coordinator, so use a new client.
     def describe_group(group):
-        client = KafkaAdminClient(bootstrap_servers=brokers.split(","))
+        client = KafkaAdminClient(**connection(brokers))
         described = client.describe_groups([group])[group]
         client.close()
         return None if described["group_state"] == "Dead" else len(described["members"])
 
     def delete_group(group):
-        client = KafkaAdminClient(bootstrap_servers=brokers.split(","))
+        client = KafkaAdminClient(**connection(brokers))
         name = client.delete_groups([group])[group]
         client.close()
         if name != "OK":
             raise getattr(errors, name)
 
     def offsets(topic, time_ms):
-        consumer = KafkaConsumer(bootstrap_servers=brokers.split(","))
+        consumer = KafkaConsumer(**connection(brokers))
         partitions = [TopicPartition(topic, number) for number in sorted(consumer.partitions_for_topic(topic))]
         result = consumer.offsets_for_times({item: int(time_ms) for item in partitions})
         consumer.close()
@@ -126,7 +140,7 @@ def admin(brokers):
         return described["topic"][topic][name]["value"]
 
     def publish(topic, length):
-        producer = KafkaProducer(bootstrap_servers=brokers.split(","))
+        producer = KafkaProducer(**connection(brokers))
         try:
             producer.send(topic, b"x" * int(length)).get(line.TIMEOUT_S)
         finally:
@@ -140,7 +154,7 @@ def admin(brokers):
     }
     for call, *words in line.read_commands():
         try:
-            line.emit({"answer": calls[call](*words)})
+            line.emit({"response": calls[call](*words)})
         except BrokerResponseError as error:
             line.emit_error(error, error.errno)
     client.close()

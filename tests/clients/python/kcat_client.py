@@ -8,12 +8,13 @@ import time
 
 import line
 
+KCAT = ["kcat", *(f"-X{name}={value}" for name, value in line.LIBRDKAFKA_SECURITY.items())]
 LIBRDKAFKA = ["-X", "partitioner=murmur2_random", "-X", "enable.idempotence=true", "-X", "linger.ms=50"]
 
 
 def produce(brokers, topic, codec, records, pause_s):
     kcat = subprocess.Popen(
-        ["kcat", "-P", "-b", brokers, "-t", topic, "-K", "\t", "-Z", "-z", codec, "-H", f"codec={codec}", *LIBRDKAFKA],
+        [*KCAT, "-P", "-b", brokers, "-t", topic, "-K", "\t", "-Z", "-z", codec, "-H", f"codec={codec}", *LIBRDKAFKA],
         stdin=subprocess.PIPE, text=True,
     )
     for key, value in records:
@@ -29,7 +30,7 @@ def consume(brokers, topic, group, from_ms):
     group_args = ["auto.offset.reset=earliest", "session.timeout.ms=10000", "heartbeat.interval.ms=500"]
     group_args = [word for setting in group_args for word in ("-X", setting)]
     mode_args = ["-G", group, *group_args, topic] if group else ["-C", "-t", topic, "-o", f"s@{from_ms}" if from_ms else "beginning"]
-    kcat = subprocess.Popen(["kcat", "-b", brokers, "-J", "-u", *mode_args], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    kcat = subprocess.Popen([*KCAT, "-b", brokers, "-J", "-u", *mode_args], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
     def report_assignments():
         for text in kcat.stderr:
@@ -61,18 +62,18 @@ def consume(brokers, topic, group, from_ms):
 
 def admin(brokers):
     def offsets(topic, time_ms):
-        described = subprocess.run(["kcat", "-L", "-J", "-b", brokers, "-t", topic], stdout=subprocess.PIPE, check=True)
+        described = subprocess.run([*KCAT, "-L", "-J", "-b", brokers, "-t", topic], stdout=subprocess.PIPE, check=True)
         partitions = json.loads(described.stdout)["topics"][0]["partitions"]
         result = []
         for number in sorted(item["partition"] for item in partitions):
-            command = ["kcat", "-Q", "-b", brokers, "-t", f"{topic}:{number}:{time_ms}"]
+            command = [*KCAT, "-Q", "-b", brokers, "-t", f"{topic}:{number}:{time_ms}"]
             output = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
             offset = int(output.split()[-1])
             result.append(offset if offset >= 0 else None)
         return result
 
     for _, *words in line.read_commands():
-        line.emit({"answer": offsets(*words)})
+        line.emit({"response": offsets(*words)})
 
 
 line.run(produce, consume, admin)

@@ -1,10 +1,28 @@
-"""The shared command-line interface of the test drivers, for Python clients. See `docs/KAFKA.md`."""
+"""The shared command-line interface of the test drivers, for Python clients. See `docs/kafka.md`."""
 
 import json
+import os
 import sys
 import threading
 
 TIMEOUT_S = 60
+SECURITY = json.loads(os.environ.get("CORELOG_SECURITY", "{}"))
+
+
+def security_settings(**names):
+    """Returns the security settings under the names of a client library."""
+    return {name: SECURITY[key] for key, name in names.items() if key in SECURITY}
+
+
+LIBRDKAFKA_SECURITY = security_settings(
+    protocol="security.protocol", ca_file="ssl.ca.location", certificate_file="ssl.certificate.location",
+    key_file="ssl.key.location", mechanism="sasl.mechanism", user="sasl.username", password="sasl.password",
+)
+
+
+def token():
+    with open(SECURITY["token_file"]) as file:
+        return file.read()
 
 
 def emit(response):
@@ -54,7 +72,7 @@ def run(produce, consume, admin, probe=None):
         topic, prefix, codecs, count, pause_ms = arguments
         for codec in codecs.split(","):
             produce(brokers, topic, codec, records(prefix, codec, int(count)), int(pause_ms) / 1000)
-        emit({"answer": None})
+        emit({"response": None})
     elif command == "consume":
         topic, group, from_ms = arguments
         consume(brokers, topic, None if group == "-" else group, int(from_ms))

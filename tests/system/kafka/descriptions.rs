@@ -3,9 +3,9 @@
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::kafka::Connection;
 use corelog_wire::{
-    ApiVersionsRequest, DescribeLogDirsRequest,
-    DescribeProducersRequest, DescribeProducersRequestTopic, DescribeTopicPartitionsRequest,
-    ErrorCode, MetadataRequest, MetadataRequestTopic,
+    ApiVersionsRequest, DescribeLogDirsRequest, DescribeProducersRequest,
+    DescribeProducersRequestTopic, DescribeTopicPartitionsRequest, ErrorCode, MetadataRequest,
+    MetadataRequestTopic,
 };
 
 use super::{Fixture, TOPIC};

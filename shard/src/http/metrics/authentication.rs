@@ -43,8 +43,11 @@ impl Snapshot {
             unlabeled(Counter::AnonymousRequest),
         )?;
         out.counters(
-"corelog_reauthentications", "Sessions renewed on open Kafka connections", unlabeled(Counter::Reauthentication))?;
-out.counters(
+            "corelog_reauthentications",
+            "Sessions renewed on open Kafka connections",
+            unlabeled(Counter::Reauthentication),
+        )?;
+        out.counters(
             "corelog_credential_verifications",
             "Passwords and tokens that were not cached and had to be verified",
             unlabeled(Counter::CredentialVerification),

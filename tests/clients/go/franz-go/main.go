@@ -27,8 +27,8 @@ type franz struct{}
 func main() { line.Run(franz{}) }
 
 func (franz) Produce(brokers []string, topic, codec string, records []line.Record, pause time.Duration) error {
-	client, err := kgo.NewClient(
-		kgo.SeedBrokers(brokers...),
+	client, err := connect(
+		brokers,
 		kgo.DefaultProduceTopic(topic),
 		kgo.ProducerBatchCompression(codecs[codec]),
 		kgo.ProducerLinger(50*time.Millisecond),
@@ -61,7 +61,7 @@ func (franz) Produce(brokers []string, topic, codec string, records []line.Recor
 }
 
 func (franz) Probe(brokers []string, topic string, partitions int32) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	client, err := connect(brokers, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (franz) Probe(brokers []string, topic string, partitions int32) error {
 		if err := client.ProduceSync(context.Background(), records...).FirstErr(); err != nil {
 			return err
 		}
-		line.Emit("answer", nil)
+		line.Emit("response", nil)
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -103,7 +103,6 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 		start = kgo.NewOffset().AfterMilli(fromMs)
 	}
 	options := []kgo.Opt{
-		kgo.SeedBrokers(brokers...),
 		kgo.ConsumeTopics(topic),
 		kgo.ConsumeResetOffset(start),
 		// Newly assigned partitions are not fetched until the in-flight fetch completes.
@@ -127,7 +126,7 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 			kgo.OnPartitionsLost(changed(false)),
 		)
 	}
-	client, err := kgo.NewClient(options...)
+	client, err := connect(brokers, options...)
 	if err != nil {
 		return err
 	}
@@ -174,10 +173,11 @@ func code(err error) int {
 }
 
 func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, error) {
-	client, err := kadm.NewOptClient(kgo.SeedBrokers(brokers...))
+	connection, err := connect(brokers)
 	if err != nil {
 		return nil, nil, err
 	}
+	client := kadm.NewClient(connection)
 	ctx := context.Background()
 	return map[string]line.Call{
 		"create": func(words []string) (any, error) {
@@ -251,7 +251,7 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 		},
 		"publish": func(words []string) (any, error) {
 			// max.message.bytes applies after compression, which franz-go enables by default.
-			producer, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ProducerBatchCompression(kgo.NoCompression()))
+			producer, err := connect(brokers, kgo.ProducerBatchCompression(kgo.NoCompression()))
 			if err != nil {
 				return nil, err
 			}

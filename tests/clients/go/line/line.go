@@ -1,4 +1,4 @@
-// Package line implements the shared command-line interface of the test drivers for Go clients. See docs/KAFKA.md.
+// Package line implements the shared command-line interface of the test drivers for Go clients. See docs/kafka.md.
 package line
 
 import (
@@ -101,7 +101,7 @@ func run(client Client, command string, brokers, words []string) error {
 				return err
 			}
 		}
-		Emit("answer", nil)
+		Emit("response", nil)
 		return nil
 	case "consume":
 		ended := make(chan struct{})
@@ -135,7 +135,7 @@ func administer(client Client, brokers []string) error {
 		response, err := calls[words[0]](words[1:])
 		switch {
 		case err == nil:
-			Emit("answer", response)
+			Emit("response", response)
 		case code(err) == 0:
 			return err
 		default:
