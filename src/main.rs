@@ -6,6 +6,8 @@ mod failure;
 mod logging;
 mod notify;
 mod output;
+mod profile;
+mod secret;
 mod settings;
 mod signals;
 mod table;
@@ -53,6 +55,20 @@ enum Command {
     /// Show cluster status and manage brokers, replicas and leaders.
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
+    /// Create, list, describe, alter and delete tenants.
+    #[command(subcommand)]
+    Tenant(command::tenant::TenantCommand),
+    /// Manage users, their roles and their passwords.
+    #[command(subcommand)]
+    User(command::user::UserCommand),
+    /// Create, list and delete access rules.
+    #[command(subcommand)]
+    Acl(command::acl::AclCommand),
+    /// Set, remove and show the quotas of a tenant.
+    #[command(subcommand)]
+    Quota(command::quota::QuotaCommand),
+    /// Show the user, role and tenant of the configured credentials.
+    Whoami(command::http_client::ConnectionArguments),
     /// Read segment files without a broker.
     #[command(subcommand)]
     Log(command::log::LogCommand),
@@ -86,6 +102,11 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Consume(arguments) => command::consume::run(&arguments, output),
         Command::Group(command) => command::group::run(&command, output),
         Command::Cluster(command) => command::cluster::run(&command, output),
+        Command::Tenant(command) => command::tenant::run(&command, output),
+        Command::User(command) => command::user::run(&command, output),
+        Command::Acl(command) => command::acl::run(&command, output),
+        Command::Quota(command) => command::quota::run(&command, output),
+        Command::Whoami(connection) => command::user::whoami(&connection, output),
         Command::Log(command) => command::log::run(&command, output),
         Command::Bench(command) => command::bench::run(&command, output),
         Command::Tune(command) => command::tune::run(&command, output),

@@ -4,6 +4,7 @@ use std::fmt;
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, presets};
+use serde_json::Value;
 
 /// Spaces between columns.
 const GAP: u16 = 2;
@@ -98,6 +99,25 @@ impl Table {
             ..cell(name)
         });
         Self([header].into_iter().chain(rows).map(Vec::from).collect())
+    }
+
+    /// Creates a table with one row per JSON object and one column per field.
+    pub fn of_fields<const COLUMNS: usize>(fields: [&str; COLUMNS], objects: &[Value]) -> Self {
+        let header = fields.map(|field| field.replace('_', " ").to_uppercase());
+        let row = |object: &Value| fields.map(|field| cell(plain_text(&object[field])));
+        Self::new(
+            header.each_ref().map(String::as_str),
+            objects.iter().map(row),
+        )
+    }
+}
+
+fn plain_text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(plain_text).collect::<Vec<_>>().join(","),
+        other => other.to_string(),
     }
 }
 

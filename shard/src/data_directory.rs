@@ -49,6 +49,14 @@ impl DataDirectory {
         path.join(IDENTITY_NAME).exists()
     }
 
+    /// Checks that a broker could open `path`, if it is a data directory.
+    ///
+    /// # Errors
+    /// If it has an unsupported format version or is open in another process.
+    pub fn check_available(path: &Path) -> io::Result<()> {
+        Self::exists(path).then(|| lock(path)).transpose().map(drop)
+    }
+
     /// Whether the identity file is missing. Other I/O errors do not count as removal.
     pub fn is_removed(path: &Path) -> bool {
         let metadata = fs::metadata(path.join(IDENTITY_NAME));

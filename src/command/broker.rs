@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use corelog_bench::CODE_INTERRUPTED;
 use corelog_bench::local_cluster::PORTS_FILE;
+use corelog_shard::data_directory::DataDirectory;
 use corelog_shard::{
-    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, ProcessLimits, TlsMode,
-    VirtualNodeOptions,
+    AuthenticationMode, Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare,
+    ProcessLimits, TlsMode, VirtualNodeOptions,
 };
 use rustix::process::Signal;
 use serde::Serialize;
 
+use super::dev_security::{DevSecurity, reject_secured};
 use super::zones;
 use crate::failure::Failure;
 use crate::notify;
@@ -22,6 +24,10 @@ use crate::settings::reference::{ReferenceFormat, reference};
 use crate::settings::{SettingFlags, Settings};
 use crate::signals::stop_on_signal;
 
+/// The default Kafka port of `dev`.
+pub const KAFKA_PORT: u16 = 9092;
+/// The default HTTP port of `dev`.
+pub const HTTP_PORT: u16 = 8080;
 /// Interval between checks for failed broker threads and signals.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between checks for completed startup.
@@ -42,12 +48,18 @@ pub struct DevArguments {
     /// Cores per broker; 0 uses all available CPUs, or one core per broker with multiple zones.
     #[arg(long, default_value_t = 0)]
     pub cores: usize,
-    /// Kafka port on 127.0.0.1; 0 picks a free port. Additional zones use consecutive ports.
-    #[arg(long, default_value_t = 9092)]
-    pub kafka_port: u16,
-    /// HTTP port on 127.0.0.1; 0 picks a free port. Additional zones use consecutive ports.
-    #[arg(long, default_value_t = 8080)]
-    pub http_port: u16,
+    /// Require TLS and authentication. Writes a CA (ca.pem) and an operator's client profile
+    /// (admin.toml) to the data directory.
+    #[arg(long)]
+    secure: bool,
+    /// Kafka port on 127.0.0.1, by default 9092; 0 picks a free port. Additional zones use
+    /// consecutive ports.
+    #[arg(long)]
+    pub kafka_port: Option<u16>,
+    /// HTTP port on 127.0.0.1, by default 8080; 0 picks a free port. Additional zones use
+    /// consecutive ports.
+    #[arg(long)]
+    pub http_port: Option<u16>,
     /// First inter-broker port on 127.0.0.1, with multiple zones; 0 picks free ports. Each zone
     /// reserves 19 ports, plus one for each core above 16.
     #[arg(long, default_value_t = 0)]
@@ -71,6 +83,16 @@ pub struct DevArguments {
 }
 
 impl DevArguments {
+    /// Prepares the files for `--secure`. Without that flag, rejects a secured directory.
+    pub(super) fn security(&self) -> Result<Option<DevSecurity>, Failure> {
+        if !self.secure {
+            return reject_secured(&self.data_dir, "pass --secure").map(|()| None);
+        }
+        DataDirectory::check_available(&self.data_dir)
+            .map_err(|error| Failure::io("failed to open the data directory", &error))?;
+        DevSecurity::open(&self.data_dir).map(Some)
+    }
+
     /// The virtual node listener of the broker at `index`, if enabled.
     pub fn nodes(&self, index: u16) -> Option<VirtualNodeOptions> {
         let port = self.virtual_nodes_port + index * self.virtual_nodes;
@@ -115,7 +137,7 @@ fn parse_machine_share(text: &str) -> Result<MachineShare, String> {
 
 /// The summary printed once the broker is listening.
 #[derive(Debug, Serialize)]
-struct StartupInfo {
+struct StartupInfo<'a> {
     broker: u32,
     kafka: String,
     http: String,
@@ -123,6 +145,8 @@ struct StartupInfo {
     cores: usize,
     durability: &'static str,
     pid: u32,
+    #[serde(flatten)]
+    security: Option<&'a DevSecurity>,
 }
 
 /// Sends SIGTERM to this process when standard input closes.
@@ -145,25 +169,32 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             arguments.data_dir.display()
         )));
     }
+    let security = arguments.security()?;
     let flags = SettingFlags {
         calibration_file: arguments.calibration_file.clone(),
-        ..SettingFlags::default()
+        ..security
+            .as_ref()
+            .map(DevSecurity::settings)
+            .unwrap_or_default()
     };
     let settings = Settings::load(flags, None)?;
     report_calibrated_settings(&settings, output);
     run(
         BrokerOptions {
             cores: cores(arguments.cores),
-            kafka: ListenerAddress::loopback(arguments.kafka_port),
-            http: ListenerAddress::loopback(arguments.http_port),
+            kafka: ListenerAddress::loopback(arguments.kafka_port.unwrap_or(KAFKA_PORT)),
+            http: ListenerAddress::loopback(arguments.http_port.unwrap_or(HTTP_PORT)),
             nodes: arguments.nodes(0),
             resources: settings.resources(),
             busy_poll_us: settings.busy_poll_us,
             io_limits: settings.io_limits(),
             producer_horizon_ms: settings.producer_horizon_ms,
             io_backend: arguments.io_backend,
+            authentication: settings.authentication_options()?,
+            tls: settings.tls_options(),
             ..BrokerOptions::new(&arguments.data_dir)
         },
+        security.as_ref(),
         output,
     )
 }
@@ -174,6 +205,9 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
         return print_settings(format, output);
     }
     let settings = Settings::load(arguments.flags, arguments.config.as_deref())?;
+    if settings.authentication != AuthenticationMode::Required {
+        reject_secured(&settings.data_dir, "pass --authentication required")?;
+    }
     report_calibrated_settings(&settings, output);
     if arguments.stop_on_stdin_close {
         stop_on_stdin_close();
@@ -201,6 +235,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             zone: settings.zone,
             ..BrokerOptions::new(&settings.data_dir)
         },
+        None,
         output,
     )
 }
@@ -236,7 +271,11 @@ pub fn cores(configured: usize) -> usize {
 }
 
 /// Runs a broker until a signal requests shutdown.
-fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
+fn run(
+    options: BrokerOptions,
+    security: Option<&DevSecurity>,
+    output: &Output,
+) -> Result<(), Failure> {
     let _log_reporter = crate::logging::init()?;
     // Install the handlers first, so that a signal during startup is not lost.
     let stop = stop_on_signal()?;
@@ -273,7 +312,12 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
         cores,
         durability,
         pid: std::process::id(),
+        security,
     };
+    if let Some(security) = security {
+        security.write_client_files(&started.kafka, &started.http)?;
+        security.wait_for_login(&started.http, &stop, output)?;
+    }
     output.result(&started, |started| {
         format!(
             "corelog broker {} is up\n  Kafka       {}\n  HTTP        {scheme}://{}/v1\n  data        {}\n  \
@@ -284,7 +328,7 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
             started.data_dir,
             started.cores,
             started.durability
-        )
+        ) + &security.map(DevSecurity::instructions).unwrap_or_default()
     })?;
     broker
         .notices()

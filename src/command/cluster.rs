@@ -12,11 +12,9 @@ use corelog_shard::data_directory::recovery::RecoveryRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Bootstrap;
-use super::http_client::{HttpAddress, HttpBrokers};
+use super::http_client::{ConnectionArguments, HttpBrokers};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::signals::runtime;
 use crate::table::{Severity, Table, cell, optional_cell};
 
 /// Interval between status requests while a broker is decommissioned.
@@ -64,21 +62,6 @@ pub enum ClusterCommand {
     UnsafeRecover(UnsafeRecoverArguments),
     /// Rebuild the control plane from a stopped broker's data directory after most brokers are lost. Records may be lost.
     Recover(recovery::RecoverArguments),
-}
-
-/// Arguments that locate the cluster.
-#[derive(Args, Clone, Debug)]
-pub struct ConnectionArguments {
-    #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
-}
-
-impl ConnectionArguments {
-    fn discover(&self) -> Result<HttpBrokers, Failure> {
-        runtime()?.block_on(self.address.discover(&self.bootstrap))
-    }
 }
 
 /// Arguments of `move-leader` and `add-replica`.

@@ -1,52 +1,110 @@
 //! Subcommand implementations, one module per command group.
 
+pub mod acl;
 pub mod bench;
 pub mod broker;
 pub mod cluster;
 pub mod consume;
+mod dev_security;
 pub mod group;
 pub mod log;
 pub mod publish;
+pub mod quota;
 mod record_format;
 pub mod shell;
+pub mod tenant;
 pub mod topic;
 mod topic_changes;
 pub mod tune;
+pub mod user;
 pub mod http_client;
 pub mod zones;
+
+use std::cell::OnceCell;
 
 use clap::Args;
 use corelog_client::core::TopicMetadata;
 use corelog_client::tokio::Client;
-use corelog_client::transport::ClientSettings;
+use corelog_client::transport::{ClientError, ClientSettings};
 use corelog_shard::Endpoint;
 
 use crate::failure::Failure;
+use crate::profile::{Profile, tls_remedy};
 
-/// The Kafka addresses used to discover the cluster.
+/// The Kafka addresses used to discover the cluster, and the client profile.
 #[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Connection")]
 pub struct Bootstrap {
-    /// Bootstrap brokers, as a comma-separated list of HOST or HOST:PORT. The default port is 9092.
+    /// Bootstrap brokers, as a comma-separated list of HOST or HOST:PORT. Defaults to those of the
+    /// profile, or to 127.0.0.1. The default port is 9092.
     #[arg(short, visible_alias = "brokers", alias = "bootstrap-server")]
-    #[arg(long, env = "CORELOG_BOOTSTRAP", default_value = "127.0.0.1:9092")]
-    pub bootstrap: String,
+    #[arg(long, env = "CORELOG_BOOTSTRAP")]
+    bootstrap: Option<String>,
+    #[command(flatten)]
+    flags: Profile,
+    #[arg(skip)]
+    resolved: OnceCell<Box<Profile>>,
 }
 
 impl Bootstrap {
-    /// Connects a client with default settings.
+    /// The effective profile, which is loaded on first use.
+    fn profile(&self) -> Result<&Profile, Failure> {
+        if let Some(profile) = self.resolved.get() {
+            return Ok(profile);
+        }
+        let flags = Profile {
+            bootstrap: self.bootstrap.clone(),
+            ..self.flags.clone()
+        };
+        let profile = Box::new(flags.resolve()?);
+        Ok(self.resolved.get_or_init(|| profile))
+    }
+
+    /// Default client settings with the profile's TLS settings and credentials.
+    pub fn client_settings(&self) -> Result<ClientSettings, Failure> {
+        self.profile()?.client_settings()
+    }
+
+    /// Connects a client with [`Bootstrap::client_settings`].
     pub async fn connect(&self) -> Result<Client, Failure> {
-        self.connect_with(ClientSettings::default()).await
+        self.connect_with(self.client_settings()?).await
     }
 
     /// Connects a client with the given settings.
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
-        Ok(Client::connect(&self.addresses()?, settings).await?)
+        let profile = self.profile()?;
+        let connected = Client::connect(&self.addresses()?, settings).await;
+        connected.map_err(|error| explain_connect_error(profile, &error))
     }
 
     /// The validated addresses, separated by commas.
     pub fn addresses(&self) -> Result<String, Failure> {
-        Ok(parse_addresses("--bootstrap", &self.bootstrap, 9092)?.join(","))
+        let profile = self.profile()?;
+        let list = profile.bootstrap.as_deref().unwrap_or("127.0.0.1");
+        let addresses = parse_addresses("--bootstrap", list, 9092)?;
+        addresses
+            .iter()
+            .try_for_each(|address| profile.check_destination(address))?;
+        Ok(addresses.join(","))
     }
+}
+
+/// Adds the likely remedy. A Kafka broker reports missing TLS or credentials only by disconnecting.
+fn explain_connect_error(profile: &Profile, error: &ClientError) -> Failure {
+    let (address, cause, remedy) = match error {
+        ClientError::Tls { address, error } | ClientError::Disconnected { address, error } => {
+            (address, error.to_string(), tls_remedy(error))
+        }
+        ClientError::Protocol { address, error } => (address, error.to_string(), None),
+        _ => return Failure::new(error.to_string()),
+    };
+    let remedy = remedy.unwrap_or(match (profile.uses_tls(), profile.has_login()) {
+        (false, false) => "if the broker requires TLS or authentication, pass --profile or set CORELOG_PROFILE",
+        (false, true) => "if the broker requires TLS, pass --tls or --ca-file",
+        (true, false) => "if the broker requires authentication, pass --profile or --auth-user; if the port does not use TLS, pass --tls=false",
+        (true, true) => "check the broker log, or pass --tls=false if the port does not use TLS",
+    });
+    Failure::new(format!("failed to connect to {address}: {cause}; {remedy}"))
 }
 
 /// Parses the comma-separated `HOST[:PORT]` list given for `flag`.

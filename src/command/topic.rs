@@ -209,7 +209,7 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
 async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), Failure> {
     let settings = ClientSettings {
         leader_timeout_ms: LEADER_TIMEOUT_MS,
-        ..ClientSettings::default()
+        ..arguments.name.bootstrap.client_settings()?
     };
     let mut client = arguments.name.bootstrap.connect_with(settings).await?;
     let name = &arguments.name.topic;

@@ -8,7 +8,8 @@ use corelog_shard::IoBackend;
 use corelog_shard::data_directory::DataDirectory;
 use serde::Serialize;
 
-use super::broker::DevArguments;
+use super::broker::{DevArguments, HTTP_PORT, KAFKA_PORT};
+use super::dev_security::DevSecurity;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::stop_on_signal;
@@ -29,9 +30,11 @@ pub fn parse_zones(text: &str) -> Result<u16, String> {
 
 /// The summary printed once all brokers are ready.
 #[derive(Debug, Serialize)]
-struct ClusterInfo {
+struct ClusterInfo<'a> {
     brokers: Vec<BrokerInfo>,
     controller_id: Option<u32>,
+    #[serde(flatten)]
+    security: Option<&'a DevSecurity>,
 }
 
 /// Runs the brokers until a signal requests shutdown.
@@ -44,21 +47,43 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             directory.display()
         )));
     }
+    let security = arguments.security()?;
+    let security = security.as_ref();
+    let serve_arguments = security
+        .map(DevSecurity::serve_arguments)
+        .unwrap_or_default();
+    // Port 0 keeps the ports of an existing cluster.
+    let default_port = |port| {
+        if LocalCluster::exists(directory, arguments.zones) {
+            0
+        } else {
+            port
+        }
+    };
     let mut cluster = LocalCluster::start(&LocalClusterOptions {
         // The printed restart command must work from any working directory.
         directory: std::path::absolute(directory)
             .map_err(|error| Failure::io(directory.display(), &error))?,
         count: arguments.zones,
         cores: arguments.cores.max(1),
-        kafka_port: arguments.kafka_port,
-        http_port: arguments.http_port,
+        kafka_port: arguments.kafka_port.unwrap_or(default_port(KAFKA_PORT)),
+        http_port: arguments.http_port.unwrap_or(default_port(HTTP_PORT)),
         peer_port: arguments.peer_port,
         arguments: (0..arguments.zones)
-            .map(|index| extra_arguments(arguments, index))
+            .map(|index| [extra_arguments(arguments, index), serve_arguments.clone()].concat())
             .collect(),
         cpus: Vec::new(),
         is_benchmark: false,
+        http_access: security
+            .map(DevSecurity::http_access)
+            .transpose()?
+            .unwrap_or_default(),
     })?;
+    let brokers = cluster.broker_infos().into_iter();
+    let (kafka, http): (Vec<_>, Vec<_>) = brokers.map(|broker| (broker.kafka, broker.http)).unzip();
+    if let Some(security) = security {
+        security.write_client_files(&kafka.join(","), &http.join(","))?;
+    }
     let mut supervise = || {
         let mut is_info_printed = false;
         while !stop.is_requested() {
@@ -83,7 +108,10 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             }
             if !is_info_printed && cluster.is_ready() {
                 is_info_printed = true;
-                print_cluster_info(&cluster, directory, output)?;
+                if let Some((security, http)) = security.zip(http.first()) {
+                    security.wait_for_login(http, &stop, output)?;
+                }
+                print_cluster_info(&cluster, directory, security, output)?;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -125,25 +153,28 @@ fn extra_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
 fn print_cluster_info(
     cluster: &LocalCluster,
     directory: &Path,
+    security: Option<&DevSecurity>,
     output: &Output,
 ) -> Result<(), Failure> {
     let cluster = ClusterInfo {
         controller_id: cluster.controller_id(),
         brokers: cluster.broker_infos(),
+        security,
     };
+    let scheme = if security.is_some() { "https" } else { "http" };
     output.result(&cluster, |cluster| {
         let line = |broker: &BrokerInfo| {
             format!(
-                "\n  {}  zone {}  Kafka {}  HTTP http://{}/v1  process {}",
+                "\n  {}  zone {}  Kafka {}  HTTP {scheme}://{}/v1  process {}",
                 broker.id, broker.zone, broker.kafka, broker.http, broker.pid
             )
         };
         let lines: String = cluster.brokers.iter().map(line).collect();
         format!(
             "corelog: {} brokers are up{lines}\n  data        {}\n  durability  every acknowledged record is on \
-             stable storage in two zones\n  stop        Ctrl-C",
+             stable storage in two zones\n  stop        Ctrl-C{}",
             cluster.brokers.len(),
-            directory.display()
+            directory.display(), security.map(DevSecurity::instructions).unwrap_or_default()
         )
     })
 }

@@ -3,7 +3,10 @@
 use std::process::Command;
 
 use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::scratch::Scratch;
 use corelog_tests::zones::TestCluster;
+
+use crate::security::cli::SecureDev;
 
 /// The `sh` blocks between `heading` and the next heading.
 fn examples(heading: &str) -> Vec<&'static str> {
@@ -58,4 +61,28 @@ fn failover_example_loses_no_records() {
         .replace("PID", &zones.brokers[0].process_id().unwrap().to_string());
     let output = run(&script, &bootstrap);
     assert!(output.lines().any(|line| line == "200000"), "{output}");
+}
+
+#[test]
+#[ignore = "requires kcat"]
+fn tenant_example_works() {
+    let scratch = Scratch::new("readme").unwrap();
+    let blocks = examples("### Share a cluster");
+    let directory = blocks[0]
+        .trim()
+        .strip_prefix("corelog dev --secure --data-dir ")
+        .unwrap();
+    let _dev = SecureDev::start(
+        &scratch.path().join(directory),
+        "--kafka-port 0 --http-port 0",
+    );
+    let script = format!(
+        "unset CORELOG_BOOTSTRAP; cd {:?}\n{}",
+        scratch.path(),
+        blocks[1..].concat()
+    );
+    let output = run(&script, "");
+    for expected in ["bought a hat\n", "5.0 MB/s", "Metadata for all topics"] {
+        assert!(output.contains(expected), "{output}");
+    }
 }

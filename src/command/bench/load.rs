@@ -93,7 +93,7 @@ impl PublishArguments {
             broker_pid: self.broker_pid.clone(),
             durability: self.durability.clone(),
             bootstrap: self.bootstrap.addresses()?,
-            client: Default::default(),
+            client: self.bootstrap.client_settings()?,
         })
     }
 }
@@ -138,7 +138,7 @@ impl ConsumeArguments {
             verify: self.verify,
             broker_pid: self.broker_pid.clone(),
             bootstrap: self.bootstrap.addresses()?,
-            client: Default::default(),
+            client: self.bootstrap.client_settings()?,
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use corelog_bench::ClusterOptions;
 use corelog_bench::scenario::{self, RunOptions};
 use corelog_tuning::plan::quantity::parse_count;
@@ -12,11 +12,14 @@ use super::{library, scenario_report};
 use crate::command::Bootstrap;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
+use crate::profile::Profile;
 use crate::signals::stop_on_signal;
 use crate::units::parse_setting;
 
 /// Arguments of `bench run`.
 #[derive(Args, Debug)]
+#[command(group = ArgGroup::new("running").multiple(true).args(["bootstrap", "profile"])
+    .conflicts_with_all(["data_dir", "cores", "settings", "broker_cpus"]))]
 pub struct RunArguments {
     /// A scenario file, or the name of a built-in scenario.
     #[arg(required_unless_present = "list")]
@@ -37,11 +40,12 @@ pub struct RunArguments {
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Use running Kafka-compatible brokers, given as a comma-separated list of HOST:PORT. The
-    /// scenario must not inject broker failures.
-    #[arg(short, visible_alias = "brokers", long, value_name = "BROKERS", conflicts_with_all = ["data_dir", "cores", "settings", "broker_cpus"])]
+    /// scenario must not inject broker failures. --profile also selects running brokers, whereas
+    /// CORELOG_PROFILE only supplies their credentials.
+    #[arg(short, visible_alias = "brokers", long, value_name = "BROKERS")]
     bootstrap: Option<String>,
     /// Comma-separated process IDs of local brokers, for reporting their CPU and memory usage.
-    #[arg(long, value_delimiter = ',', requires = "bootstrap")]
+    #[arg(long, value_delimiter = ',', requires = "running")]
     broker_pid: Vec<u32>,
     /// A directory on the disk to measure. The brokers use a subdirectory, which is removed
     /// afterward. Defaults to a disk-backed temporary directory.
@@ -57,6 +61,8 @@ pub struct RunArguments {
     /// CPUs that a broker may use, such as 0-3,8. Repeat to give each broker its own list.
     #[arg(long, value_name = "CPUS")]
     broker_cpus: Vec<String>,
+    #[command(flatten)]
+    profile: Profile,
 }
 
 fn parse_positive(text: &str) -> Result<f64, String> {
@@ -77,9 +83,15 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
     if arguments.print {
         return output.result(&scenario, |_| file.trim_end().to_owned());
     }
-    if arguments.bootstrap.is_some() && !scenario.events.is_empty() {
+    let uses_running = arguments.bootstrap.is_some() || arguments.profile.path.is_some();
+    let running = uses_running.then(|| Bootstrap {
+        bootstrap: arguments.bootstrap.clone(),
+        flags: arguments.profile.clone(),
+        resolved: Default::default(),
+    });
+    if uses_running && !scenario.events.is_empty() {
         return Err(Failure::usage(format!(
-            "{name} kills or slows brokers, so it must start its own: run it without --bootstrap"
+            "{name} kills or slows brokers, so it must start its own: run it without --bootstrap and --profile"
         )));
     }
     let scaled = scenario.scaled(arguments.time_scale);
@@ -91,12 +103,9 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
         let opened = fs::File::options().create(true).append(true).open(path);
         opened.map_err(|error| Failure::io(path.display(), &error))?;
     }
-    let bootstrap = arguments.bootstrap.clone();
     let options = RunOptions {
-        client: Default::default(),
-        bootstrap: bootstrap
-            .map(|bootstrap| Bootstrap { bootstrap }.addresses())
-            .transpose()?,
+        bootstrap: running.as_ref().map(Bootstrap::addresses).transpose()?,
+        client: running.as_ref().map(Bootstrap::client_settings).transpose()?.unwrap_or_default(),
         broker_pid: arguments.broker_pid.clone(),
         brokers: ClusterOptions {
             data_dir: arguments.data_dir.clone(),

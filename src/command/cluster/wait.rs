@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::{ConnectionArguments, NO_CONTROLLER, Status, status};
-use crate::command::http_client::get_text;
+use crate::command::http_client::HttpBrokers;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -29,7 +29,7 @@ pub(super) fn wait(connection: &ConnectionArguments, output: &Output) -> Result<
         let status = status(&brokers)?;
         match status
             .first_problem()
-            .or_else(|| replication_lag_problem(&status))
+            .or_else(|| replication_lag_problem(&brokers, &status))
         {
             None => healthy_polls += 1,
             Some(problem) => {
@@ -68,20 +68,22 @@ impl Status {
     }
 }
 
-fn replication_lag_problem(status: &Status) -> Option<String> {
+fn replication_lag_problem(brokers: &HttpBrokers, status: &Status) -> Option<String> {
     let members = status
         .brokers
         .iter()
         .filter(|broker| broker.state != "removed");
     members
         .filter_map(|broker| Some((broker.id, broker.http.as_ref()?)))
-        .find_map(|(id, address)| match get_text(address, "/metrics") {
-            Ok(metrics) if max_lag(&metrics) > LAG_RECORDS_MAX => Some(format!(
-                "followers of partitions led by broker {id} are lagging"
-            )),
-            Ok(_) => None,
-            Err(_) => Some(format!("broker {id} is not responding over HTTP")),
-        })
+        .find_map(
+            |(id, address)| match brokers.get_text(address, "/metrics") {
+                Ok(metrics) if max_lag(&metrics) > LAG_RECORDS_MAX => Some(format!(
+                    "followers of partitions led by broker {id} are lagging"
+                )),
+                Ok(_) => None,
+                Err(_) => Some(format!("broker {id} is not responding over HTTP")),
+            },
+        )
 }
 
 /// Returns the highest follower lag, or 0 if the broker version does not export the metric.

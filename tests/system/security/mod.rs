@@ -5,6 +5,7 @@ mod fairness;
 mod peer_tls;
 mod tls;
 mod tenants;
+pub mod cli;
 
 use std::collections::BTreeMap;
 use std::fs;

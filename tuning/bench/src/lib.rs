@@ -13,6 +13,7 @@ mod cluster;
 pub mod consume;
 mod error;
 pub mod hardware;
+pub mod http;
 pub mod local_cluster;
 pub mod machine;
 mod precise_timer;

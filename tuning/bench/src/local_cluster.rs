@@ -1,11 +1,11 @@
 //! Runs brokers as child processes of this binary, for `dev --zones`, benchmarks and calibration.
 //!
 //! One directory holds each broker's data directory and log file, the cluster secret, and the port
-//! assignment. Ports are reused across restarts because brokers address each other by them. A
+//! assignment. Ports are reused across restarts unless the options specify other ones. A
 //! broker stops when its standard input closes, so it exits with the parent process even if the
 //! parent is killed.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -22,10 +22,9 @@ use corelog_shard::data_directory::DataDirectory;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::http::HttpAccess;
 use crate::{CODE_INTERRUPTED, Error};
 
-/// Timeout for an HTTP request to a broker.
-const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait for initial replication. After it, an under-replicated cluster counts as ready.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a graceful shutdown of all brokers.
@@ -48,7 +47,8 @@ pub struct LocalClusterOptions {
     pub count: u16,
     /// Cores per broker; 0 uses all available CPUs.
     pub cores: usize,
-    /// Kafka port of the first broker. The other brokers use consecutive ports; 0 picks free ports.
+    /// Kafka port of the first broker. The other brokers use consecutive ports; 0 keeps the saved
+    /// ports, or picks free ones for a new cluster.
     pub kafka_port: u16,
     /// HTTP port of the first broker, assigned like `kafka_port`.
     pub http_port: u16,
@@ -62,6 +62,8 @@ pub struct LocalClusterOptions {
     /// Whether the brokers run for a benchmark, in which case they ignore settings in the
     /// environment.
     pub is_benchmark: bool,
+    /// An operator's access to the brokers, for readiness and status requests.
+    pub http_access: HttpAccess,
 }
 
 /// The listener ports of one broker.
@@ -115,13 +117,21 @@ impl LocalCluster {
         for (index, broker_ports) in ports.iter().enumerate() {
             // The first broker bootstraps the cluster only once. If it later loses its data, it
             // joins like any other broker.
-            let seed_ports = ports.get(usize::from(index == 0));
+            let seeds = ports.iter().filter(|other| other.peer != broker_ports.peer);
+            let seeds = seeds.take(if is_bootstrapped { ports.len() } else { 1 });
+            let seeds: Vec<_> = seeds.map(|seed| loopback_address(seed.peer)).collect();
             let bootstraps_cluster = index == 0 && !is_bootstrapped;
-            let mut broker = BrokerProcess::new(options, index, broker_ports, seed_ports, &secret)?;
+            let mut broker =
+                BrokerProcess::new(options, index, broker_ports, seeds.join(","), &secret)?;
             broker.start(bootstraps_cluster)?;
             cluster.brokers.push(broker);
         }
         Ok(cluster)
+    }
+
+    /// Whether `directory` holds the data of any of `count` brokers.
+    pub fn exists(directory: &Path, count: u16) -> bool {
+        any_has_data(directory, 0..count)
     }
 
     /// Describes all brokers, including those that have exited.
@@ -159,8 +169,9 @@ impl LocalCluster {
     /// Returns the running and total broker counts. A broker that was restarted manually counts as
     /// running.
     pub fn count_running(&mut self) -> (usize, usize) {
-        let is_running =
-            |broker: &mut BrokerProcess| !broker.has_exited() || is_broker_ready(&broker.info.http);
+        let is_running = |broker: &mut BrokerProcess| {
+            !broker.has_exited() || broker.http_access.is_ready(&broker.info.http)
+        };
         let running = self
             .brokers
             .iter_mut()
@@ -249,8 +260,9 @@ struct BrokerProcess {
     is_benchmark: bool,
     /// The command line, without `--seed-brokers`.
     argv: Vec<OsString>,
-    /// The peer to join if the data directory is empty.
-    seed_address: String,
+    http_access: HttpAccess,
+    /// The peers to contact if the data directory is empty or their ports have changed.
+    seed_brokers: String,
     is_exit_reported: bool,
 }
 
@@ -259,7 +271,7 @@ impl BrokerProcess {
         options: &LocalClusterOptions,
         index: usize,
         ports: &Ports,
-        seed_ports: Option<&Ports>,
+        seed_brokers: String,
         secret: &Path,
     ) -> Result<Self, Error> {
         let zone = zone_name(index);
@@ -310,9 +322,8 @@ impl BrokerProcess {
             is_listening: Arc::default(),
             is_benchmark: options.is_benchmark,
             argv,
-            seed_address: seed_ports
-                .map(|seed| loopback_address(seed.peer))
-                .unwrap_or_default(),
+            seed_brokers,
+            http_access: options.http_access.clone(),
             is_exit_reported: false,
         })
     }
@@ -331,7 +342,7 @@ impl BrokerProcess {
             if bootstraps_cluster {
                 ""
             } else {
-                &self.seed_address
+                &self.seed_brokers
             },
         ]);
         // Deliver terminal signals only to the parent, which then stops the brokers gracefully.
@@ -367,12 +378,15 @@ impl BrokerProcess {
     }
 
     fn is_ready(&self) -> bool {
-        self.is_listening.load(Ordering::Acquire) && is_broker_ready(&self.info.http)
+        self.is_listening.load(Ordering::Acquire) && self.http_access.is_ready(&self.info.http)
     }
 
     /// The body of `GET /v1/cluster`.
     fn status(&self) -> Option<Value> {
-        get(&self.info.http, "/v1/cluster")?.parse().ok()
+        self.http_access
+            .probe(&self.info.http, "/v1/cluster")?
+            .parse()
+            .ok()
     }
 
     fn exit_status(&mut self) -> std::io::Result<Option<ExitStatus>> {
@@ -412,7 +426,7 @@ impl BrokerProcess {
         self.is_exit_reported = true;
         let join_arguments = [
             OsString::from("--seed-brokers"),
-            OsString::from(&self.seed_address),
+            OsString::from(&self.seed_brokers),
         ];
         Ok(Some(shell_command(self.argv.iter().chain(&join_arguments))))
     }
@@ -431,16 +445,20 @@ fn get_cyclic<T>(items: &[T], index: usize) -> Option<&T> {
 
 /// Quotes and joins arguments for a POSIX shell.
 fn shell_command<'a>(argv: impl Iterator<Item = &'a OsString>) -> String {
-    let quoted = argv.map(|argument| {
-        let argument = argument.to_string_lossy();
-        let is_plain =
-            |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
-        match !argument.is_empty() && argument.chars().all(is_plain) {
-            true => argument.into_owned(),
-            false => format!("'{}'", argument.replace('\'', "'\\''")),
-        }
-    });
-    quoted.collect::<Vec<_>>().join(" ")
+    argv.map(|argument| shell_quote(argument))
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Quotes an argument for a POSIX shell, if necessary.
+pub fn shell_quote(argument: &OsStr) -> String {
+    let argument = argument.to_string_lossy();
+    let is_plain =
+        |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
+    match !argument.is_empty() && argument.chars().all(is_plain) {
+        true => argument.into_owned(),
+        false => format!("'{}'", argument.replace('\'', "'\\''")),
+    }
 }
 
 /// Returns the last error in a broker's log file, or the last line if there is no error.
@@ -501,11 +519,12 @@ fn ensure_secret(directory: &Path) -> Result<PathBuf, Error> {
     Ok(path)
 }
 
-/// Returns the ports saved by the first start, or assigns and saves new ones.
+/// Assigns and saves the ports: those of `options`, else those of the previous start, else free ones.
 fn choose_ports(options: &LocalClusterOptions) -> Result<Vec<Ports>, Error> {
     let path = options.directory.join(PORTS_FILE);
     let io_error = |error: std::io::Error| Error::io("failed to access the ports file", &error);
     let is_initialized = any_has_data(&options.directory, 0..options.count);
+    let mut saved = Vec::new();
     if path.exists() && is_initialized {
         let json = fs::read(&path).map_err(io_error)?;
         let ports: Vec<Ports> = serde_json::from_slice(&json)
@@ -518,25 +537,7 @@ fn choose_ports(options: &LocalClusterOptions) -> Result<Vec<Ports>, Error> {
                 ports.len()
             )));
         }
-        if ports_overlap(&ports, options.cores) {
-            return Err(Error::Usage(format!(
-                "the cluster in {} has too few ports for {} cores; lower --cores or use a different --data-dir",
-                options.directory.display(),
-                options.cores
-            )));
-        }
-        let saved_ports = ports
-            .iter()
-            .flat_map(|broker_ports| [broker_ports.kafka, broker_ports.http, broker_ports.peer]);
-        if let Some(port) = saved_ports.into_iter().find(|port| !is_free(*port)) {
-            return Err(Error::new(format!(
-                "port {port} is in use by another program or by a manually started broker of \
-                 {}. An existing cluster cannot change its ports: stop that process, or create a \
-                 new cluster with a different --data-dir",
-                options.directory.display()
-            )));
-        }
-        return Ok(ports);
+        saved = ports;
     }
     // One port for the control plane, one per core, and two for client listeners that have no
     // explicit port.
@@ -561,20 +562,39 @@ fn choose_ports(options: &LocalClusterOptions) -> Result<Vec<Ports>, Error> {
     check_requested_ports(&requested)?;
     let mut ports = Vec::new();
     for index in 0..options.count {
-        let peer = match options.peer_port {
-            0 => find_free_port_range(ports_per_broker, &ports, &requested)?,
-            first => first + index * ports_per_broker,
+        let saved = saved.get(usize::from(index));
+        let peer = match (options.peer_port, saved) {
+            (0, Some(saved)) => saved.peer,
+            (0, None) => find_free_port_range(ports_per_broker, &ports, &requested)?,
+            (first, _) => first + index * ports_per_broker,
         };
         let port = |first: u16, free: u16| match first {
             0 => free,
             first => first.saturating_add(index),
         };
         ports.push(Ports {
-            kafka: port(options.kafka_port, peer + ports_per_broker - 2),
-            http: port(options.http_port, peer + ports_per_broker - 1),
+            kafka: port(
+                options.kafka_port,
+                saved.map_or_else(|| peer + ports_per_broker - 2, |saved| saved.kafka),
+            ),
+            http: port(
+                options.http_port,
+                saved.map_or_else(|| peer + ports_per_broker - 1, |saved| saved.http),
+            ),
             peer,
         });
     }
+    if !saved.is_empty() && ports_overlap(&ports, options.cores) {
+        return Err(Error::Usage(format!(
+            "the cluster in {} has too few ports for --cores {}; lower it, or choose other ports with --peer-port",
+            options.directory.display(),
+            options.cores
+        )));
+    }
+    let listeners = ports
+        .iter()
+        .flat_map(|ports| [ports.kafka, ports.http, ports.peer]);
+    check_requested_ports(&listeners.collect::<Vec<_>>())?;
     let json = serde_json::to_vec(&ports).map_err(|error| Error::new(error.to_string()))?;
     fs::write(&path, json).map_err(io_error)?;
     Ok(ports)
@@ -635,11 +655,6 @@ fn is_free(port: u16) -> bool {
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// Whether the broker at this HTTP address passes its readiness check.
-fn is_broker_ready(http: &str) -> bool {
-    get(http, "/health/ready").is_some()
-}
-
 /// Whether the cluster can tolerate the loss of a broker: every broker sees all its peers and no
 /// under-replicated partitions.
 fn is_fully_replicated(brokers: &[BrokerProcess]) -> bool {
@@ -652,19 +667,6 @@ fn is_fully_replicated(brokers: &[BrokerProcess]) -> bool {
             && status["leaderless"] == 0
             && status["under_replicated"] == 0
     })
-}
-
-/// Returns the body of a successful HTTP response. Ignores proxy environment variables.
-fn get(address: &str, path: &str) -> Option<String> {
-    let request = ureq::get(format!("http://{address}{path}")).config();
-    let request = request.proxy(None).timeout_global(Some(HTTP_TIMEOUT));
-    request
-        .build()
-        .call()
-        .ok()?
-        .body_mut()
-        .read_to_string()
-        .ok()
 }
 
 #[cfg(test)]

@@ -1,0 +1,194 @@
+//! `quota set|unset|describe`.
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use corelog_tuning::plan::quantity::parse_count;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::http_client::ConnectionArguments;
+use super::tenant::{DescribeArguments, tenant_path};
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::table::{Severity, Table, cell, optional_cell};
+use crate::units::{BYTES, MILLISECONDS};
+
+/// Subcommands of `quota`.
+#[derive(Debug, Subcommand)]
+pub enum QuotaCommand {
+    /// Set quotas of a tenant. Its other quotas stay unchanged.
+    Set(SetArguments),
+    /// Remove quotas of a tenant.
+    Unset(UnsetArguments),
+    /// Show the quotas of a tenant and its usage.
+    Describe(DescribeArguments),
+}
+
+/// Arguments of `set`.
+#[derive(Args, Debug)]
+pub struct SetArguments {
+    /// Tenant name.
+    tenant: String,
+    #[command(flatten)]
+    limits: Limits,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+/// The quotas, by their names in the HTTP API.
+#[derive(Args, Debug, Default, Serialize)]
+#[group(required = true, multiple = true)]
+struct Limits {
+    /// Records published per second, such as 20k.
+    #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
+    ingress_messages_per_s: Option<u64>,
+    /// Bytes published per second, such as 5MB.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    ingress_bytes_per_s: Option<u64>,
+    /// Bytes fetched per second.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    egress_bytes_per_s: Option<u64>,
+    /// CPU time spent on requests, in percent of one core.
+    #[arg(long, value_name = "PERCENT")]
+    request_cpu_percent: Option<u64>,
+    /// New producer ids per second.
+    #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
+    producer_ids_per_s: Option<u64>,
+    /// The burst allowance of every rate, as a time at that rate, such as 2s.
+    #[arg(long, value_name = "DURATION", value_parser = MILLISECONDS.range(0..=u64::MAX))]
+    burst_ms: Option<u64>,
+    /// Retained bytes, counting one replica of each partition, such as 100GiB.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    stored_bytes: Option<u64>,
+    /// Partitions of all topics.
+    #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
+    partitions: Option<u64>,
+    /// Consumer groups.
+    #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
+    groups: Option<u64>,
+    /// Open Kafka and HTTP connections.
+    #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
+    connections: Option<u64>,
+    /// Requests that await a response.
+    #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
+    in_flight_requests: Option<u64>,
+}
+
+impl Limits {
+    /// Every quota, with `null` for those without a value.
+    fn by_name(&self) -> Map<String, Value> {
+        json!(self).as_object().cloned().unwrap_or_default()
+    }
+}
+
+/// Arguments of `unset`.
+#[derive(Args, Debug)]
+pub struct UnsetArguments {
+    /// Tenant name.
+    tenant: String,
+    /// Quota names, such as ingress-bytes-per-s.
+    #[arg(value_name = "QUOTA", required_unless_present = "all", value_parser = parse_name)]
+    quotas: Vec<String>,
+    /// Remove all quotas.
+    #[arg(long, conflicts_with = "quotas")]
+    all: bool,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+fn parse_whole_count(text: &str) -> Result<u64, String> {
+    match parse_count(text) {
+        // A product such as 1.1 * 1000 is not exact.
+        Ok(count) if count >= 0.0 && (count - count.round()).abs() < 1e-6 => {
+            Ok(count.round() as u64)
+        }
+        _ => Err("expected a whole number, such as 500 or 20k".into()),
+    }
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    let names: Vec<String> = Limits::default().by_name().keys().cloned().collect();
+    Some(text.replace('-', "_"))
+        .filter(|name| names.contains(name))
+        .ok_or_else(|| format!("expected one of {}", names.join(", ")))
+}
+
+/// Runs the command.
+pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
+    let (tenant, connection, changes) = match command {
+        QuotaCommand::Describe(arguments) => {
+            let tenant = arguments.fetch()?;
+            let result = json!({ "tenant": tenant["name"], "quotas": tenant["quotas"], "usage": tenant["usage"] });
+            return output.result(&result, |result| usage_table(result).to_string());
+        }
+        QuotaCommand::Set(arguments) => {
+            let mut changes = arguments.limits.by_name();
+            changes.retain(|_, limit| !limit.is_null());
+            (&arguments.tenant, &arguments.connection, changes)
+        }
+        QuotaCommand::Unset(arguments) => {
+            let mut changes = Limits::default().by_name();
+            changes.retain(|name, _| arguments.all || arguments.quotas.contains(name));
+            (&arguments.tenant, &arguments.connection, changes)
+        }
+    };
+    let path = tenant_path(tenant) + "/quotas";
+    let quotas: Map<String, Value> = connection.discover()?.patch_json(&path, &changes.into())?;
+    output.result(&json!({ "tenant": tenant, "quotas": quotas }), |_| {
+        if quotas.is_empty() {
+            return format!("tenant {tenant} has no quotas");
+        }
+        let row =
+            |(name, limit): (&String, &Value)| [cell(name), optional_cell(with_unit(name, limit))];
+        Table::new(["QUOTA", "LIMIT"], quotas.iter().map(row)).to_string()
+    })
+}
+
+fn with_unit(quota: &str, value: &Value) -> Option<String> {
+    let number = value.as_u64()?;
+    let per_time = if quota.ends_with("_per_s") { "/s" } else { "" };
+    Some(match quota {
+        "burst_ms" => format!("{number} ms"),
+        "request_cpu_percent" => format!("{number}%"),
+        _ if quota.contains("bytes") => format!("{}{per_time}", ByteSize(number).display().si()),
+        _ => format!("{number}{per_time}"),
+    })
+}
+
+/// Compares the `usage` of a tenant with its `quotas`.
+pub fn usage_table(tenant: &Value) -> Table {
+    let rows = Limits::default()
+        .by_name()
+        .into_iter()
+        .filter_map(|(name, _)| {
+            let (limit, usage) = (&tenant["quotas"][&name], &tenant["usage"][&name]);
+            let percent = usage["used"].as_u64().zip(limit.as_u64());
+            let percent =
+                percent.and_then(|(used, limit)| used.saturating_mul(100).checked_div(limit));
+            let severity = match percent {
+                Some(90..) => Severity::Warning,
+                _ => Severity::Plain,
+            };
+            (!limit.is_null() || !usage.is_null()).then(|| {
+                [
+                    cell(&name),
+                    optional_cell(with_unit(&name, limit)),
+                    optional_cell(with_unit(&name, &usage["used"])),
+                    optional_cell(percent).with_severity(severity),
+                    optional_cell(usage["throttled_ms"].as_u64()),
+                    optional_cell(usage["rejections"].as_u64()),
+                ]
+            })
+        });
+    Table::new(
+        [
+            "QUOTA",
+            "LIMIT",
+            "USED",
+            "USED %",
+            "THROTTLED MS",
+            "REJECTIONS",
+        ],
+        rows,
+    )
+}

@@ -1,0 +1,370 @@
+//! Client profiles: the addresses, TLS settings and credentials of the client commands.
+//!
+//! Precedence, highest first: flag, environment variable, profile file.
+//!
+//! Invariants:
+//! 1. No flag takes a secret, and no error message contains one.
+//! 2. The password in a profile file is never combined with another user name.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{env, fs};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use clap::Args;
+use corelog_bench::http::HttpAccess;
+use corelog_client::core::{Credentials, Mechanism};
+use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettings};
+use serde::{Deserialize, Serialize};
+use ureq::http::HeaderValue;
+use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+
+use crate::failure::Failure;
+use crate::secret::{PrivateFile, Secret};
+
+/// The keys of a profile file, and the flags that override them.
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
+#[command(next_help_heading = "Connection")]
+#[serde(deny_unknown_fields)]
+pub struct Profile {
+    /// TOML file with addresses, TLS settings and credentials. Defaults to CORELOG_PROFILE.
+    #[arg(id = "profile", long = "profile", value_name = "FILE")]
+    #[serde(skip)]
+    pub path: Option<PathBuf>,
+    #[arg(skip)]
+    pub bootstrap: Option<String>,
+    #[arg(skip)]
+    pub http: Option<String>,
+    /// Connect with TLS. A CA file or a client certificate implies it.
+    #[arg(long, env = "CORELOG_CLIENT_TLS", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub tls: Option<bool>,
+    /// PEM file of the CAs to trust. Defaults to those of the system.
+    #[arg(long, env = "CORELOG_CA_FILE", value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
+    /// PEM file of the client certificate.
+    #[arg(long, env = "CORELOG_CERTIFICATE_FILE", value_name = "FILE")]
+    pub certificate_file: Option<PathBuf>,
+    /// PEM file of the client certificate's key.
+    #[arg(long, env = "CORELOG_KEY_FILE", value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// Log in as this user, with the password in CORELOG_PASSWORD or --auth-password-file.
+    #[arg(
+        id = "auth_user",
+        long = "auth-user",
+        env = "CORELOG_USER",
+        value_name = "USER"
+    )]
+    pub user: Option<String>,
+    #[arg(skip)]
+    pub password: Option<Secret>,
+    /// Log in with the password in this file.
+    #[arg(
+        long = "auth-password-file",
+        env = "CORELOG_PASSWORD_FILE",
+        value_name = "FILE"
+    )]
+    pub password_file: Option<PathBuf>,
+    /// SASL mechanism for a password: SCRAM-SHA-256 (the default), SCRAM-SHA-512 or PLAIN.
+    #[arg(long = "auth-mechanism", env = "CORELOG_MECHANISM")]
+    pub mechanism: Option<String>,
+    #[arg(skip)]
+    pub token: Option<Secret>,
+    /// Log in with the OAuth token in this file. CORELOG_TOKEN takes the token itself.
+    #[arg(
+        long = "auth-token-file",
+        env = "CORELOG_TOKEN_FILE",
+        value_name = "FILE"
+    )]
+    pub token_file: Option<PathBuf>,
+}
+
+impl Profile {
+    /// Completes the flags in `self` from the environment and the profile file.
+    pub fn resolve(mut self) -> Result<Self, Failure> {
+        let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+        self.password = variable("CORELOG_PASSWORD").map(Secret);
+        self.token = variable("CORELOG_TOKEN").map(Secret);
+        if let Some(path) = self
+            .path
+            .take()
+            .or(variable("CORELOG_PROFILE").map(PathBuf::from))
+        {
+            self = self.overriding(Self::read(&path)?);
+        }
+        // The file may be a pipe, which can be read only once.
+        if let Some(path) = self.password_file.take() {
+            self.password = Some(Secret::from_file(&path)?);
+        }
+        self.check().map_err(Failure::usage)?;
+        Ok(self)
+    }
+
+    /// Reads a profile file. Relative paths in it are relative to its directory.
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let name = path.display();
+        let text = fs::read_to_string(path).map_err(|error| {
+            Failure::usage(format!(
+                "failed to read profile {name}: {error}; check --profile and CORELOG_PROFILE"
+            ))
+        })?;
+        let mut profile: Self = toml::from_str(&text).map_err(|error| {
+            // The full error quotes the line, which may hold a password.
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = 1 + before.filter(|byte| *byte == b'\n').count();
+            Failure::usage(format!(
+                "invalid profile {name}, line {line}: {}",
+                error.message()
+            ))
+        })?;
+        let files = [
+            &mut profile.ca_file,
+            &mut profile.certificate_file,
+            &mut profile.key_file,
+            &mut profile.password_file,
+            &mut profile.token_file,
+        ];
+        for file in files.into_iter().flatten() {
+            *file = path.with_file_name(&file);
+        }
+        Ok(profile)
+    }
+
+    fn overriding(mut self, file: Self) -> Self {
+        let is_other_identity = match &self.user {
+            Some(_) => self.user != file.user,
+            None => self.has_token() || self.certificate_file.is_some(),
+        };
+        if !is_other_identity {
+            self.user = file.user;
+            if self.password.is_none() && self.password_file.is_none() {
+                (self.password, self.password_file) = (file.password, file.password_file);
+            }
+            self.token = self.token.or(file.token);
+            self.token_file = self.token_file.or(file.token_file);
+        }
+        Self {
+            // Other bootstrap brokers may belong to another cluster.
+            http: file.http.filter(|_| self.bootstrap.is_none()),
+            bootstrap: self.bootstrap.or(file.bootstrap),
+            tls: self
+                .tls
+                .or(self.ca_file.as_ref().map(|_| true))
+                .or(file.tls),
+            ca_file: self.ca_file.or(file.ca_file),
+            certificate_file: self.certificate_file.or(file.certificate_file),
+            key_file: self.key_file.or(file.key_file),
+            mechanism: self.mechanism.or(file.mechanism),
+            ..self
+        }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        match (&self.user, &self.password) {
+            (Some(user), _) if self.has_token() => Err(format!(
+                "both user {user} and a token are configured; use only one"
+            )),
+            (Some(user), None) => Err(format!(
+                "no password for user {user}; set CORELOG_PASSWORD or pass --auth-password-file"
+            )),
+            (None, Some(_)) => {
+                Err("a password is configured without a user; pass --auth-user".into())
+            }
+            _ if self.certificate_file.is_some() != self.key_file.is_some() => {
+                Err("a client certificate needs both --certificate-file and --key-file".into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A profile for the same cluster with other credentials.
+    pub fn for_user(&self, user: &str, password: &Secret) -> Self {
+        Self {
+            bootstrap: self.bootstrap.clone(),
+            http: self.http.clone(),
+            tls: self.tls.or(self.uses_tls().then_some(true)),
+            ca_file: self
+                .ca_file
+                .clone()
+                .map(|path| std::path::absolute(&path).unwrap_or(path)),
+            user: Some(user.to_owned()),
+            password: Some(password.clone()),
+            ..Self::default()
+        }
+    }
+
+    /// Prepares to write this profile to `path`.
+    pub fn stage(&self, path: &Path) -> Result<PrivateFile, Failure> {
+        let text = toml::to_string(self)
+            .map_err(|error| Failure::new(format!("failed to serialize the profile: {error}")))?;
+        PrivateFile::stage(path, &text)
+    }
+
+    /// Whether connections use TLS.
+    pub fn uses_tls(&self) -> bool {
+        self.tls
+            .unwrap_or(self.ca_file.is_some() || self.certificate_file.is_some())
+    }
+
+    /// Whether a password or a token is configured.
+    pub fn has_login(&self) -> bool {
+        self.user.is_some() || self.has_token()
+    }
+
+    fn has_token(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some()
+    }
+
+    /// Rejects a login to another machine without TLS, unless TLS is disabled explicitly.
+    pub fn check_destination(&self, address: &str) -> Result<(), Failure> {
+        let is_local = address.starts_with("localhost:")
+            || address
+                .parse()
+                .is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback());
+        if is_local || !self.has_login() || self.uses_tls() || self.tls == Some(false) {
+            return Ok(());
+        }
+        Err(Failure::usage(format!(
+            "credentials would be sent to {address} unencrypted; pass --tls or --ca-file, or --tls=false to allow it"
+        )))
+    }
+
+    /// The default settings of a Kafka client, with TLS and credentials.
+    pub fn client_settings(&self) -> Result<ClientSettings, Failure> {
+        let credentials = match (&self.user, &self.password, self.token_file.clone()) {
+            (Some(user), Some(Secret(password)), _) => {
+                Some(Credentials::new(self.sasl_mechanism()?, user, password))
+            }
+            (.., Some(path)) => Some(Credentials::token_provider(move || {
+                let token = Secret::from_file(&path)
+                    .map_err(|failure| std::io::Error::other(failure.message));
+                std::future::ready(token.map(|Secret(token)| token))
+            })),
+            _ => self
+                .token
+                .as_ref()
+                .map(|Secret(token)| Credentials::token(token)),
+        };
+        Ok(ClientSettings {
+            tls: self.uses_tls().then(|| self.kafka_tls()).transpose()?,
+            credentials,
+            ..ClientSettings::default()
+        })
+    }
+
+    fn sasl_mechanism(&self) -> Result<Mechanism, Failure> {
+        let known = [
+            Mechanism::ScramSha256,
+            Mechanism::ScramSha512,
+            Mechanism::Plain,
+        ];
+        let name = self.mechanism.as_deref().unwrap_or(known[0].name());
+        let found = known
+            .into_iter()
+            .find(|mechanism| mechanism.name().eq_ignore_ascii_case(name));
+        found.ok_or_else(|| {
+            Failure::usage(format!(
+                "unknown mechanism {name}; expected one of {}",
+                known.map(Mechanism::name).join(", ")
+            ))
+        })
+    }
+
+    fn kafka_tls(&self) -> Result<Tls, Failure> {
+        let files = self.certificate_file.clone().zip(self.key_file.clone());
+        let settings = TlsSettings {
+            ca_file: self.ca_file.clone(),
+            certificate: files.map(|(chain_file, key_file)| CertificateFiles {
+                chain_file,
+                key_file,
+            }),
+        };
+        Tls::new(&settings).map_err(|error| Failure::usage(error.to_string()))
+    }
+
+    /// The TLS settings and current credentials for an HTTP request.
+    pub fn http_access(&self) -> Result<HttpAccess, Failure> {
+        let token = self
+            .token_file
+            .as_deref()
+            .map(Secret::from_file)
+            .transpose()?;
+        let header = match (&self.user, &self.password) {
+            (Some(user), Some(Secret(password))) => Some(format!(
+                "Basic {}",
+                BASE64_STANDARD.encode(format!("{user}:{password}"))
+            )),
+            _ => token
+                .or(self.token.clone())
+                .map(|Secret(token)| format!("Bearer {}", token.trim())),
+        };
+        let mut authorization = header.map(HeaderValue::try_from).transpose().map_err(|_| {
+            Failure::usage("the token contains a line break or a control character")
+        })?;
+        if let Some(value) = &mut authorization {
+            value.set_sensitive(true);
+        }
+        let tls = self.uses_tls().then(|| self.http_tls()).transpose()?;
+        Ok(HttpAccess { tls, authorization })
+    }
+
+    fn http_tls(&self) -> Result<TlsConfig, Failure> {
+        // Validates the files. ureq panics on a key that does not match its certificate.
+        self.kafka_tls()?;
+        let roots = match &self.ca_file {
+            Some(path) => read_certificates(path)?,
+            None => {
+                let system = rustls_native_certs::load_native_certs().certs;
+                system
+                    .iter()
+                    .map(|der| Certificate::from_der(der).to_owned())
+                    .collect()
+            }
+        };
+        #[allow(deprecated, reason = "the Kafka client uses the same provider")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = TlsConfig::builder()
+            .unversioned_rustls_crypto_provider(provider)
+            .root_certs(RootCerts::new_with_certs(&roots));
+        if let (Some(chain), Some(path)) = (&self.certificate_file, &self.key_file) {
+            let pem = fs::read(path).map_err(|error| Failure::io(path.display(), &error))?;
+            let key = PrivateKey::from_pem(&pem).map_err(|_| {
+                Failure::usage(format!("{} contains no private key", path.display()))
+            })?;
+            config = config.client_cert(Some(ClientCert::new_with_certs(
+                &read_certificates(chain)?,
+                key,
+            )));
+        }
+        Ok(config.build())
+    }
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Failure> {
+    let pem = fs::read(path).map_err(|error| Failure::io(path.display(), &error))?;
+    let certificates = parse_pem(&pem)
+        .map_while(Result::ok)
+        .filter_map(|item| match item {
+            PemItem::Certificate(certificate) => Some(certificate),
+            _ => None,
+        });
+    Ok(certificates.collect())
+}
+
+/// The remedy for a connection error, if TLS caused it.
+pub fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
+    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+
+    Some(match error.get_ref()?.downcast_ref()? {
+        InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "the broker's certificate is not signed by a trusted CA; pass its CA with --ca-file"
+        }
+        InvalidCertificate(_) => {
+            "check the host names and the validity period of the broker's certificate"
+        }
+        AlertReceived(_) => {
+            "check the client certificate (--certificate-file), or pass --tls=false if the port does not use TLS"
+        }
+        _ => "pass --tls=false if the port does not use TLS",
+    })
+}

@@ -1,0 +1,365 @@
+//! Profiles, `dev --secure` and the administrative commands.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_engine::tenant::Quota;
+use corelog_tests::broker::{Broker, Options, binary, free_ports};
+use corelog_tests::certificates::Authority;
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use serde_json::{Value, json};
+
+use super::{OPERATOR, Setup};
+
+/// Runs shell commands in a scratch directory, where `admin.toml` is the default profile.
+struct Shell(Scratch);
+
+impl Shell {
+    fn new(profile: Option<&Path>) -> Self {
+        let scratch = Scratch::new("secure-cli").unwrap();
+        let text = profile
+            .map(|path| fs::read(path).unwrap())
+            .unwrap_or_default();
+        fs::write(scratch.path().join("admin.toml"), text).unwrap();
+        Self(scratch)
+    }
+
+    fn output(&self, script: &str) -> Output {
+        let script = format!("corelog() {{ timeout 120 \"$0\" \"$@\"; }}\n{script}");
+        let mut command = Command::new("bash");
+        command.args(["-ec", &script]).arg(binary().unwrap());
+        command
+            .current_dir(self.0.path())
+            .env("CORELOG_PROFILE", "admin.toml")
+            .output()
+            .unwrap()
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        let output = self.output(script);
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[track_caller]
+    fn json(&self, script: &str) -> Vec<Value> {
+        let printed = self.run(&format!("{script} --json"));
+        printed.lines().map(|line| line.parse().unwrap()).collect()
+    }
+
+    #[track_caller]
+    fn fails(&self, script: &str, expected: &str) -> String {
+        let output = self.output(script);
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            !output.status.success() && error.contains(expected),
+            "{script}: {error}"
+        );
+        error
+    }
+
+    #[track_caller]
+    fn assert_private(&self, file: &str) {
+        let mode = self
+            .0
+            .path()
+            .join(file)
+            .metadata()
+            .unwrap()
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o777, 0o600, "{file}");
+    }
+}
+
+/// A running `corelog dev --secure` and its startup summary. It stops gracefully on drop.
+pub struct SecureDev(Child, Value);
+
+impl SecureDev {
+    pub fn start(directory: &Path, flags: &str) -> Self {
+        let arguments = format!("dev --secure --cores 1 --json {flags} --data-dir");
+        let mut command = Command::new(binary().unwrap());
+        command
+            .args(arguments.split_whitespace())
+            .arg(directory)
+            .env("CORELOG_LOG", "error");
+        let mut dev = Self(command.stdout(Stdio::piped()).spawn().unwrap(), Value::Null);
+        let mut lines = BufReader::new(dev.0.stdout.take().unwrap()).lines();
+        let summary = thread::spawn(move || lines.next().unwrap().unwrap());
+        wait::until("the startup summary", || summary.is_finished());
+        dev.1 = summary.join().unwrap().parse().unwrap();
+        dev
+    }
+}
+
+impl Drop for SecureDev {
+    fn drop(&mut self) {
+        let _ = Command::new("kill").arg(self.0.id().to_string()).status();
+        let _ = self.0.wait();
+    }
+}
+
+fn restart_on_new_ports(zones: u16) {
+    let shell = Shell::new(None);
+    let start = || {
+        let [kafka, _, _, http, _, _] = free_ports().unwrap();
+        let dev = SecureDev::start(
+            shell.0.path(),
+            &format!("--zones {zones} --kafka-port {kafka} --http-port {http}"),
+        );
+        let profile = fs::read_to_string(dev.1["profile"].as_str().unwrap()).unwrap();
+        assert!(profile.contains(&format!("127.0.0.1:{kafka}")));
+        dev
+    };
+    let first = start();
+    shell.run("corelog topic create t; corelog publish t kept; corelog cluster wait; cp ca.pem first-ca.pem");
+    shell.run("corelog user alter admin --write-profile admin.toml");
+    for file in [
+        "admin.toml",
+        "admin.properties",
+        "admin.librdkafka.conf",
+        "secure/ca.key",
+        "secure/broker.key",
+        "secure/admin.password",
+    ] {
+        shell.assert_private(file);
+    }
+    shell.run("grep -v '^user\\|^password' admin.toml > anonymous.toml");
+    shell.fails(
+        "corelog cluster status --profile anonymous.toml",
+        "pass credentials",
+    );
+    drop(first);
+
+    shell.fails(
+        &format!("corelog dev --zones {zones} --data-dir ."),
+        "pass --secure",
+    );
+    let directory = if zones == 1 { "." } else { "zone-a" };
+    shell.fails(
+        &format!("corelog serve --data-dir {directory}"),
+        "--authentication required",
+    );
+    let _second = start();
+    assert_eq!(
+        shell.run("corelog consume t -o start -n 1 --ca-file first-ca.pem"),
+        "kept\n"
+    );
+}
+
+#[test]
+fn secure_dev_broker_restarts_on_new_ports_but_not_open() {
+    restart_on_new_ports(1);
+}
+
+#[test]
+fn secure_dev_zones_restart_on_new_ports_but_not_open() {
+    restart_on_new_ports(3);
+}
+
+#[test]
+fn commands_manage_tenants_users_acls_and_quotas() {
+    let secured = Setup::standalone().cores(1).start();
+    let shell = Shell::new(Some(&secured.profile(OPERATOR)));
+    shell.run(
+        "corelog tenant create shop
+         corelog tenant alter shop --weight 3 --priority low
+         echo 'pass word' | corelog user create alice --tenant shop --admin --password-stdin
+         corelog user create bob --tenant shop --write-profile bob.toml
+         corelog acl create --tenant shop --user bob --operation read --topic orders --group billing
+         corelog acl create --user bob --operation all --topic private- --prefixed --deny
+         corelog quota set shop --ingress-bytes-per-s 5MB --partitions 4 --burst-ms 2s --groups 1.1k
+         export CORELOG_USER=alice CORELOG_PASSWORD='pass word'
+         corelog topic create orders -p 3
+         corelog publish orders hat",
+    );
+    shell.assert_private("bob.toml");
+    assert_eq!(shell.json("corelog tenant list")[1]["weight"], 3);
+    assert_eq!(shell.json("corelog user list --tenant shop").len(), 2);
+    assert_eq!(
+        shell.json("corelog user describe alice")[0]["role"],
+        "admin"
+    );
+    assert_eq!(
+        shell.run("corelog whoami --profile bob.toml"),
+        "bob (role user, tenant shop)\n"
+    );
+    assert_eq!(
+        shell.run("corelog consume orders -g billing -o start -n 1 --profile bob.toml"),
+        "hat\n"
+    );
+    shell.fails(
+        "corelog publish orders x --profile bob.toml",
+        "AUTHORIZATION_FAILED",
+    );
+    shell.fails(
+        "corelog cluster status --profile bob.toml",
+        "corelog whoami",
+    );
+    shell.fails("corelog user create carol", "--password-stdin");
+    shell.fails(
+        "corelog user create carol --write-profile bob.toml",
+        "already exists",
+    );
+    shell.fails(
+        "corelog user create carol --write-profile no/file",
+        "failed to write",
+    );
+    shell.fails("corelog user describe carol", "corelog user list");
+    shell.fails(
+        "corelog user create carol --tenant shoe --write-profile carol.toml",
+        "corelog tenant list",
+    );
+    assert_eq!(shell.run("ls"), "admin.toml\nbob.toml\n");
+
+    let described = || shell.run("corelog tenant describe shop | tr -s ' '");
+    wait::for_state(described, |text| {
+        text.contains("\npartitions 4 3 75 0 0\n") && text.contains("ingress_bytes_per_s 5.0 MB/s")
+    });
+    shell.run("corelog quota unset shop partitions ingress-bytes-per-s");
+    assert_eq!(
+        shell.json("corelog quota describe shop")[0]["quotas"],
+        json!({ "burst_ms": 2000, "groups": 1100 })
+    );
+    let flags = Quota::ALL.map(|quota| format!(" --{} 1000", quota.name().replace('_', "-")));
+    let set = shell.json(&format!("corelog quota set shop{}", flags.concat()));
+    assert_eq!(set[0]["quotas"].as_object().unwrap().len(), flags.len());
+    assert_eq!(
+        shell.run("corelog quota unset shop --all"),
+        "tenant shop has no quotas\n"
+    );
+
+    assert_eq!(shell.json("corelog acl list --tenant shop").len(), 3);
+    assert_eq!(
+        shell
+            .json("corelog acl list --user bob --group billing")
+            .len(),
+        1
+    );
+    shell.fails("corelog acl delete --tenant shop", "pass --user");
+    assert_eq!(shell.json("corelog acl delete --user bob").len(), 2);
+    shell.fails("corelog acl delete --user bob", "no ACL matches");
+    assert_eq!(shell.json("corelog acl delete --user bob --deny").len(), 1);
+    shell.run(
+        "corelog user alter bob --admin
+         corelog topic delete orders --profile bob.toml
+         corelog user alter bob --no-password",
+    );
+    shell.fails("corelog whoami --profile bob.toml", "password");
+    shell.run("corelog user delete bob; corelog tenant delete shop");
+    assert_eq!(shell.json("corelog user list").len(), 1);
+}
+
+#[test]
+fn profile_serves_every_command_and_errors_name_the_remedy() {
+    let secured = Setup::standalone().cores(1).tls().start();
+    let shell = Shell::new(Some(&secured.profile(OPERATOR)));
+    shell.run(
+        "corelog bench round-trip -t t --rate 20 --seconds 1 --warm-up-seconds 0
+         corelog bench consume -t t
+         corelog topic alter t -p 2 --auth-mechanism plain
+         corelog topic describe t --auth-mechanism SCRAM-SHA-512 | grep 'MATCH OFFSET'
+         corelog group reset g -t t --to earliest
+         corelog group describe g
+         corelog user create service --no-password",
+    );
+    let identity = secured.authority.issue("service").unwrap();
+    let flags = format!(
+        "--certificate-file {:?} --key-file {:?}",
+        identity.certificate_file, identity.key_file
+    );
+    assert_eq!(
+        shell.json(&format!("corelog whoami {flags}"))[0]["user"],
+        "service"
+    );
+
+    let other = Authority::new().unwrap();
+    let other_ca = format!("CORELOG_CA_FILE={:?}", other.ca_file());
+    let no_login = format!(
+        "CORELOG_PROFILE= CORELOG_CA_FILE={:?}",
+        secured.authority.ca_file()
+    );
+    let commands = |broker: &Broker| {
+        [
+            format!("corelog topic list -b {}", broker.kafka_address()),
+            format!("corelog whoami --http {}", broker.http_address()),
+        ]
+    };
+    for command in commands(secured.broker(0)) {
+        for (environment, remedy) in [
+            ("CORELOG_PASSWORD=wrong", "password"),
+            ("CORELOG_USER=service", "no password for user service"),
+            ("CORELOG_CLIENT_TLS=false", "TLS"),
+            (other_ca.as_str(), "not signed by a trusted CA"),
+            (no_login.as_str(), "--profile"),
+        ] {
+            shell.fails(&format!("{environment} {command}"), remedy);
+        }
+    }
+    let plaintext = Broker::start(Options::default()).unwrap();
+    for command in commands(&plaintext) {
+        shell.fails(&command, "--tls=false");
+    }
+}
+
+#[test]
+fn invalid_profiles_are_rejected_without_revealing_secrets() {
+    let shell = Shell::new(None);
+    for (text, expected) in [
+        ("user = 'a'\npassword = 271828", "line 2"),
+        ("password = '271828", "line 1"),
+        ("pasword = '271828'", "unknown field"),
+        ("password = '271828'", "without a user"),
+        ("token = '271828'\nhttp = '192.0.2.1'", "unencrypted"),
+        ("token = '271828'\nbootstrap = '192.0.2.1'", "unencrypted"),
+    ] {
+        fs::write(shell.0.path().join("admin.toml"), text).unwrap();
+        assert!(!shell.fails("corelog whoami", expected).contains("271828"));
+    }
+}
+
+#[test]
+fn listing_sends_the_token_follows_pages_and_honors_retry_after() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let throttled = r#"{"type":"throttled","title":"over quota"}"#;
+    let responses = [
+        ("429 Too Many Requests\r\nretry-after: 2", throttled),
+        ("200 OK", r#"{"users":[{}],"next_page_token":"a+b"}"#),
+        ("200 OK", r#"{"users":[{}]}"#),
+        ("429 Too Many Requests\r\nretry-after: 3600", throttled),
+    ];
+    let server = thread::spawn(move || {
+        responses.map(|(status, body)| {
+            let (mut socket, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&socket).lines().map(Result::unwrap);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let received = Instant::now();
+            let response = format!(
+                "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            socket.write_all(response.as_bytes()).unwrap();
+            (received, head)
+        })
+    });
+    let shell = Shell::new(None);
+    shell.run("mkdir p; echo abc > p/token; echo \"token_file = 'token'\" > p/profile");
+    let list = format!("corelog user list --profile p/profile --http {address}");
+    assert_eq!(shell.json(&list).len(), 2);
+    shell.fails(&list, "over quota; retry in 3600s");
+    let [(first, _), (retry, _), (_, head), _] = server.join().unwrap();
+    assert!(retry - first >= Duration::from_secs(2));
+    assert!(
+        head.contains("page_token=a%2Bb") && head.contains("Bearer abc"),
+        "{head}"
+    );
+}
