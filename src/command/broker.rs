@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_bench::CODE_INTERRUPTED;
-use corelog_bench::local_cluster::PORTS_FILE;
+use corelog_bench::local_cluster::{LocalCluster, PORTS_FILE};
 use corelog_shard::data_directory::DataDirectory;
 use corelog_shard::{
     AuthenticationMode, Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare,
@@ -90,6 +90,7 @@ impl DevArguments {
         }
         DataDirectory::check_available(&self.data_dir)
             .map_err(|error| Failure::io("failed to open the data directory", &error))?;
+        LocalCluster::check_available(&self.data_dir, self.zones)?;
         DevSecurity::open(&self.data_dir).map(Some)
     }
 

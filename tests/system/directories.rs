@@ -566,6 +566,7 @@ fn older_directory_is_rejected_untouched_and_its_segments_stay_readable() {
     };
     for arguments in [
         "dev --data-dir",
+        "dev --secure --data-dir",
         "serve --data-dir",
         "cluster recover --data-dir",
         "cluster recover --accept-data-loss --data-dir",
@@ -579,4 +580,27 @@ fn older_directory_is_rejected_untouched_and_its_segments_stay_readable() {
     let output = run("log verify");
     let lists_segments = String::from_utf8_lossy(&output.stdout).contains(".log");
     assert!(output.status.success() && lists_segments, "{output:?}");
+
+    fs::rename(&data, scratch.path().join("zone-b")).unwrap();
+    fs::write(scratch.path().join("zone-a.log"), "the previous run").unwrap();
+    let before = contents(scratch.path());
+    for arguments in [
+        "dev --zones 3 --data-dir",
+        "dev --zones 3 --secure --data-dir",
+    ] {
+        let mut command = Command::new(binary().unwrap());
+        let output = command
+            .args(arguments.split(' '))
+            .arg(scratch.path())
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("format version 1"),
+            "{output:?}"
+        );
+        assert!(
+            contents(scratch.path()) == before,
+            "`{arguments}` changed the directory"
+        );
+    }
 }

@@ -103,6 +103,8 @@ impl LocalCluster {
     /// in use.
     pub fn start(options: &LocalClusterOptions) -> Result<Self, Error> {
         let directory = &options.directory;
+        // A rejected start must not replace the log files or the saved ports.
+        Self::check_available(directory, options.count)?;
         fs::create_dir_all(directory)
             .map_err(|error| Error::io("failed to create the cluster directory", &error))?;
         let secret = ensure_secret(directory)?;
@@ -132,6 +134,16 @@ impl LocalCluster {
     /// Whether `directory` holds the data of any of `count` brokers.
     pub fn exists(directory: &Path, count: u16) -> bool {
         any_has_data(directory, 0..count)
+    }
+
+    /// Checks that `count` brokers could open their data in `directory`.
+    ///
+    /// # Errors
+    /// See [`DataDirectory::check_available`].
+    pub fn check_available(directory: &Path, count: u16) -> Result<(), Error> {
+        (0..usize::from(count))
+            .try_for_each(|index| DataDirectory::check_available(&zone_directory(directory, index)))
+            .map_err(|error| Error::io("failed to open the data directory", &error))
     }
 
     /// Describes all brokers, including those that have exited.
