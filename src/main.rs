@@ -13,6 +13,7 @@ mod signals;
 mod table;
 mod units;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -44,6 +45,8 @@ enum Command {
     /// Create, list, describe and delete topics.
     #[command(subcommand)]
     Topic(command::topic::TopicCommand),
+    /// List the topics, like `corelog topic list`.
+    Ls(command::topic::ListArguments),
     /// Publish arguments, or the lines of a file or standard input, as records.
     #[command(visible_alias = "produce")]
     Publish(command::publish::PublishArguments),
@@ -85,7 +88,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let command_line = CommandLine::parse();
+    let command_line = CommandLine::parse_from(move_connection_flags(std::env::args_os()));
     let output = Output::new(command_line.format);
     match run(command_line.command, &output) {
         Ok(()) => ExitCode::SUCCESS,
@@ -93,11 +96,41 @@ fn main() -> ExitCode {
     }
 }
 
+/// Moves `-b` and `--profile` from before the command to after it. They are not global flags,
+/// because only client commands accept them.
+fn move_connection_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    const FLAGS: [&str; 5] = [
+        "-b",
+        "--bootstrap",
+        "--bootstrap-server",
+        "--brokers",
+        "--profile",
+    ];
+    let mut rest = arguments.peekable();
+    let (mut kept, mut moved) = (Vec::from_iter(rest.next()), Vec::new());
+    while let Some(flag) = rest.next_if(|argument| argument.as_encoded_bytes().starts_with(b"-")) {
+        let text = flag.to_string_lossy();
+        let value = rest.next_if(|_| text == "--output" || FLAGS.contains(&&*text));
+        let target = match FLAGS.iter().any(|name| text.starts_with(name)) {
+            true => &mut moved,
+            false => &mut kept,
+        };
+        target.extend([flag].into_iter().chain(value));
+    }
+    kept.extend(std::iter::from_fn(|| {
+        rest.next_if(|argument| argument != "--")
+    }));
+    kept.into_iter().chain(moved).chain(rest).collect()
+}
+
 fn run(command: Command, output: &Output) -> Result<(), Failure> {
     match command {
         Command::Dev(arguments) => command::broker::dev(&arguments, output),
         Command::Serve(arguments) => command::broker::serve(arguments, output),
         Command::Topic(command) => command::topic::run(&command, output),
+        Command::Ls(arguments) => {
+            command::topic::run(&command::topic::TopicCommand::List(arguments), output)
+        }
         Command::Publish(arguments) => command::publish::run(&arguments, output),
         Command::Consume(arguments) => command::consume::run(&arguments, output),
         Command::Group(command) => command::group::run(&command, output),

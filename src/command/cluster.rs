@@ -27,6 +27,7 @@ const NO_CONTROLLER: &str = "no controller: quorum lost";
 pub enum ClusterCommand {
     /// Show the brokers and their leader and replica counts. Exits with 1 if there is no
     /// controller.
+    #[command(visible_alias = "info")]
     Status(ConnectionArguments),
     /// Check the cluster. Exits with 0 if it is healthy, 3 if it is degraded and 1 if it is unavailable.
     Health(ConnectionArguments),

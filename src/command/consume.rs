@@ -1,5 +1,6 @@
 //! `consume`: prints records, one per line.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
@@ -67,11 +68,19 @@ pub struct ConsumeArguments {
     key_delimiter: Option<String>,
     /// Print records with a template such as '%t %p %o %k %v\n': %t topic, %p partition, %o offset,
     /// %k key, %v or %s value, %K key size, %V or %S value size, %T or %d timestamp, %h headers.
+    /// Keys and values take {hex} or {base64}. `json` prints JSON objects.
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with_all = ["print_key", "key_delimiter", "json"])]
     format: Option<RecordFormat>,
-    /// Read only this partition.
-    #[arg(short, long, conflicts_with = "group")]
-    partition: Option<i32>,
+    /// Read only these partitions, separated by commas. -1 selects all.
+    #[arg(
+        short,
+        long,
+        alias = "partitions",
+        conflicts_with = "group",
+        value_delimiter = ',',
+        allow_negative_numbers = true
+    )]
+    partition: Vec<i32>,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
@@ -103,12 +112,26 @@ enum Position {
 fn parse_position(text: &str) -> Result<Position, String> {
     match text.strip_prefix('-').map(str::parse) {
         Some(Ok(records)) => Ok(Position::BeforeEnd(records)),
-        _ => parse_start(text).map(Position::At),
+        _ => parse_start(text)
+            .map(Position::At)
+            .map_err(|expected| format!("{expected}, or -N for the last N records")),
     }
 }
 
 /// Parses a position that is the same for all partitions: a keyword, an offset, an age or a time.
 pub fn parse_start(text: &str) -> Result<StartAt, String> {
+    // rpk marks a time with `@`, and kcat with `s@`.
+    let time = text.strip_prefix('@').or(text.strip_prefix("s@"));
+    if let Some(digits) = time
+        && let Ok(number @ 0..) = digits.parse::<i64>()
+    {
+        let is_seconds = text.starts_with('@') && digits.len() <= 10;
+        return Ok(StartAt::Time(if is_seconds {
+            number * 1_000
+        } else {
+            number
+        }));
+    }
     let from_age = || {
         let age = parse_duration(text.trim_start_matches(['@', '-'])).ok()?;
         // Negative timestamps have special meanings in ListOffsets.
@@ -119,7 +142,7 @@ pub fn parse_start(text: &str) -> Result<StartAt, String> {
         ("latest" | "end", _) => Ok(StartAt::Latest),
         (_, Ok(offset @ 0..)) => Ok(StartAt::Offset(offset)),
         // jiff would read a time of day such as 12:00:00 as a duration.
-        _ => parse_time_ms(text)
+        _ => parse_time_ms(time.unwrap_or(text))
             .or_else(|| from_age().filter(|_| !text.contains(':')))
             .map(StartAt::Time)
             .ok_or_else(|| {
@@ -139,7 +162,11 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
     let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
     let metadata = client.topic(arguments.topic()).await?;
-    if let Some(partition) = arguments.partition {
+    let selected: BTreeSet<i32> = match arguments.partition.as_slice() {
+        [-1] => BTreeSet::new(),
+        partitions => partitions.iter().copied().collect(),
+    };
+    for &partition in &selected {
         check_partition(arguments.topic(), metadata, partition)?;
     }
     if io::stderr().is_terminal()
@@ -160,9 +187,7 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
             for offsets in client.partition_offsets(arguments.topic()).await? {
                 let start = offsets.latest.saturating_sub_unsigned(records);
                 if start > offsets.earliest
-                    && arguments
-                        .partition
-                        .is_none_or(|only| only == offsets.partition)
+                    && (selected.is_empty() || selected.contains(&offsets.partition))
                 {
                     starts.push((offsets.partition, StartAt::Offset(start)));
                 }
@@ -175,8 +200,8 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
         ..ConsumerSettings::default()
     };
     let mut consumer = Consumer::new(client, settings);
-    match (&arguments.group, arguments.partition) {
-        (Some(group), _) => {
+    match &arguments.group {
+        Some(group) => {
             let settings = GroupSettings {
                 // Safe because each batch is printed before the next poll.
                 commit_before_rebalance: true,
@@ -185,10 +210,12 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
             };
             consumer.join(settings, from);
         }
-        (None, Some(partition)) => {
-            consumer.assign(arguments.topic(), partition, from).await?;
+        None if !selected.is_empty() => {
+            for partition in selected {
+                consumer.assign(arguments.topic(), partition, from).await?;
+            }
         }
-        (None, None) => {
+        None => {
             consumer.assign_topic(arguments.topic(), from).await?;
         }
     }
@@ -387,6 +414,18 @@ mod tests {
             parse_start("1970-01-02T00:00:00Z"),
             Ok(StartAt::Time(86_400_000))
         );
+        for text in [
+            "@2026-01-01",
+            "@1767225600",
+            "@1767225600000",
+            "s@1767225600000",
+        ] {
+            assert_eq!(
+                parse_start(text),
+                Ok(StartAt::Time(1_767_225_600_000)),
+                "{text}"
+            );
+        }
         assert!(parse_start("-1").is_err());
         assert!(parse_start("soon").is_err());
     }

@@ -25,6 +25,7 @@ pub enum GroupCommand {
     /// Show the members, committed offsets and lag of a group.
     Describe(DescribeArguments),
     /// Reset the committed offsets of a group that has no members.
+    #[command(visible_alias = "seek")]
     Reset(ResetArguments),
     /// Delete a group that has no members, including its committed offsets.
     #[command(visible_alias = "rm")]

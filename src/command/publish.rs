@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_bench::StopRequest;
-use corelog_client::batch::HeaderRef;
+use corelog_client::batch::{Codec, HeaderRef};
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer};
 use indicatif::ProgressBar;
@@ -65,9 +65,13 @@ pub struct PublishArguments {
     /// Add a header to all records, as NAME=VALUE or NAME:VALUE. May be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     headers: Vec<String>,
-    /// Target partition. By default the key selects it; records without a key go to any partition.
-    #[arg(short, long)]
+    /// Target partition. By default, or with -1, the key selects it; records without a key go to
+    /// any partition.
+    #[arg(short, long, allow_negative_numbers = true)]
     partition: Option<i32>,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
+    #[arg(short = 'z', long, default_value = "none", value_parser = parse_codec)]
+    compression: Codec,
     /// Maximum batch size in bytes. A longer line is sent in its own batch.
     #[arg(long, default_value_t = 256 << 10, value_parser = BYTES.range(0..=usize::MAX))]
     batch_bytes: usize,
@@ -89,6 +93,11 @@ impl PublishArguments {
         let first = self.topic.iter().filter(|_| self.topic_flag.is_some());
         first.chain(&self.messages).collect()
     }
+}
+
+fn parse_codec(text: &str) -> Result<Codec, String> {
+    let codec = Codec::ALL.into_iter().find(|codec| codec.name() == text);
+    codec.ok_or_else(|| format!("expected one of {}", Codec::ALL.map(Codec::name).join(", ")))
 }
 
 /// A header without a separator has a null value, as in kcat.
@@ -140,6 +149,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         ProducerSettings {
             batch_bytes_max: arguments.batch_bytes,
             linger_ms: arguments.linger_ms,
+            codec: arguments.compression,
             ..ProducerSettings::default()
         },
     );
@@ -151,7 +161,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         .collect();
     let mut publisher = Publisher {
         template: ProducerRecord {
-            partition: arguments.partition,
+            partition: arguments.partition.filter(|partition| *partition != -1),
             headers: &headers,
             ..ProducerRecord::to(arguments.topic())
         },

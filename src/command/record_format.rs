@@ -20,12 +20,30 @@ enum Part {
     Partition,
     Offset,
     Timestamp,
-    Key,
+    Key(Encoding),
     KeySize,
-    Value,
+    Value(Encoding),
     ValueSize,
     Headers,
     Json,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Raw,
+    Hex,
+    Base64,
+}
+
+impl Encoding {
+    fn write(self, out: &mut impl Write, bytes: Option<&[u8]>) -> io::Result<()> {
+        let bytes = bytes.unwrap_or_default();
+        match self {
+            Self::Raw => out.write_all(bytes),
+            Self::Hex => bytes.iter().try_for_each(|byte| write!(out, "{byte:02x}")),
+            Self::Base64 => out.write_all(BASE64_STANDARD.encode(bytes).as_bytes()),
+        }
+    }
 }
 
 impl RecordFormat {
@@ -36,8 +54,8 @@ impl RecordFormat {
 
     /// One value per line, preceded by the key if there is a delimiter.
     pub fn lines(key_delimiter: Option<&str>) -> Self {
-        let key = key_delimiter.map(|text| vec![Part::Key, Part::Text(text.into())]);
-        let value = vec![Part::Value, Part::Text("\n".into())];
+        let key = key_delimiter.map(|text| vec![Part::Key(Encoding::Raw), Part::Text(text.into())]);
+        let value = vec![Part::Value(Encoding::Raw), Part::Text("\n".into())];
         Self([key.unwrap_or_default(), value].concat())
     }
 
@@ -56,9 +74,9 @@ impl RecordFormat {
                 Part::Partition => write!(out, "{}", batch.partition)?,
                 Part::Offset => write!(out, "{}", record.offset(&batch.header))?,
                 Part::Timestamp => write!(out, "{}", record.timestamp_ms(&batch.header))?,
-                Part::Key => out.write_all(record.key.as_deref().unwrap_or_default())?,
+                Part::Key(encoding) => encoding.write(out, record.key.as_deref())?,
                 Part::KeySize => write!(out, "{}", size(record.key.as_deref()))?,
-                Part::Value => out.write_all(record.value.as_deref().unwrap_or_default())?,
+                Part::Value(encoding) => encoding.write(out, record.value.as_deref())?,
                 Part::ValueSize => write!(out, "{}", size(record.value.as_deref()))?,
                 Part::Headers => {
                     let headers = record
@@ -78,25 +96,48 @@ impl FromStr for RecordFormat {
     type Err = String;
 
     fn from_str(mut template: &str) -> Result<Self, String> {
+        if template == "json" {
+            return Ok(Self::json());
+        }
         let mut parts = Vec::new();
         while let Some((text, rest)) = template.split_once('%') {
             let mut rest = rest.chars();
-            let field = match rest.next() {
+            let mut field = match rest.next() {
                 Some('t') => Part::Topic,
                 Some('p') => Part::Partition,
                 Some('o') => Part::Offset,
                 Some('T' | 'd') => Part::Timestamp,
-                Some('k') => Part::Key,
+                Some('k') => Part::Key(Encoding::Raw),
                 Some('K') => Part::KeySize,
-                Some('v' | 's') => Part::Value,
+                Some('v' | 's') => Part::Value(Encoding::Raw),
                 Some('V' | 'S') => Part::ValueSize,
                 Some('h') => Part::Headers,
-                Some('%') => Part::Text("%".into()),
+                Some(literal @ ('%' | '{' | '}')) => Part::Text(literal.into()),
                 Some(other) => return Err(format!("unknown field %{other}")),
                 None => return Err("the template ends with %; use %% for a percent sign".into()),
             };
-            parts.extend([Part::Text(unescape(text)?), field]);
             template = rest.as_str();
+            if !matches!(field, Part::Text(_))
+                && let Some((modifier, after)) = template
+                    .strip_prefix('{')
+                    .and_then(|text| text.split_once('}'))
+            {
+                match (&mut field, modifier) {
+                    (Part::Key(encoding) | Part::Value(encoding), "hex") => {
+                        *encoding = Encoding::Hex
+                    }
+                    (Part::Key(encoding) | Part::Value(encoding), "base64") => {
+                        *encoding = Encoding::Base64
+                    }
+                    _ => {
+                        return Err(format!(
+                            "unsupported modifier {{{modifier}}}; %k and %v take {{hex}} or {{base64}}, and %{{ prints a brace"
+                        ));
+                    }
+                }
+                template = after;
+            }
+            parts.extend([Part::Text(unescape(text)?), field]);
         }
         parts.push(Part::Text(unescape(template)?));
         Ok(Self(parts))

@@ -20,7 +20,7 @@ const LEADER_TIMEOUT_MS: u64 = 3_000;
 /// Subcommands of `topic`.
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
-    /// Create a topic.
+    /// Create topics.
     Create(CreateArguments),
     /// List the topics.
     #[command(visible_alias = "ls")]
@@ -43,19 +43,27 @@ pub enum TopicCommand {
 /// Arguments of `create`.
 #[derive(Args, Debug)]
 pub struct CreateArguments {
-    /// Topic name.
-    topic: String,
-    /// Number of partitions. Defaults to the broker's setting.
-    #[arg(short, long, value_parser = clap::value_parser!(i32).range(1..))]
+    /// Topic names.
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Number of partitions. The default, -1, uses the broker's setting.
+    #[arg(short, long, allow_negative_numbers = true, value_parser = parse_count_or_default::<i32>)]
     partitions: Option<i32>,
-    /// Number of replicas per partition. Defaults to the broker's choice.
-    #[arg(short, visible_alias = "replicas", long, value_parser = clap::value_parser!(i16).range(1..))]
+    /// Number of replicas per partition. The default, -1, leaves the choice to the broker.
+    #[arg(short, visible_alias = "replicas", long, allow_negative_numbers = true, value_parser = parse_count_or_default::<i16>)]
     replication_factor: Option<i16>,
     /// Topic setting by its Kafka name, such as retention.ms=7d. May be repeated.
     #[arg(short, long = "config", value_name = "NAME=VALUE", value_parser = parse_setting)]
     configs: Vec<(String, String)>,
     #[command(flatten)]
     bootstrap: Bootstrap,
+}
+
+fn parse_count_or_default<T: TryFrom<i64>>(text: &str) -> Result<T, &'static str> {
+    match text.parse::<i64>() {
+        Ok(count @ (-1 | 1..)) => T::try_from(count).map_err(|_| "the number is too large"),
+        _ => Err("expected a positive number, or -1 for the default"),
+    }
 }
 
 /// Arguments of `list`.
@@ -170,19 +178,29 @@ pub fn run(command: &TopicCommand, output: &Output) -> Result<(), Failure> {
 
 async fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
     let mut client = arguments.bootstrap.connect().await?;
-    client
-        .create_topic(&NewTopic {
-            name: arguments.topic.clone(),
+    let (mut errors, mut printed) = (Vec::new(), Ok(()));
+    for topic in &arguments.topics {
+        let new_topic = NewTopic {
+            name: topic.clone(),
             partitions: arguments.partitions.unwrap_or(-1),
             replication_factor: arguments.replication_factor.unwrap_or(-1),
             configs: arguments.configs.clone(),
-        })
-        .await?;
-    let change = TopicChange {
-        topic: &arguments.topic,
-        status: "created",
-    };
-    output.result(&change, |change| format!("created topic {}", change.topic))
+        };
+        let change = TopicChange {
+            topic,
+            status: "created",
+        };
+        match client.create_topic(&new_topic).await {
+            Ok(_) => {
+                printed = printed.and(output.result(&change, |_| format!("created topic {topic}")))
+            }
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    match errors.is_empty() {
+        true => printed,
+        false => Err(Failure::new(errors.join("; "))),
+    }
 }
 
 async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {

@@ -132,6 +132,19 @@ fn topic_commands_accept_short_flags_aliases_and_units() {
     }
     shell.run("topic rm t", "");
     assert!(shell.run_json("topic ls").is_empty());
+    shell.run("topic create a b -p -1 -r -1", "");
+    assert!(
+        shell
+            .run_failing("topic create b c")
+            .contains("TOPIC_ALREADY_EXISTS")
+    );
+    assert_eq!(shell.run_json("ls").len(), 3);
+    assert!(
+        shell
+            .run_failing("-b 127.0.0.1:1 ls")
+            .contains("127.0.0.1:1:")
+    );
+    shell.run("cluster info", "");
 }
 
 #[test]
@@ -155,6 +168,11 @@ fn produce_and_consume_accept_rpk_and_kcat_arguments() {
         ("t -o -1 -p 0 -e", ""),
         ("t -o -1 -p 1 -e", "last\n"),
         ("t --from 1h -e -f %o", "01234"),
+        ("t -o @2020-01-01 -p 0,1 -e -f %o", "01234"),
+        (
+            "t -o -1 -p -1 -e -f %v{hex}%{%v{base64}}",
+            "6c617374{bGFzdA==}",
+        ),
         ("t --from 0s -e", ""),
         ("t -g g -o start -n 2 -f %o", "01"),
         ("t -g g -n 1", "three\n"),
@@ -172,6 +190,25 @@ fn produce_and_consume_accept_rpk_and_kcat_arguments() {
             .run_failing("consume t -g g -o -1")
             .contains("--group")
     );
+    let line = shell.run("consume t -o start -n 1 -f json", "");
+    assert_eq!(line.parse::<Value>().unwrap(), *record);
+    assert!(
+        shell
+            .run_failing("consume t -f %o{hex}")
+            .contains("modifier")
+    );
+    assert!(shell.run_failing("consume t -o soon").contains("-N"));
+    let address = shell.broker.kafka_address();
+    shell.run(
+        &format!(
+            "--output json -b {address} produce t -p -1 -z zstd -- -{}",
+            "x".repeat(500)
+        ),
+        "",
+    );
+    let inspect = format!("log inspect {}", shell.broker.data_directory().display());
+    assert!(shell.run(&inspect, "").contains("zstd"));
+    shell.run("group seek g -t t --to start", "");
     shell.run("group rm g", "");
     assert!(shell.run_json("group ls").is_empty());
 }
