@@ -70,6 +70,8 @@ fn parse_before(text: &str) -> Result<DeleteBefore, String> {
 struct AlteredTopic<'a> {
     topic: &'a str,
     status: &'static str,
+    partitions: Option<i32>,
+    settings: Map<String, Value>,
 }
 
 #[derive(Serialize)]
@@ -81,7 +83,8 @@ struct PartitionStart {
 /// Alters a topic. Uses the HTTP API, which changes settings and partition count atomically.
 pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let (topic, dry_run) = (&arguments.topic, arguments.dry_run);
-    let mut body = json!({ "settings": changed_settings(arguments)?, "validate_only": dry_run });
+    let settings = changed_settings(arguments)?;
+    let mut body = json!({ "settings": settings, "validate_only": dry_run });
     if let (Some(count), Some(body)) = (arguments.partitions, body.as_object_mut()) {
         body.insert("partitions".into(), json!(count));
     }
@@ -92,8 +95,23 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     } else {
         "altered"
     };
-    output.result(&AlteredTopic { topic, status }, |altered| {
-        format!("topic {}: {}", altered.topic, altered.status)
+    let altered = AlteredTopic {
+        topic,
+        status,
+        partitions: arguments.partitions,
+        settings,
+    };
+    output.result(&altered, |altered| {
+        let mut text = format!("topic {topic}: {status}");
+        text.extend(
+            altered
+                .partitions
+                .map(|count| format!("\n  partitions = {count}")),
+        );
+        for (name, value) in &altered.settings {
+            text += &format!("\n  {name} = {}", value.as_str().unwrap_or("(default)"));
+        }
+        text
     })
 }
 

@@ -234,7 +234,10 @@ fn topic_alter_is_atomic() {
     let before = shell.setting("orders", "retention.ms");
 
     let both = "topic alter orders --partitions 4 --config retention.ms=3600000";
-    shell.run(&format!("{both} --dry-run"), "");
+    assert_eq!(
+        shell.run(&format!("{both} --dry-run"), ""),
+        "topic orders: would be altered\n  partitions = 4\n  retention.ms = 3600000\n"
+    );
     assert_eq!(shell.partition_count("orders"), 2);
     assert_eq!(shell.setting("orders", "retention.ms"), before);
 
