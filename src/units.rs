@@ -127,6 +127,15 @@ pub fn parse_time_ms(text: &str) -> Option<i64> {
     Some(offset.to_timestamp(time).ok()?.as_millisecond())
 }
 
+/// Formats an exact count with a regular noun, such as `1 record` or `2 batches`.
+pub fn counted(count: impl ToString, noun: &str) -> String {
+    match count.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        count if noun.ends_with("ch") => format!("{count} {noun}es"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
 /// Formats Unix seconds in UTC, such as `2026-12-19T08:30:00Z`.
 pub fn format_time(unix_s: u64) -> String {
     let time = Timestamp::from_second(unix_s.cast_signed());

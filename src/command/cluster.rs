@@ -16,6 +16,7 @@ use super::http_client::{ConnectionArguments, HttpBrokers};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::table::{Severity, Table, cell, optional_cell};
+use crate::units::counted;
 
 /// Interval between status requests while a broker is decommissioned.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -342,10 +343,10 @@ fn format_status(status: &Status) -> String {
         count => format!("\nreplicas outside their tenant's pool: {count}"),
     };
     format!(
-        "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated{misplaced}",
+        "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} (including internal topics), {} leaderless, {} under-replicated{misplaced}",
         status.cluster,
         status.feature_level,
-        status.partitions,
+        counted(status.partitions, "partition"),
         status.leaderless,
         status.under_replicated
     )

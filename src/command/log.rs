@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
+use crate::units::counted;
 
 const READ_BYTES: usize = 8 << 20;
 /// Limit on a batch length read from a file. Exceeds the broker's own limit.
@@ -141,10 +142,10 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(format!(
-        "{corrupt_count} of {} segments failed verification; back up the files before changing \
+        "{corrupt_count} of {} failed verification; back up the files before changing \
          anything. If the broker is running, it may still be writing the last segment: stop it \
          and retry",
-        segments.len()
+        counted(segments.len(), "segment")
     )))
 }
 
@@ -302,12 +303,12 @@ fn row(segment: &str, position: u64, header: &BatchHeader) -> BatchRow {
 
 fn format_row(row: &BatchRow) -> String {
     format!(
-        "{} @{}: offsets {} to {}, {} records, {} bytes, epoch {}, {}, producer {}/{}, sequence {}",
+        "{} @{}: offsets {} to {}, {}, {} bytes, epoch {}, {}, producer {}/{}, sequence {}",
         row.segment,
         row.position,
         row.base_offset,
         row.last_offset,
-        row.records,
+        counted(row.records, "record"),
         row.bytes,
         row.leader_epoch,
         row.codec,
@@ -327,8 +328,11 @@ fn format_report(report: &SegmentReport) -> String {
         None => "ok".to_owned(),
     };
     format!(
-        "{}: {offsets}, {} batches, {} records, {} bytes: {state}",
-        report.segment, report.batches, report.records, report.bytes
+        "{}: {offsets}, {}, {}, {} bytes: {state}",
+        report.segment,
+        counted(report.batches, "batch"),
+        counted(report.records, "record"),
+        report.bytes
     )
 }
 

@@ -30,6 +30,7 @@ use corelog_shard::Endpoint;
 
 use crate::failure::Failure;
 use crate::profile::{Profile, tls_remedy};
+use crate::units::counted;
 
 /// The Kafka addresses used to discover the cluster, and the client profile.
 #[derive(Args, Clone, Debug)]
@@ -127,8 +128,8 @@ fn check_partition(topic: &str, metadata: &TopicMetadata, partition: i32) -> Res
         return Ok(());
     }
     Err(Failure::usage(format!(
-        "topic {topic} has no partition {partition}; it has {} partitions, numbered from 0",
-        metadata.partitions.len()
+        "topic {topic} has no partition {partition}; it has {}, numbered from 0",
+        counted(metadata.partitions.len(), "partition")
     )))
 }
 

@@ -20,7 +20,7 @@ use super::record_format::unescape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
-use crate::units::{BYTES, MILLISECONDS};
+use crate::units::{BYTES, MILLISECONDS, counted};
 
 const READ_BYTES: usize = 256 << 10;
 /// Interval between signal checks while waiting for acknowledgments.
@@ -198,8 +198,10 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     })?;
     let printed = output.result(&publisher.summary, |summary| {
         format!(
-            "{} records acknowledged of {} ({} bytes)",
-            summary.acknowledged, summary.records, summary.bytes
+            "{} acknowledged of {} ({})",
+            counted(summary.acknowledged, "record"),
+            summary.records,
+            counted(summary.bytes, "byte")
         )
     });
     match publisher.first_failure {
@@ -210,8 +212,9 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             publisher.summary.records
         ))),
         Some(first) => Err(Failure::new(format!(
-            "{} records failed, {} unconfirmed; first error: {first}",
-            publisher.summary.failed, publisher.summary.unknown
+            "{} failed, {} unconfirmed; first error: {first}",
+            counted(publisher.summary.failed, "record"),
+            publisher.summary.unknown
         ))),
     }
 }

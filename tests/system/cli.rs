@@ -145,6 +145,20 @@ fn topic_commands_accept_short_flags_aliases_and_units() {
             .contains("127.0.0.1:1:")
     );
     shell.run("cluster info", "");
+    assert!(
+        shell
+            .run_failing("topic create d -r 3")
+            .contains("use 1, or -1")
+    );
+    assert!(
+        shell
+            .run_failing("consume a -p 1")
+            .contains("it has 1 partition,")
+    );
+    assert_eq!(
+        shell.run("publish a x", ""),
+        "1 record acknowledged of 1 (1 byte)\n"
+    );
 }
 
 #[test]

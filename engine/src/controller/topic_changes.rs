@@ -195,7 +195,7 @@ fn check_partition_increase(
     let current = topic.partition_count();
     let detail = if total <= current {
         format!(
-            "the topic already has {current} partitions and {total} were requested; the count can \
+            "cannot change the number of partitions from {current} to {total}; it can \
          only increase"
         )
     } else if total > TOPIC_PARTITIONS_MAX {

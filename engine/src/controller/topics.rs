@@ -426,8 +426,11 @@ fn replication_factor(
         Rejection::InvalidReplicationFactor,
         format!(
             "replication factor {factor} is invalid for the number of zones ({zones}): each \
-             replica needs its own zone; use at least 1 and at most {}, or -1 for the default",
-            zones.min(REPLICAS_MAX)
+             replica needs its own zone; use {}, or -1 for the default",
+            match zones.min(REPLICAS_MAX) {
+                0 | 1 => "1".into(),
+                max => format!("1 to {max}"),
+            }
         ),
     ))
 }

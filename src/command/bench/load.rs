@@ -11,7 +11,7 @@ use crate::command::Bootstrap;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::stop_on_signal;
-use crate::units::{BYTES, MILLISECONDS, SECONDS};
+use crate::units::{BYTES, MILLISECONDS, SECONDS, counted};
 
 /// Maximum record and batch size, which exceeds the limits of brokers.
 const BYTES_MAX: usize = 64 << 20;
@@ -184,13 +184,13 @@ pub fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fail
 /// Formats the result of `bench publish`.
 fn publish_text(report: &PublishReport) -> String {
     let mut text = format!(
-        "{} records in {:.1} s: {:.0} records/s, {:.1} MB/s, {} requests\nack latency (us): p50 {}, p99 \
+        "{} in {:.1} s: {:.0} records/s, {:.1} MB/s, {}\nack latency (us): p50 {}, p99 \
          {}, p99.9 {}, max {}\nerrors: {}",
-        report.records,
+        counted(report.records, "record"),
         report.seconds,
         report.records_per_s,
         report.mb_per_s,
-        report.requests,
+        counted(report.requests, "request"),
         report.ack_us.p50,
         report.ack_us.p99,
         report.ack_us.p999,
@@ -223,8 +223,11 @@ fn round_trip_text(report: &RoundTripReport) -> String {
 /// Formats the result of `bench consume`.
 fn consume_text(report: &ConsumeReport) -> String {
     format!(
-        "{} records in {:.1} s: {:.0} records/s, {:.1} MB/s",
-        report.records, report.seconds, report.records_per_s, report.mb_per_s
+        "{} in {:.1} s: {:.0} records/s, {:.1} MB/s",
+        counted(report.records, "record"),
+        report.seconds,
+        report.records_per_s,
+        report.mb_per_s
     )
 }
 

@@ -7,6 +7,7 @@ use super::{ConnectionArguments, NO_CONTROLLER, Status, status};
 use crate::command::http_client::HttpBrokers;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::units::counted;
 
 /// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,11 +61,11 @@ impl Status {
             return Some(String::from(NO_CONTROLLER));
         }
         let partitions = [
-            (self.leaderless, "leaderless partitions"),
-            (self.under_replicated, "under-replicated partitions"),
+            (self.leaderless, "leaderless partition"),
+            (self.under_replicated, "under-replicated partition"),
         ];
         let problem = partitions.into_iter().find(|(count, _)| *count > 0);
-        problem.map(|(count, label)| format!("{count} {label}"))
+        problem.map(|(count, label)| counted(count, label))
     }
 }
 

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::stop_on_signal;
 use crate::table::{Severity, Table, cell};
+use crate::units::counted;
 
 /// Arguments of `tune check`.
 #[derive(Args, Debug)]
@@ -31,8 +32,9 @@ pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.placement.brokers(calibration.brokers.count);
     if brokers.cores != calibration.brokers.cores as usize {
         return Err(Failure::usage(format!(
-            "the calibration is valid only for brokers with {} cores; use --cores {}",
-            calibration.brokers.cores, calibration.brokers.cores
+            "the calibration is valid only for brokers with {}; use --cores {}",
+            counted(calibration.brokers.cores, "core"),
+            calibration.brokers.cores
         )));
     }
     let bar = output.progress(Some(0), Unit::Steps);
