@@ -24,6 +24,7 @@ use crate::encoding::bounded;
 use crate::ids::{BrokerId, ClusterId, CoreIndex, LogId, PartitionId, ProducerId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use crate::rejection::Rejection;
+use crate::tenant::DEFAULT_TENANT;
 use crate::time::Wall;
 
 /// Upper bound on the elections of one partition that the survivor missed.
@@ -82,6 +83,21 @@ impl Image {
     /// The audit records of all recoveries, oldest first.
     pub fn recoveries(&self) -> &[Recovery] {
         &self.recoveries
+    }
+
+    /// The partitions whose replicas are all marked lost, as `[TENANT/]TOPIC-PARTITION`.
+    pub fn lost_partition_names(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for topic in self.topics() {
+            let lost = topic
+                .iter()
+                .filter(|(_, partition)| partition.replicas.iter().all(|it| it.marked_lost));
+            names.extend(lost.map(|(id, _)| match topic.tenant.as_str() {
+                DEFAULT_TENANT => format!("{}-{}", topic.name, id.partition),
+                tenant => format!("{tenant}/{}-{}", topic.name, id.partition),
+            }));
+        }
+        names
     }
 
     /// Returns the image with which the survivors continue. `metadata_index` is the last log entry applied to `self`.

@@ -67,11 +67,12 @@ impl Survivor {
         })
     }
 
-    /// Makes this broker the only member of the control plane and returns the audit record.
+    /// Makes this broker the only member of the control plane and returns the audit record, along with
+    /// the names of the partitions that have no surviving replica.
     ///
     /// # Errors
     /// If the options are invalid, the broker never depended on other voters, or the disk fails.
-    pub fn recover(self, options: RecoveryOptions) -> io::Result<RecoveryRecord> {
+    pub fn recover(self, options: RecoveryOptions) -> io::Result<(RecoveryRecord, Vec<String>)> {
         let broker = self.identity.broker;
         let stored = self.store.replay().map_err(io::Error::other)?;
         let needs_rewrite = !stored.is_only_voter(broker);
@@ -117,7 +118,7 @@ impl Survivor {
             }
             self.finish(recovery.request.cluster)?;
         }
-        Ok(recovery.into())
+        Ok((recovery.into(), image.lost_partition_names()))
     }
 
     /// Moves this broker to the cluster recovered from another survivor. It keeps its partition logs and fetches the

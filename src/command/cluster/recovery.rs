@@ -59,16 +59,25 @@ pub(super) fn run(arguments: &RecoverArguments, output: &Output) -> Result<(), F
         reason: arguments.reason.clone(),
         is_dry_run: !arguments.accept_data_loss,
     };
-    let record = survivor.recover(options).map_err(io_error)?;
+    let (record, offline) = survivor.recover(options).map_err(io_error)?;
+    let mut result = json!(record);
+    if !offline.is_empty() {
+        result["offline_partition_names"] = json!(offline);
+    }
+    let with_offline = |text: String| {
+        offline
+            .iter()
+            .fold(text, |text, name| text + "\n    " + name)
+    };
     if !arguments.accept_data_loss {
-        output.result(&record, |record| {
-            format!("recovery plan\n{}", effects(record))
+        output.result(&result, |_| {
+            with_offline(format!("recovery plan\n{}", effects(&record)))
         })?;
         return Err(Failure::usage(
             "nothing was changed: stop all other brokers, then repeat with --accept-data-loss",
         ));
     }
-    output.result(&record, describe)?;
+    output.result(&result, |_| with_offline(describe(&record)))?;
     output.note(
         "start this broker, then start the replacements with empty data directories and `seed_brokers` set",
     );

@@ -250,6 +250,10 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
     zones.brokers[1..].iter_mut().for_each(wipe);
     let audit = recover(&zones.brokers[0], "--accept-data-loss").unwrap();
     assert_eq!(audit["offline_partitions"], lost.len());
+    let names = lost
+        .iter()
+        .map(|(partition, _)| format!("single-{partition}"));
+    assert_eq!(audit["offline_partition_names"], names.collect::<Value>());
     zones.start_stopped().unwrap();
     let address = zones.brokers[0].http_address();
     for (partition, id) in lost {
