@@ -183,6 +183,7 @@ impl BrokerError {
 #[derive(Debug)]
 pub struct Broker {
     kafka: SocketAddr,
+    external_kafka: Option<SocketAddr>,
     http: SocketAddr,
     notices: Vec<String>,
     cores: Vec<CoreHandle<()>>,
@@ -361,6 +362,7 @@ impl Broker {
         }
         Ok(Self {
             kafka,
+            external_kafka: options.external_kafka.map(|listener| listener.bind),
             http,
             notices,
             cores,
@@ -376,6 +378,11 @@ impl Broker {
     /// The bound address of the Kafka listener.
     pub fn kafka_address(&self) -> SocketAddr {
         self.kafka
+    }
+
+    /// The bound address of the external Kafka listener, if there is one.
+    pub fn external_kafka_address(&self) -> Option<SocketAddr> {
+        self.external_kafka
     }
 
     /// The bound address of the HTTP listener.

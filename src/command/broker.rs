@@ -141,6 +141,8 @@ fn parse_machine_share(text: &str) -> Result<MachineShare, String> {
 struct StartupInfo<'a> {
     broker: u32,
     kafka: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_kafka: Option<SocketAddr>,
     http: String,
     data_dir: String,
     cores: usize,
@@ -308,6 +310,7 @@ fn run(
     let started = StartupInfo {
         broker: broker_id,
         kafka: broker.kafka_address().to_string(),
+        external_kafka: broker.external_kafka_address(),
         http: broker.http_address().to_string(),
         data_dir,
         cores,
@@ -320,11 +323,13 @@ fn run(
         security.wait_for_login(&started.http, &stop, output)?;
     }
     output.result(&started, |started| {
+        let external = started.external_kafka.map(|address| format!(" (external {address})"));
         format!(
-            "corelog broker {} is up\n  Kafka       {}\n  HTTP        {scheme}://{}/v1\n  data        {}\n  \
+            "corelog broker {} is up\n  Kafka       {}{}\n  HTTP        {scheme}://{}/v1\n  data        {}\n  \
              cores       {}\n  durability  {}\n  stop        Ctrl-C",
             started.broker,
             started.kafka,
+            external.unwrap_or_default(),
             started.http,
             started.data_dir,
             started.cores,

@@ -70,6 +70,10 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
         &["[::1]", "[::]", "localhost"].map(free_address),
     );
 
+    wait::until("the summary names the external listener", || {
+        let log = std::fs::read_to_string(zones.brokers[0].log_path()).unwrap();
+        log.contains(&format!("(external {})", external[0]))
+    });
     for (internal, external) in zones.addresses().into_iter().zip(external) {
         let nodes = metadata(&[internal]).unwrap().brokers;
         assert!(
