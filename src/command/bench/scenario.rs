@@ -105,7 +105,11 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
     }
     let options = RunOptions {
         bootstrap: running.as_ref().map(Bootstrap::addresses).transpose()?,
-        client: running.as_ref().map(Bootstrap::client_settings).transpose()?.unwrap_or_default(),
+        client: running
+            .as_ref()
+            .map(Bootstrap::client_settings)
+            .transpose()?
+            .unwrap_or_default(),
         broker_pid: arguments.broker_pid.clone(),
         brokers: ClusterOptions {
             data_dir: arguments.data_dir.clone(),

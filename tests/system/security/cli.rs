@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use corelog_engine::tenant::Quota;
 use corelog_tests::broker::{Broker, Options, binary, free_ports};
 use corelog_tests::certificates::Authority;
+use corelog_tests::issuer::{AUDIENCE, ISSUER, IssuerKey};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
 use serde_json::{Value, json};
@@ -260,7 +261,16 @@ fn commands_manage_tenants_users_acls_and_quotas() {
 
 #[test]
 fn profile_serves_every_command_and_errors_name_the_remedy() {
-    let secured = Setup::standalone().cores(1).tls().start();
+    let issuer = Scratch::new("issuer").unwrap();
+    let key_set = issuer.path().join("jwks.json");
+    fs::write(&key_set, IssuerKey(1).key_set()).unwrap();
+    let secured = Setup::standalone()
+        .cores(1)
+        .tls()
+        .flag("--oauth-jwks", key_set.display())
+        .flag("--oauth-issuer", ISSUER)
+        .flag("--oauth-audience", AUDIENCE)
+        .start();
     let shell = Shell::new(Some(&secured.profile(OPERATOR)));
     shell.run(
         "corelog bench round-trip -t t --rate 20 --seconds 1 --warm-up-seconds 0
@@ -276,10 +286,14 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
         "--certificate-file {:?} --key-file {:?}",
         identity.certificate_file, identity.key_file
     );
-    assert_eq!(
-        shell.json(&format!("corelog whoami {flags}"))[0]["user"],
-        "service"
-    );
+    let token = IssuerKey(1).token("service", 3_600);
+    for command in [
+        format!("corelog whoami {flags}"),
+        format!("CORELOG_TOKEN={token} corelog whoami"),
+        format!("echo {token} > token; corelog whoami --auth-token-file token"),
+    ] {
+        assert_eq!(shell.json(&command)[0]["user"], "service");
+    }
 
     let other = Authority::new().unwrap();
     let other_ca = format!("CORELOG_CA_FILE={:?}", other.ca_file());
