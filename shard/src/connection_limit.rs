@@ -36,15 +36,38 @@ pub(crate) fn source_of(client: IpAddr) -> IpAddr {
 type Source = (IpAddr, usize);
 
 /// The eviction signals of the pending connections, by source and order of arrival.
-#[derive(Debug, Default)]
-struct PendingConnections {
-    by_source: BTreeMap<Source, BTreeMap<u64, Rc<StopSignal>>>,
+#[derive(Debug)]
+pub(crate) struct PendingConnections<S = Source> {
+    by_source: BTreeMap<S, BTreeMap<u64, Rc<StopSignal>>>,
     count: usize,
     last_id: u64,
 }
 
-impl PendingConnections {
-    fn insert(&mut self, source: Source, eviction: Rc<StopSignal>) -> (Source, u64) {
+impl<S> Default for PendingConnections<S> {
+    fn default() -> Self {
+        Self {
+            by_source: BTreeMap::new(),
+            count: 0,
+            last_id: 0,
+        }
+    }
+}
+
+impl<S: Copy + Ord> PendingConnections<S> {
+    pub(crate) fn contains(&self, source: S) -> bool {
+        self.by_source.contains_key(&source)
+    }
+
+    /// Evicts connections until at most `capacity` remain.
+    pub(crate) fn shrink_to(&mut self, capacity: usize) {
+        while self.count > capacity
+            && let Some(eviction) = self.pop_from_largest_source()
+        {
+            eviction.trigger();
+        }
+    }
+
+    pub(crate) fn insert(&mut self, source: S, eviction: Rc<StopSignal>) -> (S, u64) {
         self.last_id += 1;
         self.count += 1;
         self.by_source
@@ -54,7 +77,7 @@ impl PendingConnections {
         (source, self.last_id)
     }
 
-    fn remove(&mut self, (source, id): (Source, u64)) -> Option<Rc<StopSignal>> {
+    pub(crate) fn remove(&mut self, (source, id): (S, u64)) -> Option<Rc<StopSignal>> {
         let connections = self.by_source.get_mut(&source)?;
         let eviction = connections.remove(&id)?;
         if connections.is_empty() {
@@ -119,11 +142,7 @@ impl ConnectionLimit {
         slot.pending
             .set(Some(pending.insert(source, Rc::clone(&slot.eviction))));
         let capacity = PENDING_MAX.min(self.regular_max - self.regular.get() + self.reserve_max);
-        while pending.count > capacity
-            && let Some(eviction) = pending.pop_from_largest_source()
-        {
-            eviction.trigger();
-        }
+        pending.shrink_to(capacity);
         slot
     }
 

@@ -5,8 +5,7 @@
 //!    address that has the most, so stalled connections cannot lock out other clients.
 //! 2. An address has at most [`JOBS_PER_ADDRESS`] jobs at the worker, which therefore serves addresses in rotation.
 
-use std::cell::{Cell, RefCell};
-use std::cmp::Reverse;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -16,6 +15,7 @@ use std::time::Duration;
 use corelog_runtime::timeout;
 use futures_lite::future::or;
 
+use crate::connection_limit::{PendingConnections, source_of};
 use crate::semaphore::{Permit, Semaphore};
 use crate::stop_signal::StopSignal;
 
@@ -24,21 +24,14 @@ const JOBS_PER_ADDRESS: usize = 2;
 #[derive(Default)]
 pub(super) struct PendingHandshakes {
     capacity: usize,
-    count: Cell<usize>,
-    next_id: Cell<u64>,
-    sources: RefCell<BTreeMap<IpAddr, Source>>,
-}
-
-struct Source {
-    /// Eviction signals by handshake id, which increases with time.
-    handshakes: BTreeMap<u64, Rc<StopSignal>>,
-    jobs: Rc<Semaphore>,
+    connections: RefCell<PendingConnections<IpAddr>>,
+    jobs: RefCell<BTreeMap<IpAddr, Rc<Semaphore>>>,
 }
 
 /// The slot of one handshake, freed on drop.
 pub(super) struct HandshakeSlot {
     pending: Rc<PendingHandshakes>,
-    address: IpAddr,
+    source: IpAddr,
     id: u64,
     eviction: Rc<StopSignal>,
     jobs: Rc<Semaphore>,
@@ -53,50 +46,21 @@ impl PendingHandshakes {
     }
 
     pub(super) fn admit(self: &Rc<Self>, address: IpAddr) -> HandshakeSlot {
-        if self.count.get() == self.capacity
-            && let Some((address, id)) = self.next_to_evict()
-            && let Some(eviction) = self.remove(address, id)
-        {
-            eviction.trigger();
-        }
-        assert!(
-            self.count.get() < self.capacity,
-            "too many pending handshakes"
-        );
-        self.count.set(self.count.get() + 1);
-        let id = self.next_id.replace(self.next_id.get() + 1);
-        let mut sources = self.sources.borrow_mut();
-        let source = sources.entry(address).or_insert_with(|| Source {
-            handshakes: BTreeMap::new(),
-            jobs: Semaphore::new(JOBS_PER_ADDRESS),
-        });
+        let eviction = Rc::default();
+        let mut connections = self.connections.borrow_mut();
+        let (source, id) = connections.insert(source_of(address), Rc::clone(&eviction));
+        connections.shrink_to(self.capacity);
+        let mut jobs = self.jobs.borrow_mut();
+        let jobs = jobs
+            .entry(source)
+            .or_insert_with(|| Semaphore::new(JOBS_PER_ADDRESS));
         HandshakeSlot {
             pending: Rc::clone(self),
-            address,
+            source,
             id,
-            eviction: Rc::clone(source.handshakes.entry(id).or_default()),
-            jobs: Rc::clone(&source.jobs),
+            eviction,
+            jobs: Rc::clone(jobs),
         }
-    }
-
-    fn next_to_evict(&self) -> Option<(IpAddr, u64)> {
-        let sources = self.sources.borrow();
-        let candidates = sources.iter().filter_map(|(address, source)| {
-            let oldest = *source.handshakes.keys().next()?;
-            Some((Reverse(source.handshakes.len()), oldest, *address))
-        });
-        candidates.min().map(|(_, id, address)| (address, id))
-    }
-
-    fn remove(&self, address: IpAddr, id: u64) -> Option<Rc<StopSignal>> {
-        let mut sources = self.sources.borrow_mut();
-        let handshakes = &mut sources.get_mut(&address)?.handshakes;
-        let eviction = handshakes.remove(&id)?;
-        if handshakes.is_empty() {
-            sources.remove(&address);
-        }
-        self.count.set(self.count.get() - 1);
-        Some(eviction)
     }
 }
 
@@ -127,7 +91,11 @@ impl HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        self.pending.remove(self.address, self.id);
+        let mut connections = self.pending.connections.borrow_mut();
+        connections.remove((self.source, self.id));
+        if !connections.contains(self.source) {
+            self.pending.jobs.borrow_mut().remove(&self.source);
+        }
     }
 }
 
@@ -142,9 +110,6 @@ mod tests {
         let evicted = slots.each_ref().map(|slot| slot.eviction.is_triggered());
         assert_eq!(evicted, [false, true, true, false, false]);
         drop(slots);
-        assert_eq!(
-            (pending.count.get(), pending.sources.borrow().len()),
-            (0, 0)
-        );
+        assert!(pending.jobs.borrow().is_empty());
     }
 }

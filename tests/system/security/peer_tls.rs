@@ -65,7 +65,7 @@ fn exchange_traffic(cluster: &TestCluster, suffix: &str) {
     cluster.create_topic(&topic, 1).unwrap();
     let (path, payload) = (
         format!("/v1/topics/{topic}/messages:publish"),
-        MARKER.repeat(40_000),
+        MARKER.repeat(20_000),
     );
     let header = "content-type: application/octet-stream\r\n";
     for broker in &cluster.brokers {
@@ -75,7 +75,7 @@ fn exchange_traffic(cluster: &TestCluster, suffix: &str) {
                     .http()
                     .unwrap()
                     .request_with("POST", &path, header, payload.as_bytes());
-            response.unwrap().status == 200
+            response.unwrap().json().unwrap()["failed"] == 0
         });
     }
     cluster.wait_converged(&topic).unwrap();

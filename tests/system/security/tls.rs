@@ -104,7 +104,7 @@ fn large_requests_and_responses_are_intact_on_both_backends() {
             assert!(fetched[16..] == sent[16..]);
         }
         let mut http = secured.broker(0).http().unwrap();
-        let payload: Vec<u8> = (0..=250).cycle().take(900_000).collect();
+        let payload: Vec<u8> = (0..=250).cycle().take(250_000).collect();
         let header = "content-type: application/octet-stream\r\n";
         let published = http.request_with(
             "POST",

@@ -152,3 +152,21 @@ fn worker_bounds_its_queue_and_skips_canceled_jobs() {
         assert_eq!(runs.load(Ordering::Relaxed), 0);
     });
 }
+
+#[test]
+fn mutated_and_truncated_client_hellos_fail_without_a_panic() {
+    on_a_core(|| async {
+        let mut hello = Vec::new();
+        sessions().0.write_tls(&mut hello).unwrap();
+        for index in 0..hello.len() {
+            let mut mutated = hello.clone();
+            mutated[index] ^= 1 << (index % 8);
+            for input in [&mutated[..], &hello[..index]] {
+                let (client, server) = tcp_pair().await;
+                client.write_all(input).await.unwrap();
+                client.shutdown_write().unwrap();
+                assert!(start(&server, sessions().1).await.is_err());
+            }
+        }
+    });
+}
