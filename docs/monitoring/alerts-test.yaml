@@ -105,3 +105,17 @@ tests:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 25m
         exp_samples: [{labels: '{alertname="CorelogQuorumLost"}', value: 1}]
+
+  - name: a tenant approaches a quota across two brokers
+    interval: 1m
+    input_series:
+      - {series: 'corelog_tenant_quota_limit{instance="a", tenant="shop", quota="groups"}', values: "100x40"}
+      - {series: 'corelog_tenant_quota_usage{instance="a", tenant="shop", quota="groups"}', values: "50x40"}
+      - {series: 'corelog_tenant_quota_usage{instance="b", tenant="shop", quota="groups"}', values: "30x19 45x20"}
+    alert_rule_test:
+      - {alertname: CorelogTenantAtQuota, eval_time: 19m, exp_alerts: []}
+      - alertname: CorelogTenantAtQuota
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: ticket, tenant: shop, quota: groups}
+            exp_annotations: {summary: "tenant shop is at or near its quota groups"}

@@ -126,6 +126,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: requests are rejected because a queue or the memory budget is full"
 
+      - alert: CorelogTenantAtQuota
+        expr: >
+          sum by (tenant, quota) (corelog_tenant_quota_usage) > 0.9 * max by (tenant, quota) (corelog_tenant_quota_limit)
+          or sum by (tenant, quota) (rate(corelog_tenant_rejections_total[5m])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "tenant {{ $labels.tenant }} is at or near its quota {{ $labels.quota }}"
+
       - alert: CorelogGroupFallsBehind
         expr: >
           max by (tenant, group, topic) (min_over_time(corelog_group_lag_records[30m])) > 0

@@ -1,10 +1,11 @@
 //! The inputs (events) and outputs (effects) of a core's state machine.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
 use crate::group::RebalanceEvent;
-use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId};
+use crate::ids::{TenantId, BrokerId, CoreIndex, LogId, Offset, PartitionId};
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use crate::request::{Request, RequestId, RequestResult};
@@ -42,6 +43,8 @@ pub enum Event {
     DiskLevel(DiskLevel),
     /// Free disk space has changed how many bytes this core's logs may preallocate.
     PreallocationLimit(u64),
+    /// The number of groups that each tenant has on the other cores of the cluster.
+    RemoteGroups(BTreeMap<TenantId, u64>),
     /// Time has passed; see `CoreState::next_wake`.
     Tick,
     /// Starts a graceful shutdown: the core rejects new publishes, writes checkpoints and marks its

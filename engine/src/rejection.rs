@@ -248,6 +248,8 @@ rejections! {
     InconsistentTopicId, 103, 409, "inconsistent_topic_id", AfterRefresh, "the topic was deleted and recreated; refresh metadata";
     /// The disk is full.
     StorageFull, 56, 507, "storage_full", Later, "the broker's disk is full; publishes are rejected until space is freed";
+    /// The disk is nearly full, and the tenant exceeds a quota. Kafka producers retry NOT_ENOUGH_REPLICAS.
+    DiskPressure, 19, 507, "disk_pressure", Later, "a broker's disk is nearly full, and the tenant exceeds an ingress quota or 90% of stored_bytes; publish more slowly or delete data";
     /// An offset commit is past the end of the log. Returned over HTTP and to the native client.
     CommitPastEnd(CommitBound), 1, 409, "commit_past_end", Never, "the offset to commit is past the end of the partition";
     /// The topic was modified after the client read it.

@@ -19,6 +19,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 
 use crate::mesh::Protocol;
+use crate::quotas::ConnectionPermit;
 use crate::stop_signal::{StopSignal, StopWait};
 
 /// Bounds the memory of a core's pending connections.
@@ -108,8 +109,9 @@ pub struct ConnectionLimit {
 }
 
 /// The slot of one connection, freed on drop.
-#[derive(Debug)]
 pub struct ConnectionSlot {
+/// Counts an HTTP connection against the quota of its tenant.
+pub tenant: Cell<Option<ConnectionPermit>>,
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,
@@ -151,6 +153,7 @@ impl ConnectionLimit {
             limit: Rc::clone(self),
             protocol: protocol as usize,
             is_regular: Cell::new(false),
+            tenant: Cell::new(None),
             pending: Cell::new(None),
             eviction: Rc::default(),
         }

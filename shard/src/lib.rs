@@ -5,6 +5,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 pub mod randomness;
+mod quotas;
 pub mod data_directory;
 pub mod io_limits;
 pub mod disk;

@@ -10,6 +10,7 @@ mod initial_operator;
 mod metadata_events;
 mod registry;
 mod disk_monitor;
+mod quotas;
 pub(crate) mod startup;
 
 use std::io;
@@ -43,6 +44,7 @@ use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
 use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
+use self::quotas::QuotaDriver;
 pub use self::initial_operator::InitialOperator;
 use crate::data_directory::DeletionScan;
 use crate::links::PeerIdentity;
@@ -154,6 +156,7 @@ pub fn start(
                         let records = subscription.records;
                         let broker = options.start.broker;
                         let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
+let quotas = health.quotas.clone();
                         tokio::spawn(metadata_events::log_events(control.subscribe()));
                         if options.peers.is_some() {
                             tokio::spawn(run_controller(
@@ -172,7 +175,7 @@ pub fn start(
                                 health,
                             ));
                         }
-                        run(control, records, options, scan, inbox, cores).await
+                        run(control, records, options, scan, inbox, cores, quotas).await
                     }
                     Err(error) => {
                         let _ = image_sender.send(Err(io::Error::other(error.to_string())));
@@ -314,6 +317,7 @@ struct Support {
     registry_queues: registry::ChangeQueues,
     distributed: watch::Receiver<AppliedIndex>,
     level: watch::Receiver<DiskLevel>,
+quotas: QuotaDriver,
     /// Held while a block is reserved, so that concurrent requests share the block.
     producer_ids: Mutex<ProducerIdAllocator>,
     deletions: Mutex<TopicDeletions<DeleteRequest>>,
@@ -326,10 +330,11 @@ async fn run(
     scan: DeletionScan,
     inbox: Receiver<ToSupport>,
     cores: CoreSenders,
+quotas: QuotaDriver,
 ) -> Result<(), ControlError> {
     let (progress, distributed) = watch::channel(AppliedIndex(0));
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
-    tokio::spawn(watch_space(options.clone(), cores.clone(), level_sender));
+    tokio::spawn(watch_space(options.clone(), cores.clone(), level_sender, quotas.clone()));
     let support = Support {
         control: control.clone(),
         options,
@@ -337,6 +342,7 @@ async fn run(
         registry_queues: registry::ChangeQueues::default(),
         distributed,
         level,
+quotas,
         producer_ids: Mutex::default(),
         deletions: Mutex::default(),
     };
@@ -432,6 +438,7 @@ impl Support {
             ToSupport::InitProducer(previous, reply) => {
                 let _ = reply.send(self.init_producer(previous).await.map_err(to_rejection));
             }
+ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
             ToSupport::Stop => {}
         }
     }

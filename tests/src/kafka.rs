@@ -114,16 +114,24 @@ impl Connection {
         self
     }
 
+    /// Sends a request that has no response, such as a publish with `acks=0`.
+    ///
+    /// # Errors
+    /// Fails on a connection error.
+    pub fn send<R: Request>(&mut self, request: &R, version: i16) -> io::Result<()> {
+        self.correlation_id += 1;
+        let client_id = Some("corelog-tests".into());
+        let frame = encode_request(self.correlation_id, client_id, version, request)
+            .map_err(|error| invalid(error.to_string()))?;
+        self.stream.write_all(&frame.into_bytes())
+}
+
     /// Sends a request and waits for the response.
     ///
     /// # Errors
     /// Fails on a connection error, a timeout, a malformed response or a correlation ID mismatch.
     pub fn request<R: Request>(&mut self, request: &R, version: i16) -> io::Result<R::Response> {
-        self.correlation_id += 1;
-        let client_id = Some("corelog-tests".into());
-        let frame = encode_request(self.correlation_id, client_id, version, request)
-            .map_err(|error| invalid(error.to_string()))?;
-        self.stream.write_all(&frame.into_bytes())?;
+self.send(request, version)?;
         if self.half_close {
             self.stream.socket().shutdown(Shutdown::Write)?;
         }

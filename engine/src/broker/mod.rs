@@ -12,6 +12,7 @@ pub use topic_deletion::{DeletionRecovery, DeletionStep, StepOutcome, TopicDelet
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::Image;
+use crate::quota::DiskPressure;
 
 /// Whether a log that `broker` finds at startup belongs to a partition that was reassigned to other
 /// brokers. A log is kept if its partition is unknown, or if a recovery marked every replica as
@@ -31,6 +32,14 @@ pub struct DiskThresholds {
 }
 
 impl DiskThresholds {
+    /// The restrictions on tenants, which tighten after each third of the way from low to full.
+    pub fn pressure(self, free_bytes: u64) -> DiskPressure {
+        let third = self.low_free_bytes.saturating_sub(self.full_free_bytes) / 3;
+        if free_bytes < self.full_free_bytes + third { DiskPressure::RejectOverQuota }
+        else if free_bytes < self.full_free_bytes + 2 * third { DiskPressure::NoBursts }
+        else { DiskPressure::None }
+    }
+
     /// The level that follows `current`. Leaving a level requires 10% more free space than its
     /// threshold, so that the level does not oscillate.
     pub fn level(self, current: DiskLevel, free_bytes: u64) -> DiskLevel {

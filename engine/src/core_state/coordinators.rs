@@ -18,19 +18,22 @@ use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
 use crate::effect::{Effect, Report};
 use crate::group::{AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupRecord};
-use crate::ids::{Offset, PartitionId, TopicId};
+use crate::ids::{TenantId, Offset, PartitionId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
 use crate::metadata::OFFSETS_TOPIC;
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::rejection::Rejection;
 use crate::request::{GroupRequest, RequestId, Response};
+use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
 
 /// The group coordinators of one core, by offsets partition.
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
     states: BTreeMap<PartitionId, CoordinatorState>,
+    /// The number of groups of each tenant on the other cores of the cluster.
+    remote_groups: BTreeMap<TenantId, u64>,
 }
 
 /// A group coordinator and its loading progress.
@@ -69,11 +72,25 @@ impl Coordinators {
         if state.has_failed() || role.check_lease(env).is_err() {
             return Err(Rejection::CoordinatorUnavailable);
         }
+        let tenant = env.image.registry().tenant(request.tenant());
+        if let Some(&limit) = tenant.and_then(|it| it.quotas.get(&Quota::Groups)) && state.coordinator.creates_group(&request) {
+            let local = self.groups_by_tenant().filter(|it| it.0 == request.tenant());
+            let remote = self.remote_groups.get(&request.tenant()).unwrap_or(&0);
+            let used = remote.saturating_add(local.map(|it| it.1 as u64).sum());
+            if used >= limit { return Err(Rejection::quota_exceeded(Quota::Groups, limit, used)); }
+        }
         self.run(partition, partitions, cx, |coordinator, effects| {
             coordinator.handle(id, request, env.now, effects);
         });
         Ok(())
     }
+
+    /// The number of groups per coordinator and tenant.
+    pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
+        self.states.values().flat_map(|it| it.coordinator.groups_by_tenant())
+    }
+
+    pub fn set_remote_groups(&mut self, groups: BTreeMap<TenantId, u64>) { self.remote_groups = groups; }
 
     /// Completes a coordinator's append with its committed offset or an error.
     pub fn on_appended(

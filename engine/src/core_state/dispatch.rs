@@ -91,6 +91,7 @@ impl Subsystems {
                 }
             }
             Event::PreallocationLimit(bytes) => partitions.set_preallocation_limit(bytes),
+            Event::RemoteGroups(groups) => self.coordinators.set_remote_groups(groups),
             Event::Tick => self.on_tick(cx),
             Event::Stop => {
                 self.fetches.stop(&mut Sources { partitions, cache }, cx);

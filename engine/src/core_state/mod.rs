@@ -35,6 +35,8 @@ use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TopicId};
 use crate::metadata::Image;
 use crate::partition::Replica;
+use crate::quota::UsageTable;
+use crate::tenant::Quota;
 use crate::rejection::Rejection;
 use crate::request::PartitionDescription;
 use crate::time::{Monotonic, Now};
@@ -153,6 +155,22 @@ impl CoreState {
             has_stalled_core: false,
             degraded: degraded.collect(),
         }
+    }
+
+    /// The partitions, stored bytes and groups of each tenant that this core leads.
+    pub fn tenant_amounts(&self) -> UsageTable {
+        let (mut table, image) = (UsageTable::default(), self.image());
+        for replica in self.replicas().filter(|it| it.check_leader().is_ok()) {
+            let topic = image.topic(replica.partition().topic).filter(|it| !it.internal);
+            if let Some(tenant) = topic.and_then(|it| image.registry().tenant_named(&it.tenant)) {
+                table.add_used(tenant.id, Quota::Partitions, 1);
+                table.add_used(tenant.id, Quota::StoredBytes, replica.log().retained_bytes());
+            }
+        }
+        for (tenant, groups) in self.subsystems.coordinators.groups_by_tenant() {
+            table.add_used(tenant, Quota::Groups, groups as u64);
+        }
+        table
     }
 
     /// The core's memory budget. The shard also reserves incoming frames from it.

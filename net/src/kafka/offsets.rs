@@ -142,7 +142,9 @@ pub fn init_producer_id_response(outcome: Result<Producer, Rejection>) -> InitPr
             ..InitProducerIdResponse::default()
         },
         Err(rejection) => InitProducerIdResponse {
-            error_code: error_code(rejection),
+            error_code: match rejection {
+// Some clients treat THROTTLING_QUOTA_EXCEEDED as fatal in this response.
+Rejection::Throttled(_) => error_code(Rejection::CoordinatorLoading), other => error_code(other), },
             producer_epoch: -1,
             ..InitProducerIdResponse::default()
         },

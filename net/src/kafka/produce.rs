@@ -161,7 +161,7 @@ pub fn partition_error(index: i32, rejection: &PublishRejection) -> PartitionPro
 /// if they receive it.
 fn produce_error_code(rejection: Rejection) -> ErrorCode {
     match rejection {
-        Rejection::Overloaded => ErrorCode::NOT_ENOUGH_REPLICAS,
+        Rejection::Overloaded | Rejection::Throttled(_) => ErrorCode::NOT_ENOUGH_REPLICAS,
         other => error_code(other),
     }
 }

@@ -6,6 +6,7 @@ use corelog_engine::health::BrokerHealth;
 use corelog_engine::ids::{CoreIndex, LogId, PartitionId};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::protocol::{ControlRequest, ReplicaReport};
+use corelog_engine::quota::QuotaReport;
 use corelog_engine::time::Wall;
 use minicbor::{Decode, Encode};
 
@@ -47,9 +48,9 @@ pub enum ControllerResponse {
     /// The admin command was recorded, or was rejected with the given error.
     #[n(2)]
     CommandResult(#[n(0)] Result<(), DetailedRejection>),
-    /// The health of the responding broker.
+    /// The health of the responding broker, and its quota usage unless its build predates quotas.
     #[n(3)]
-    Health(#[n(0)] BrokerHealth),
+    Health(#[n(0)] BrokerHealth, #[n(1)] Option<QuotaReport>),
 }
 
 /// Encodes a message.
@@ -164,7 +165,7 @@ pub(super) mod tests {
                     is_available: true,
                     lagging: vec![LOG],
                 }],
-            }),
+            }, None),
             ControllerResponse::CommandResult(Ok(())),
             ControllerResponse::CommandResult(Err(DetailedRejection::new(
                 corelog_engine::rejection::Rejection::RequestTimedOut,

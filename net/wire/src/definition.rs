@@ -96,7 +96,8 @@ macro_rules! structures {
                     };
                     if TAG.is_none() && present {
                         let nullable = $crate::definition::nullable!(version $(, $null)?);
-                        $crate::primitives::Value::write(&self.$field, writer, encoding, nullable);
+                        let value = $crate::definition::field_value!($field, self.$field, writer);
+                        $crate::primitives::Value::write(value, writer, encoding, nullable);
                     }
                     if REJECT && !present && !is_default() {
                         let field = stringify!($field);
@@ -161,6 +162,15 @@ macro_rules! default_value {
     };
 }
 
+macro_rules! field_value {
+    (throttle_time_ms, $value:expr, $writer:ident) => {
+        &$writer.throttle_time_ms.unwrap_or($value)
+    };
+    ($field:ident, $value:expr, $writer:ident) => {
+        &$value
+    };
+}
+
 macro_rules! tag {
     () => {
         None
@@ -188,4 +198,4 @@ macro_rules! nullable {
     };
 }
 
-pub(crate) use {default_value, nullable, reject, structures, tag};
+pub(crate) use {default_value, field_value, nullable, reject, structures, tag};

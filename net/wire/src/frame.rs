@@ -230,7 +230,16 @@ pub fn encode_response<R: Response>(
     version: i16,
     response: &R,
 ) -> Result<EncodedBytes, EncodeError> {
+    encode_throttled_response(correlation_id, version, response, 0)
+}
+
+/// Like [`encode_response`], but a positive `throttle_time_ms` replaces that field of the response (KIP-219).
+///
+/// # Errors
+/// See [`encode_response`].
+pub fn encode_throttled_response<R: Response>(correlation_id: i32, version: i16, response: &R, throttle_time_ms: i32) -> Result<EncodedBytes, EncodeError> {
     let mut writer = Writer::frame();
+    writer.throttle_time_ms = (throttle_time_ms > 0).then_some(throttle_time_ms);
     write_response_header(&mut writer, correlation_id, R::API, version);
     response.write_body(&mut writer, version);
     writer.finish()

@@ -20,7 +20,7 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
-    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, tenants,
+throttle,     cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, tenants,
     topics, users,
 };
 use crate::connection_limit::ConnectionSlot;
@@ -51,7 +51,7 @@ pub(super) async fn serve_request(
     let (parts, body) = request.into_parts();
     let id = request_id(&parts.headers);
     let has_body = has_body(&parts);
-    let (label, api_response, reservation, has_unread_body) =
+    let (label, api_response, reservation, closes_connection) =
         match parse_head(&shard, service, client, parts, body) {
             Ok((route, _)) if !slot.admit(is_admin(&route)) => {
                 shard.reject_connection();
@@ -60,7 +60,7 @@ pub(super) async fn serve_request(
                 (route.label(), problem.into_response(), None, true)
             }
             Ok((route, mut context)) => {
-                let result = handle(&route, &mut context).await;
+                let result = match throttle::admit(service, slot, &route, &mut context).await { Ok(_admitted) => handle(&route, &mut context).await, Err(rejection) => Err(rejection.into()), };
                 if let Err(problem) = &result {
                     tracing::debug!(
                         request = ?id,
@@ -80,7 +80,7 @@ pub(super) async fn serve_request(
                     route.label(),
                     api_response,
                     reservation,
-                    context.has_unread_body,
+                    context.has_unread_body || context.closes_connection,
                 )
             }
             Err((label, problem)) => (label, problem.into_response(), None, has_body),
@@ -93,7 +93,7 @@ pub(super) async fn serve_request(
         api_response,
         reservation,
         id,
-        has_unread_body || shard.is_stopping(),
+        closes_connection || shard.is_stopping(),
     )
 }
 
@@ -152,6 +152,7 @@ fn parse_head(
         has_unread_body: has_body(&parts),
         headers: parts.headers,
         body: (bytes_max > 0).then_some((body, rules)),
+closes_connection: false,
         body_reservation: None,
         response_reservation: None,
     };

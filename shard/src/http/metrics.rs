@@ -12,6 +12,7 @@ mod group_lags;
 mod health;
 mod logs;
 mod requests;
+mod tenants;
 mod scheduling;
 mod tls;
 
@@ -33,6 +34,7 @@ use self::group_lags::group_lags;
 use self::health::HealthMetrics;
 use self::logs::{LogMetrics, collect_log_metrics};
 use self::scheduling::SchedulingMetrics;
+use self::tenants::TenantMetrics;
 use super::context::offload_if_large;
 use crate::mesh::CoreReport;
 use crate::service::Service;
@@ -49,6 +51,7 @@ struct Snapshot {
     group_lags: Vec<(Labels, u64)>,
     partition_sums: PartitionCounts,
     health: HealthMetrics,
+tenants: TenantMetrics,
     resident_bytes: Option<u64>,
     /// By listener.
     tls_files: [(&'static str, FileStatus); 2],
@@ -83,6 +86,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         group_lags,
         partition_sums,
         health,
+tenants: service.describe_cluster(|it| TenantMetrics::new(shard.quotas.view(), it.registry()))?,
         resident_bytes: blocking(resident_bytes).await,
         tls_files: [
             ("client", tls.client.status.clone()),
@@ -99,7 +103,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
     let Snapshot {
         logs, group_lags, ..
     } = &snapshot;
-    let bytes = (logs.partitions.len() + logs.topics.len() + group_lags.len()) * 500;
+    let bytes = (logs.partitions.len() + logs.topics.len() + group_lags.len() + 4 * snapshot.tenants.tenants.len()) * 500;
     let text = offload_if_large(bytes, move || encode_snapshot(snapshot)).await;
     let text = text.map_err(|_| Rejection::Overloaded)?;
     Ok(metrics_response(Bytes::from(text)))
@@ -141,6 +145,7 @@ impl Collector for Snapshot {
         self.resources(&mut out)?;
         self.cluster(&mut out)?;
         self.health.encode(&mut out)?;
+self.tenants.encode(&mut out)?;
         self.logs(&mut out)
     }
 }

@@ -32,6 +32,7 @@ mod publish;
 mod decoder;
 mod tenants;
 mod users;
+mod throttle;
 mod topics;
 
 pub use connection::serve;

@@ -9,9 +9,10 @@ use std::rc::Rc;
 use corelog_engine::rejection::Rejection;
 use corelog_net::auth::AuthError;
 use corelog_net::kafka::Addressing;
-use corelog_wire::frame::{FrameError, HeaderError, encode_response};
+use corelog_wire::frame::{FrameError, HeaderError, encode_throttled_response};
 use corelog_wire::{ApiKey, DecodeError, EncodedBytes};
 
+use super::throttle::Throttle;
 use crate::counters::CloseReason;
 use crate::reservation::Reservation;
 use crate::service::Service;
@@ -34,6 +35,8 @@ pub(super) struct Call {
     pub correlation_id: i32,
     /// The request exceeded the memory budget, and its records were discarded.
     pub is_oversized: bool,
+/// The decision of the tenant's quotas.
+pub throttle: Throttle,
 }
 
 /// The action that the writer task takes for a completed request.
@@ -186,7 +189,8 @@ impl Call {
         response: &R,
         reservation: Option<Reservation>,
     ) -> ResponseAction {
-        match encode_response(self.correlation_id, self.version, response) {
+        let throttle_time_ms = self.throttle.time_ms(&self.service);
+match encode_throttled_response(self.correlation_id, self.version, response, throttle_time_ms) {
             Ok(encoded) => ResponseAction::Send(encoded, reservation),
             Err(error) => {
                 tracing::warn!(%error, version = self.version, "failed to encode response");

@@ -19,6 +19,8 @@ use super::oversized::read_without_records;
 use super::response_queue::{InFlightRequest, ResponseQueue};
 use super::sasl::Exchange;
 use crate::authentication::Session;
+use super::throttle::{ConnectionThrottle, Throttle};
+use crate::quotas::RequestKind;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
@@ -38,6 +40,8 @@ pub(super) struct Connection {
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
+/// Delays the requests that exceed the tenant's quotas.
+pub throttle: ConnectionThrottle,
     service: Service,
     addressing: Addressing,
     routing: Routing,
@@ -66,12 +70,15 @@ pub(super) async fn serve(
         Ok(service) => service,
         Err(reason) => return reason,
     };
+let throttle = ConnectionThrottle::default();
+if let Err(reason) = throttle.count(&service, RequestKind::Other).await { return reason; }
     let connection = Connection {
         shard: Rc::clone(shard),
         service,
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
+throttle,
         addressing,
         routing,
         session: Rc::clone(session),
@@ -153,6 +160,7 @@ async fn read_request(
         shard.reject_connection();
         return Err(Disconnect::ConnectionLimit);
     }
+let (throttle, admitted) = connection.throttle.admit(&connection.service, api, bytes).await?;
     let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
         let unqueued = async {
             queue.drained().await;
@@ -168,7 +176,7 @@ async fn read_request(
         (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
         (true, _) => return Err(Disconnect::TooLarge(bytes)),
     };
-    let pending = start_request(connection, frame, is_oversized).await?;
+    let pending = start_request(connection, frame, is_oversized, throttle).await?;
     queue.push(InFlightRequest {
         share: tenants::current(),
         pending,
@@ -176,6 +184,7 @@ async fn read_request(
         bytes,
         is_barrier: api.is_some_and(dispatch::is_barrier),
         in_flight_guard: InFlightGuard::new(shard),
+quota_permit: admitted.map(|(permit, _)| permit),
     });
     Ok(())
 }
@@ -185,6 +194,7 @@ async fn start_request(
     connection: &Connection,
     frame: Bytes,
     is_oversized: bool,
+throttle: Throttle,
 ) -> Result<Pending, Disconnect> {
     let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok(decoded) => decoded,
@@ -207,6 +217,7 @@ async fn start_request(
         version: header.version,
         correlation_id: header.correlation_id,
         is_oversized,
+throttle,
     };
     let name = header.api.name();
     connection
@@ -230,6 +241,7 @@ async fn write_loop(
             reservation,
             bytes,
             in_flight_guard,
+quota_permit,
             ..
         } = queue.next().await;
         tenants::assign(share);
@@ -246,7 +258,7 @@ async fn write_loop(
             ResponseAction::NoResponse => Ok(()),
             ResponseAction::Close(reason) => Err(reason),
         };
-        drop((reservation, in_flight_guard));
+        drop((reservation, in_flight_guard, quota_permit));
         queue.complete(bytes);
         if let Err(reason) = sent {
             close_reason.set(Some(reason));

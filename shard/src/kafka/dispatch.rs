@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, FindCoordinatorRequest, Message,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, FindCoordinatorRequest, JoinGroupRequest, Message,
     MetadataRequest, Reader, Request, WireString,
 };
 
@@ -60,7 +60,9 @@ pub(super) async fn handle_request(
         ApiKey::FindCoordinator => {
             after_failover(call, decode::<FindCoordinatorRequest>(body, version)?)
         }
-        ApiKey::JoinGroup => groups::join(call, client_id, decode(body, version)?),
+        ApiKey::JoinGroup => { let request: JoinGroupRequest = decode(body, version)?;
+connection.throttle.on_join(request.session_timeout_ms);
+groups::join(call, client_id, request) }
         ApiKey::Heartbeat => groups::heartbeat(call, decode(body, version)?),
         ApiKey::LeaveGroup => groups::leave(call, decode(body, version)?),
         ApiKey::SyncGroup => groups::sync(call, decode(body, version)?),

@@ -32,6 +32,7 @@ mod quorum;
 mod replicas;
 mod sasl;
 mod tenants;
+mod throttle;
 mod topics;
 
 use std::rc::Rc;

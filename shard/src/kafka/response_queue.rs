@@ -15,6 +15,7 @@ use std::task::{Poll, Waker};
 use corelog_engine::fairness::Share;
 
 use super::call::Pending;
+use crate::quotas::RequestPermit;
 use crate::reservation::Reservation;
 use crate::shard::InFlightGuard;
 
@@ -35,6 +36,8 @@ pub(super) struct InFlightRequest {
     pub is_barrier: bool,
     /// Counts the request as in flight on the shard until its response is sent.
     pub in_flight_guard: InFlightGuard,
+/// Counts the request as in flight for its tenant.
+pub quota_permit: Option<RequestPermit>,
 }
 
 #[derive(Default)]

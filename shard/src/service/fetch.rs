@@ -36,6 +36,9 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a waiting fetch checks that it is still authorized, in milliseconds.
 const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 
+/// A throttled fetch may wait at least this long, in milliseconds, so that its client does not spin.
+const THROTTLE_WAIT_MS_MIN: u64 = 500;
+
 /// How the adapter sends the records, which determines the memory that they need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
@@ -76,20 +79,28 @@ pub struct FetchResult {
 
 impl Service {
     /// Reads from partitions, waiting for data if there is none. An entry that is already an error
-    /// keeps its position, and any error ends the wait.
+    /// keeps its position, and any error ends the wait. If the egress quota does not admit the fetch,
+    /// every partition fails with [`Rejection::Throttled`].
     pub async fn fetch(
         &self,
         requested: &[Result<FetchPartition, Rejection>],
         parameters: &FetchParameters<'_>,
     ) -> FetchResult {
-        self.fetch_within_budget(requested, parameters)
-            .await
-            .unwrap_or_else(|| FetchResult {
-                partitions: vec![Err(fetch_error(Rejection::Overloaded)); requested.len()],
+let failed = |rejection| FetchResult {
+                partitions: vec![Err(fetch_error(rejection)); requested.len()],
                 bytes: 0,
                 reservation: Reservation::new(&self.shard, Pool::Responses),
-            })
-    }
+            };
+let now = self.shard.now().monotonic;
+let read = async |bytes_max: usize, may_wait| {
+let parameters = FetchParameters { bytes_min: parameters.bytes_min.min(bytes_max.div_ceil(2)), bytes_max: parameters.bytes_max.min(bytes_max), wait_until: if may_wait { parameters.wait_until } else { now }, ..*parameters };
+let result = self.fetch_within_budget(requested, &parameters).await;
+let result = result.unwrap_or_else(|| failed(Rejection::Overloaded));
+let bytes = result.bytes;
+(result, bytes) };
+let deadline = parameters.wait_until.max(now.plus_ms(THROTTLE_WAIT_MS_MIN));
+self.meter.fetch(deadline, read).await.unwrap_or_else(failed)
+}
 
     /// Returns `None` if a wait for memory times out.
     async fn fetch_within_budget(

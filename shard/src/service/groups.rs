@@ -283,6 +283,7 @@ impl Service {
         });
         self.authorize_request(&request)?;
         let sent = self.send_with_retries(coordinator, request);
+let meter = self.meter.clone();
         Ok(async move {
             match sent.await {
                 Ok(Response::Group(response)) => Ok(response),
@@ -293,7 +294,7 @@ impl Service {
                 Ok(_) | Err(Rejection::NotLeader | Rejection::UnknownTopicOrPartition) => {
                     Err(Rejection::NotCoordinator)
                 }
-                Err(rejection) => Err(rejection),
+                Err(rejection) => Err(meter.count(rejection)),
             }
         })
     }

@@ -39,6 +39,7 @@ use corelog_engine::request::{PartitionDescription, Request};
 
 use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::counters::AdmissionRejection;
+use crate::quotas::Meter;
 use crate::shard::Shard;
 
 pub use self::fetch::{Delivery, FetchParameters};
@@ -51,6 +52,7 @@ pub use self::routing::Routing;
 pub struct Service {
     shard: Rc<Shard>,
     principal: Rc<Principal>,
+meter: Rc<Meter>,
     routing: Routing,
 }
 
@@ -59,6 +61,7 @@ impl Service {
     pub fn new(shard: &Rc<Shard>, principal: Principal, routing: Routing) -> Self {
         Self {
             shard: Rc::clone(shard),
+meter: Rc::new(Meter::new(shard, principal.tenant_id)),
             principal: Rc::new(principal),
             routing,
         }

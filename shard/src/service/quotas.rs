@@ -1,15 +1,36 @@
-//! Applies the quotas of the principal's tenant.
+//! The quotas of the principal's tenant.
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::quota::{TenantUsage, Usage};
+use corelog_engine::quota::TenantUsage;
 use corelog_engine::tenant::Quota;
 
 use super::Service;
+use crate::quotas::{Meter, RequestKind};
 
 impl Service {
+    /// The meter with which an adapter admits a request before reading it.
+    pub fn meter(&self) -> &Meter {
+        &self.meter
+    }
+
+    /// Exempts the administrative requests of operators, who must be able to undo any quota.
+    pub fn quota_kind(&self, kind: RequestKind) -> RequestKind {
+        match kind {
+            RequestKind::Other if self.is_operator() => RequestKind::Exempt,
+            kind => kind,
+        }
+    }
+
     /// A tenant's usage across the cluster. The caller authorizes the request.
-    pub fn tenant_usage(&self, _tenant: TenantId) -> TenantUsage {
+    pub fn tenant_usage(&self, tenant: TenantId) -> TenantUsage {
+        let view = self.shard.quotas.view();
         let quotas = Quota::ALL.into_iter().filter(|it| *it != Quota::BurstMs);
-        quotas.map(|quota| (quota, Usage::default())).collect()
+        let mut usage: TenantUsage = quotas.map(|it| (it, view.cluster.get(tenant, it))).collect();
+        // The view includes only partitions that have a leader.
+        usage.entry(Quota::Partitions).or_default().used = self.shard.image(|image| {
+            let tenant = image.registry().tenant(tenant);
+            tenant.map_or(0, |it| image.tenant_partition_count(&it.name))
+        });
+        usage
     }
 }

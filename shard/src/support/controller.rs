@@ -192,7 +192,7 @@ impl ControllerDriver {
         if message == ControllerMessage::Health {
             return respond(
                 Some(reply),
-                &ControllerResponse::Health(self.health.local()),
+                &self.health.response(),
             );
         }
         if let ControllerMessage::Request(core, partition, request) = message {

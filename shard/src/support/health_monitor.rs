@@ -1,4 +1,5 @@
 //! Polls the local cores and the other brokers, and publishes the resulting [`ClusterView`] to the cores.
+//! The same polls carry quota usage and demand.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use corelog_control::Control;
 use corelog_engine::health::{
     BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, HealthTracker, Observation,
 };
-use corelog_engine::ids::BrokerId;
+use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::metadata::BROKERS_MAX;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
@@ -17,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::controller::send_to_broker;
+use super::quotas::QuotaDriver;
 use crate::mesh::{CoreSenders, ToCore};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,6 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct HealthMonitor {
     observations: mpsc::Sender<(BrokerId, Observation)>,
     local: watch::Receiver<BrokerHealth>,
+pub(super) quotas: QuotaDriver,
 }
 
 impl HealthMonitor {
@@ -36,15 +39,17 @@ impl HealthMonitor {
         let monitor = Self {
             observations,
             local,
+quotas: QuotaDriver::new(cores.len()),
         };
-        tokio::spawn(monitor.clone().poll_cores(broker, cores.clone(), collected));
+        tokio::spawn(monitor.clone().poll_cores(control.clone(), broker, cores.clone(), collected));
         tokio::spawn(monitor.clone().run(control, broker, cores, received));
         monitor
     }
 
-    /// The latest state of this broker.
-    pub(crate) fn local(&self) -> BrokerHealth {
-        self.local.borrow().clone()
+    /// The response to a peer's poll.
+    pub(crate) fn response(&self) -> ControllerResponse {
+        let report = self.quotas.state().report(clock::monotonic());
+        ControllerResponse::Health(self.local.borrow().clone(), Some(report))
     }
 
     /// Records a broker's response.
@@ -55,6 +60,7 @@ impl HealthMonitor {
 
     async fn poll_cores(
         self,
+control: Control,
         broker: BrokerId,
         cores: CoreSenders,
         collected: watch::Sender<BrokerHealth>,
@@ -62,20 +68,22 @@ impl HealthMonitor {
         let limit = Duration::from_millis(CONTACT_TIMEOUT_MS);
         loop {
             let mut health = BrokerHealth::default();
-            for core in &cores {
+            for (index, core) in (0..).map(CoreIndex).zip(&cores) {
                 let request = async {
                     let (sender, response) = reply();
                     core.send(ToCore::Health(sender)).await.ok()?;
                     response.await.ok()
                 };
                 match timeout(limit, request).await {
-                    Ok(Some(report)) => {
+                    Ok(Some((report, usage))) => {
+self.quotas.state().on_core_usage(index, &usage);
                         health.disk_level = health.disk_level.max(report.disk_level);
                         health.degraded.extend(report.degraded);
                     }
                     Ok(None) | Err(_) => health.has_stalled_core = true,
                 }
             }
+self.quotas.tick(&control, broker, &cores);
             collected.send_replace(health.clone());
             self.observe(broker, Observation::Health(health)).await;
             sleep(POLL_INTERVAL).await;
@@ -83,9 +91,10 @@ impl HealthMonitor {
     }
 
     async fn poll_peer(self, control: Control, peer: BrokerId) {
-        if let Some(ControllerResponse::Health(health)) =
+        if let Some(ControllerResponse::Health(health, report)) =
             send_to_broker(control, peer, ControllerMessage::Health).await
         {
+self.quotas.state().on_report(peer, report.unwrap_or_default(), clock::monotonic());
             self.observe(peer, Observation::Health(health)).await;
         }
     }

@@ -3,6 +3,7 @@
 
 mod fairness;
 mod peer_tls;
+mod quotas;
 mod tls;
 mod tenants;
 pub mod cli;

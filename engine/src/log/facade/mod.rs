@@ -267,6 +267,17 @@ impl Log {
         self.store.segments.bytes()
     }
 
+    /// Like [`Log::bytes`], less an estimate for the deleted records of the first segment.
+    pub fn retained_bytes(&self) -> u64 {
+        let segments = &self.store.segments;
+        let deleted = segments.iter().next().map_or(0, |first| {
+            let end = segments.after(first.base()).unwrap_or(self.end());
+            let records = |offset: Offset| u128::from(offset.get().saturating_sub(first.base().get()));
+            u128::from(first.bytes()) * records(self.start().min(end)) / records(end).max(1)
+        });
+        self.bytes() - deleted as u64
+    }
+
     /// Bytes appended but not yet durable. The owner rejects publishes above
     /// [`STAGED_BYTES_PER_PARTITION_MAX`](crate::limits::STAGED_BYTES_PER_PARTITION_MAX).
     pub fn staged_bytes(&self) -> u64 {

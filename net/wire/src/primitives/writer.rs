@@ -20,6 +20,8 @@ pub struct Writer {
     spliced_bytes: usize,
     framed: bool,
     error: Option<EncodeError>,
+    /// If set, replaces the `throttle_time_ms` field of the message.
+    pub(crate) throttle_time_ms: Option<i32>,
 }
 
 /// Size of a frame's length prefix in bytes.

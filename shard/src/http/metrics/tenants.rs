@@ -1,0 +1,82 @@
+//! Usage, limits, throttling and rejections per tenant. An unused quota has no usage series.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use corelog_engine::ids::TenantId;
+use corelog_engine::quota::{QuotaView, Usage, UsageTable};
+use corelog_engine::tenant::{Quota, Quotas, Registry};
+
+use super::exposition::{Exposition, Labels};
+
+/// The quota, name and help text of the counter of each rate.
+const RATE_COUNTERS: [(Quota, &str, &str); 5] = [
+    (Quota::IngressMessagesPerS, "corelog_tenant_ingress_records", "Records received from the tenant"),
+    (Quota::IngressBytesPerS, "corelog_tenant_ingress_bytes", "Bytes of batches received from the tenant"),
+    (Quota::EgressBytesPerS, "corelog_tenant_egress_bytes", "Bytes of batches fetched by the tenant"),
+    (Quota::RequestCpuPercent, "corelog_tenant_cpu_microseconds", "CPU time spent on the tenant's connections"),
+    (Quota::ProducerIdsPerS, "corelog_tenant_producer_ids", "Producer ids allocated to the tenant"),
+];
+
+/// The values of one scrape.
+#[derive(Debug)]
+pub(super) struct TenantMetrics {
+    pub view: Arc<QuotaView>,
+    pub tenants: BTreeMap<TenantId, (String, Quotas)>,
+}
+
+impl TenantMetrics {
+    pub fn new(view: Arc<QuotaView>, registry: &Registry) -> Self {
+        let tenants = registry.tenants();
+        let tenants = tenants.map(|it| (it.id, (it.name.clone(), it.quotas.clone())));
+        Self {
+            view,
+            tenants: tenants.collect(),
+        }
+    }
+
+    pub fn encode(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        let QuotaView { broker, totals, .. } = &*self.view;
+        for (quota, name, help) in RATE_COUNTERS {
+            let entries = totals.iter().filter(|it| it.1 == quota);
+            let samples = entries.filter_map(|(id, _, usage)| {
+                Some((vec![("tenant", self.tenants.get(&id)?.0.clone())], usage.used))
+            });
+            out.counters(name, help, samples)?;
+        }
+        let limits = self.tenants.values().flat_map(|(name, quotas)| {
+            quotas.iter().map(|(quota, limit)| (labels(name, *quota), *limit))
+        });
+        out.gauges("corelog_tenant_quota_limit", "The tenant's limit for the whole cluster", limits)?;
+        out.gauges(
+            "corelog_tenant_quota_usage",
+            "The tenant's current rate or amount on this broker",
+            self.entries(broker).map(|(labels, it)| (labels, it.used)),
+        )?;
+        out.counters(
+            "corelog_tenant_throttled_milliseconds",
+            "Time for which the quota delayed requests",
+            self.entries(totals).map(|(labels, it)| (labels, it.throttled_ms)),
+        )?;
+        out.counters(
+            "corelog_tenant_rejections",
+            "Requests and connections that the quota rejected",
+            self.entries(totals).map(|(labels, it)| (labels, it.rejections)),
+        )?;
+        out.gauges(
+            "corelog_disk_pressure",
+            "1 if low-priority tenants have no bursts, 2 if over-quota tenants are also rejected",
+            [(Vec::new(), self.view.disk_pressure as u64)],
+        )
+    }
+
+    fn entries(&self, table: &UsageTable) -> impl Iterator<Item = (Labels, Usage)> {
+        let entries = table.iter();
+        entries.filter_map(|(id, quota, it)| Some((labels(&self.tenants.get(&id)?.0, quota), it)))
+    }
+}
+
+fn labels(tenant: &str, quota: Quota) -> Labels {
+    vec![("tenant", tenant.into()), ("quota", quota.name().into())]
+}

@@ -1,0 +1,39 @@
+//! Applies the tenant's quotas to an HTTP request.
+
+use corelog_engine::quota::Overflow;
+use corelog_engine::rejection::Rejection;
+use corelog_net::http::Route;
+use corelog_runtime::clock;
+
+use super::context::RequestContext;
+use crate::connection_limit::ConnectionSlot;
+use crate::quotas::{Prepayment, RequestKind, RequestPermit};
+use crate::service::Service;
+
+/// How long a request may queue with the tenant's delayed Kafka requests, in milliseconds.
+const DELAY_MS_MAX: u64 = 1_000;
+
+/// Admits a request before its body is read. The caller holds the result while it handles the request.
+pub(super) async fn admit<'a>(service: &'a Service, slot: &ConnectionSlot, route: &Route, context: &mut RequestContext) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
+    let content_length = context.body.as_ref().and_then(|(_, limits)| limits.content_length);
+    let kind = service.quota_kind(match route {
+        Route::Publish { .. } => RequestKind::Publish(content_length.unwrap_or(0)),
+        Route::Fetch { .. } | Route::ReadMessage { .. } => RequestKind::Fetch,
+        Route::InitProducer => RequestKind::InitProducer,
+        Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => RequestKind::Membership,
+        // A tenant that has reached a quota must be able to inspect and reduce its usage.
+        Route::DeleteTopic { .. } | Route::DeleteMessages { .. } | Route::DeleteGroup { .. } | Route::DescribeTenant { .. } | Route::Live | Route::Ready => RequestKind::Exempt,
+        _ => RequestKind::Other,
+    });
+    let (meter, is_exempt) = (service.meter(), kind == RequestKind::Exempt);
+    if is_exempt && (service.is_operator() || service.principal().version.is_none()) {
+        return Ok(None);
+    }
+    if let Err(rejection) = meter.admit_connection(&slot.tenant).await {
+        context.closes_connection = true;
+        return if is_exempt { Ok(None) } else { Err(rejection) };
+    }
+    let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
+    let admitted = meter.admit_request(kind, Overflow::Reject, deadline).await;
+    admitted.map_err(|rejection| meter.count(rejection))
+}

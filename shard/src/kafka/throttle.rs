@@ -1,0 +1,115 @@
+//! Applies the tenant's quotas to a Kafka connection (KIP-219).
+//!
+//! The broker does not read a request until the quotas admit it, which mutes the connection. Responses
+//! carry the time for which the next request would wait anyway.
+
+use std::cell::Cell;
+
+use corelog_engine::quota::{GroupSession, Overflow};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::time::Monotonic;
+use corelog_runtime::clock;
+use corelog_wire::ApiKey;
+
+use super::call::Disconnect;
+use crate::quotas::{ConnectionPermit, Prepayment, RequestKind, RequestPermit};
+use crate::service::Service;
+
+/// The longest delay of a data request, in milliseconds. Clients time out after 30 seconds by default
+/// and would resend a request that the broker still holds.
+const DATA_DELAY_MS_MAX: u64 = 20_000;
+
+/// The longest delay of other requests, in milliseconds. They are served afterwards, as in Kafka.
+const OTHER_DELAY_MS_MAX: u64 = 1_000;
+
+/// The throttling state of a connection.
+#[derive(Default)]
+pub(super) struct ConnectionThrottle {
+    permit: Cell<Option<ConnectionPermit>>,
+    session: Cell<GroupSession>,
+}
+
+/// The outcome of the admission of one request.
+#[derive(Clone, Copy)]
+pub(super) struct Throttle {
+    kind: RequestKind,
+    deadline: Monotonic,
+    /// Set if the request was not admitted. Produce and Fetch then transfer no records.
+    pub rejection: Option<Rejection>,
+}
+
+impl ConnectionThrottle {
+    /// Counts the connection against the tenant's quota, unless requests of this kind are exempt.
+    pub async fn count(&self, service: &Service, kind: RequestKind) -> Result<(), Disconnect> {
+        if service.quota_kind(kind) == RequestKind::Exempt {
+            return Ok(());
+        }
+        let admitted = service.meter().admit_connection(&self.permit).await;
+        admitted.map_err(|reason| {
+            let tenant = &service.principal().tenant;
+            tracing::warn!(tenant, %reason, "closed a Kafka connection");
+            Disconnect::ConnectionLimit
+        })
+    }
+
+    /// Waits until a request of `bytes` may be read.
+    pub async fn admit<'a>(
+        &self,
+        service: &'a Service,
+        api: Option<ApiKey>,
+        bytes: usize,
+    ) -> Result<(Throttle, Option<(RequestPermit, Prepayment<'a>)>), Disconnect> {
+        let (kind, now, mut session) = (kind(api, bytes), clock::monotonic(), self.session.get());
+        if kind == RequestKind::Membership {
+            session.renew(now);
+            self.session.set(session);
+        }
+        let kind = service.quota_kind(kind);
+        self.count(service, kind).await?;
+        let deadline = now.plus_ms(match kind {
+            RequestKind::Other => OTHER_DELAY_MS_MAX,
+            _ => DATA_DELAY_MS_MAX,
+        });
+        let deadline = session.deadline(now).map_or(deadline, |it| it.min(deadline));
+        let admitted = service.meter().admit_request(kind, Overflow::Delay, deadline).await;
+        let throttle = Throttle {
+            kind,
+            deadline,
+            rejection: admitted.as_ref().err().copied(),
+        };
+        Ok((throttle, admitted.ok().flatten()))
+    }
+
+    /// Records the session timeout of a JoinGroup request.
+    pub fn on_join(&self, session_timeout_ms: i32) {
+        let mut session = self.session.get();
+        session.join(session_timeout_ms.unsigned_abs().into());
+        self.session.set(session);
+    }
+}
+
+impl Throttle {
+    /// The `throttle_time_ms` of the response. A client that pauses also holds back its heartbeats, so the
+    /// pause ends well before the deadline.
+    pub fn time_ms(&self, service: &Service) -> i32 {
+        match service.meter().throttle_time_ms(self.kind) {
+            0 => 0,
+            delay_ms => {
+                let remaining_ms = self.deadline.ms_since(clock::monotonic());
+                delay_ms.min(remaining_ms / 2).max(1) as i32
+            }
+        }
+    }
+}
+
+fn kind(api: Option<ApiKey>, bytes: usize) -> RequestKind {
+    match api {
+        Some(ApiKey::Produce) => RequestKind::Publish(bytes as u64),
+        Some(ApiKey::Fetch) => RequestKind::Fetch,
+        Some(ApiKey::InitProducerId) => RequestKind::InitProducer,
+        Some(ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup) => {
+            RequestKind::Membership
+        }
+        _ => RequestKind::Other,
+    }
+}

@@ -1,0 +1,250 @@
+//! One tenant's tokens, counts and waiting requests on one core.
+
+use std::cell::{Cell, RefCell};
+
+use corelog_engine::ids::TenantId;
+use corelog_engine::quota::{
+    CoreBucket, Overflow, Rate, RateLimit, TokenGrant, TokenRequest, Usage, UsageTable,
+    in_flight_share,
+};
+use corelog_engine::rejection::{QuotaUse, Rejection};
+use corelog_engine::tenant::{Quota, Tenant};
+use corelog_engine::time::Monotonic;
+use corelog_runtime::clock;
+use corelog_runtime::tenants::take_cpu_ns;
+
+use super::QuotaRequest;
+use super::wait_queue::{Ticket, WaitQueue};
+use crate::shard::Shard;
+
+/// How long past its deadline a request waits for the support thread, in milliseconds. A tenant that
+/// is within its quota must not be rejected because a grant is late.
+const GRANT_TIMEOUT_MS: u64 = 5_000;
+
+/// How often a wait checks conditions that do not wake it, in milliseconds.
+const RECHECK_MS: u64 = 100;
+
+/// An account without connections is dropped after this many collections without usage.
+const IDLE_COLLECTIONS: u8 = 20;
+
+#[derive(Default)]
+struct RateState {
+    bucket: RefCell<CoreBucket>,
+    /// The limit under which the bucket was filled.
+    limit: Cell<Option<RateLimit>>,
+    waiting: WaitQueue,
+}
+
+#[derive(Default)]
+pub(super) struct Account {
+    pub tenant: TenantId,
+    pub connections: Cell<u64>,
+    /// Bytes published since the last view arrived.
+    pub recent_bytes: Cell<u64>,
+    /// The records and bytes of the last published batch.
+    pub last_batch: Cell<Option<(u64, u64)>>,
+    /// The expected size of a fetch response.
+    pub fetch_bytes: Cell<u64>,
+    rates: [RateState; Rate::ALL.len()],
+    in_flight: Cell<u64>,
+    waiting_to_start: WaitQueue,
+    /// Tokens and counters since the last collection, by quota.
+    usage: RefCell<[Usage; Quota::ALL.len()]>,
+    idle_collections: Cell<u8>,
+}
+
+impl Account {
+    pub fn new(tenant: TenantId) -> Self {
+        Self {
+            tenant,
+            ..Self::default()
+        }
+    }
+
+    /// Reads the tenant's metadata, unless the tenant was deleted.
+    pub fn read<T>(&self, shard: &Shard, read: impl FnOnce(&Tenant) -> Option<T>) -> Option<T> {
+        shard.image(|image| read(image.registry().tenant(self.tenant)?))
+    }
+
+    pub fn quota(&self, shard: &Shard, quota: Quota) -> Option<u64> {
+        self.read(shard, |tenant| tenant.quotas.get(&quota).copied())
+    }
+
+    pub fn limit(&self, shard: &Shard, rate: Rate) -> Option<RateLimit> {
+        let limit = self.read(shard, |it| shard.quotas.view.borrow().limit(it, rate));
+        let state = &self.rates[rate as usize];
+        if state.limit.replace(limit) != limit {
+            state.bucket.borrow_mut().reset();
+        }
+        limit
+    }
+
+    /// Takes `cost` tokens and returns their number, which is zero for an unlimited rate.
+    ///
+    /// # Errors
+    /// [`Rejection::Throttled`] if the tokens are not available by `deadline`.
+    pub async fn acquire(
+        &self,
+        shard: &Shard,
+        rate: Rate,
+        cost: impl Fn(RateLimit) -> u64,
+        (overflow, deadline): (Overflow, Monotonic),
+    ) -> Result<u64, Rejection> {
+        let state = &self.rates[rate as usize];
+        let send = |request| self.send(shard, rate, request);
+        let mut ticket: Option<Ticket<'_>> = None;
+        while let Some(limit) = self.limit(shard, rate) {
+            let now = clock::monotonic();
+            let mut wake = match now < deadline {
+                true => deadline,
+                false => now.plus_ms(RECHECK_MS),
+            };
+            let mut must_fail = shard.is_stopping() || now >= deadline.plus_ms(GRANT_TIMEOUT_MS);
+            if state.waiting.is_empty() || ticket.as_ref().is_some_and(|it| it.is_first()) {
+                let (mut bucket, cost) = (state.bucket.borrow_mut(), cost(limit).max(1));
+                if bucket.take(cost, now) {
+                    bucket.refill(limit, None, now, send);
+                    return Ok(cost);
+                }
+                bucket.refill(limit, Some((cost, overflow)), now, send);
+                must_fail |= bucket.rejects(overflow, now);
+                wake = wake.min(bucket.retry_at(now));
+            }
+            let delay_ms = self.throttle_time_ms(rate);
+            if must_fail || now >= deadline && delay_ms > 0 {
+                let view = shard.quotas.view.borrow();
+                let used = view.cluster.get(self.tenant, rate.quota()).used;
+// The measured rate lags, but a throttled tenant is using its whole limit.
+let used = used.max(self.quota(shard, rate.quota()).unwrap_or(0));
+                return Err(self.throttled(shard, rate.quota(), used, delay_ms.max(1)));
+            }
+            let ticket = ticket.get_or_insert_with(|| state.waiting.join());
+            ticket.wait(wake).await;
+            if self.throttle_time_ms(rate) > 0 {
+                self.count_delay(rate.quota(), now);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Records the use of `tokens`, and settles the difference to the `acquired` ones.
+    pub fn spend(&self, rate: Rate, tokens: u64, acquired: u64) {
+        self.usage.borrow_mut()[rate.quota() as usize].used += tokens;
+        let state = &self.rates[rate as usize];
+        let mut bucket = state.bucket.borrow_mut();
+        if tokens < acquired {
+            bucket.refund(acquired - tokens);
+            state.waiting.wake_first();
+        } else if tokens > acquired && state.limit.get().is_some() {
+            bucket.charge(tokens - acquired, clock::monotonic());
+        }
+    }
+
+    /// Charges the CPU time that the tenant's tasks have used since the last call.
+    pub fn charge_cpu(&self) {
+        self.spend(Rate::Cpu, (take_cpu_ns(self.tenant) + 500) / 1_000, 0);
+    }
+
+    pub fn throttle_time_ms(&self, rate: Rate) -> u64 {
+        let state = &self.rates[rate as usize];
+        let delay_ms = |_| state.bucket.borrow().throttle_time_ms(clock::monotonic());
+        state.limit.get().map_or(0, delay_ms)
+    }
+
+    pub fn on_grant(&self, rate: Rate, grant: TokenGrant) {
+        let state = &self.rates[rate as usize];
+        state.bucket.borrow_mut().on_grant(grant, clock::monotonic());
+        state.waiting.wake_first();
+    }
+
+    /// Counts a request as in flight, until [`Self::finish_request`].
+    pub async fn start_request(
+        &self,
+        shard: &Shard,
+        (overflow, deadline): (Overflow, Monotonic),
+    ) -> Result<(), Rejection> {
+        let (quota, queue) = (Quota::InFlightRequests, &self.waiting_to_start);
+        let mut ticket: Option<Ticket<'_>> = None;
+        while let Some(limit) = self.quota(shard, quota) {
+            let remote = shard.quotas.remote_amount(self.tenant, quota);
+            let running = self.in_flight.get();
+            let used = running.saturating_add(remote);
+            let local = running + queue.len().max(1);
+            let is_first = queue.is_empty() || ticket.as_ref().is_some_and(|it| it.is_first());
+            let may_start = match overflow {
+                Overflow::Delay => is_first && running < in_flight_share(limit, local, remote),
+                Overflow::Reject => used < limit,
+            };
+            if may_start {
+                break;
+            }
+            let now = clock::monotonic();
+            if overflow == Overflow::Reject || now >= deadline || shard.is_stopping() {
+                return Err(self.throttled(shard, quota, used, 0));
+            }
+            let wake = match is_first {
+                true => deadline.min(now.plus_ms(RECHECK_MS)),
+                false => deadline,
+            };
+            ticket.get_or_insert_with(|| queue.join()).wait(wake).await;
+            self.count_delay(quota, now);
+        }
+        self.in_flight.set(self.in_flight.get() + 1);
+        Ok(())
+    }
+
+    pub fn finish_request(&self) {
+        self.in_flight.set(self.in_flight.get() - 1);
+        self.waiting_to_start.wake_first();
+    }
+
+    pub fn throttled(&self, shard: &Shard, quota: Quota, used: u64, delay_ms: u64) -> Rejection {
+        Rejection::Throttled(Some(QuotaUse {
+            quota,
+            limit: self.quota(shard, quota).unwrap_or(0),
+            used,
+            retry_after_ms: u32::try_from(delay_ms).unwrap_or(u32::MAX),
+        }))
+    }
+
+    pub fn count_rejection(&self, quota: Quota) {
+        self.usage.borrow_mut()[quota as usize].rejections += 1;
+    }
+
+    /// Moves the usage to `table`. Returns whether the account was used recently.
+    pub fn collect(&self, shard: &Shard, table: &mut UsageTable) -> bool {
+        self.charge_cpu();
+        let in_flight = self.in_flight.get() + self.waiting_to_start.len();
+        table.add_used(self.tenant, Quota::InFlightRequests, in_flight);
+        table.add_used(self.tenant, Quota::Connections, self.connections.get());
+        let usage = self.usage.take();
+        let idle_collections = match usage.iter().all(|it| *it == Usage::default()) {
+            true => self.idle_collections.get().saturating_add(1),
+            false => 0,
+        };
+        self.idle_collections.set(idle_collections);
+        if idle_collections >= IDLE_COLLECTIONS {
+            return false;
+        }
+        for quota in Quota::ALL {
+            table.add(self.tenant, quota, usage[quota as usize]);
+        }
+        for (rate, state) in Rate::ALL.into_iter().zip(&self.rates) {
+            if let Some(limit) = self.limit(shard, rate).filter(|_| state.waiting.is_empty()) {
+                let send = |request| self.send(shard, rate, request);
+                state.bucket.borrow_mut().settle(limit, clock::monotonic(), send);
+            }
+        }
+        true
+    }
+
+    fn count_delay(&self, quota: Quota, since: Monotonic) {
+        // Subtracting whole milliseconds is unbiased for short waits.
+        let delay_ms = clock::monotonic().0 / 1_000 - since.0 / 1_000;
+        self.usage.borrow_mut()[quota as usize].throttled_ms += delay_ms;
+    }
+
+    fn send(&self, shard: &Shard, rate: Rate, request: TokenRequest) -> bool {
+        shard.send_quota_request(QuotaRequest::Tokens(self.tenant, rate, request))
+    }
+}

@@ -1,0 +1,298 @@
+//! Admits the requests of one client and charges them to its tenant.
+//!
+//! A request pays its estimated cost before its body is read, so it holds no memory while it waits, and
+//! concurrent requests cannot spend the same tokens. The difference is settled once the cost is known.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use corelog_engine::ids::TenantId;
+use corelog_engine::quota::{Overflow, Rate, RateLimit};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::Quota;
+use corelog_engine::time::Monotonic;
+use corelog_runtime::channel::reply;
+use corelog_runtime::clock;
+
+use super::QuotaRequest;
+use super::account::Account;
+use crate::counters::AdmissionRejection;
+use crate::shard::Shard;
+
+/// The assumed size of a record until the tenant has published a batch, in bytes.
+const ASSUMED_RECORD_BYTES: u64 = 16;
+
+/// That assumption reserves at most this many milliseconds of the message rate.
+const ASSUMED_RECORDS_MS_MAX: u64 = 500;
+
+/// A fetch response holds at most this many milliseconds of the egress rate, or one batch.
+const FETCH_MS_MAX: u64 = 250;
+
+/// Determines the quotas that apply to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestKind {
+    /// A publish of about this many bytes.
+    Publish(u64),
+    /// A fetch.
+    Fetch,
+    /// A request for a producer id.
+    InitProducer,
+    /// A metadata, offset or administrative request.
+    Other,
+    /// A request that maintains group membership. Only the connection quota applies.
+    Membership,
+    /// A request that no quota restricts, such as a deletion.
+    Exempt,
+}
+
+impl RequestKind {
+    const fn rates(self) -> &'static [Rate] {
+        match self {
+            Self::Publish(_) => &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages],
+            Self::Fetch => &[Rate::Cpu, Rate::EgressBytes],
+            Self::InitProducer => &[Rate::Cpu, Rate::ProducerIds],
+            Self::Other => &[Rate::Cpu],
+            Self::Membership | Self::Exempt => &[],
+        }
+    }
+}
+
+/// The quota state of one connection, which admits one request at a time.
+pub struct Meter {
+    shard: Rc<Shard>,
+    account: Rc<Account>,
+    /// How, and until when, the latest request waits for tokens.
+    wait: Cell<(Overflow, Monotonic)>,
+    /// Tokens that were acquired but not yet spent, by rate.
+    prepaid: [Cell<u64>; Rate::ALL.len()],
+}
+
+impl Meter {
+    /// A meter for a client of `tenant`.
+    pub fn new(shard: &Rc<Shard>, tenant: TenantId) -> Self {
+        Self {
+            shard: Rc::clone(shard),
+            account: shard.quotas.account(tenant),
+            wait: Cell::new((Overflow::Reject, Monotonic(u64::MAX))),
+            prepaid: Default::default(),
+        }
+    }
+
+    /// Counts the connection that owns `permit` for this tenant, unless it is counted already.
+    ///
+    /// # Errors
+    /// [`Rejection::Throttled`] at the connection quota.
+    pub async fn admit_connection(
+        &self,
+        permit: &Cell<Option<ConnectionPermit>>,
+    ) -> Result<(), Rejection> {
+        let (shard, account) = (&self.shard, &self.account);
+        if let Some(held) = permit.take().filter(|it| it.account.tenant == account.tenant) {
+            permit.set(Some(held));
+            return Ok(());
+        }
+        let open = account.connections.get() + 1;
+        account.connections.set(open);
+        let counted = ConnectionPermit {
+            shard: Rc::clone(shard),
+            account: Rc::clone(account),
+        };
+        if let Some(limit) = account.quota(shard, Quota::Connections) {
+            let (sender, total) = reply();
+            shard.send_quota_request(QuotaRequest::Connections(account.tenant, open, Some(sender)));
+            let remote = shard.quotas.remote_amount(account.tenant, Quota::Connections);
+            let total = total.await.unwrap_or(open.saturating_add(remote));
+            if total > limit {
+                return Err(self.count(account.throttled(shard, Quota::Connections, total - 1, 0)));
+            }
+        }
+        permit.set(Some(counted));
+        Ok(())
+    }
+
+    /// Waits until the quotas admit a request. The caller holds the permit until it has responded, and
+    /// the prepayment until the request has started.
+    ///
+    /// # Errors
+    /// [`Rejection::Throttled`] at `deadline` at the latest, or the reason why the tenant may not
+    /// store more data. The error is not [counted](Self::count).
+    pub async fn admit_request(
+        &self,
+        kind: RequestKind,
+        overflow: Overflow,
+        deadline: Monotonic,
+    ) -> Result<Option<(RequestPermit, Prepayment<'_>)>, Rejection> {
+        if kind.rates().is_empty() {
+            return Ok(None);
+        }
+        self.wait.set((overflow, deadline));
+        self.account.charge_cpu();
+        let prepayment = Prepayment(self, &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages]);
+        // CPU time is only known afterwards, so this waits until earlier requests are paid for.
+        self.prepay(Rate::Cpu, |_| 1, deadline).await?;
+        if let RequestKind::Publish(bytes) = kind {
+self.admit_storage()?;
+            let records = |limit: RateLimit| match self.account.last_batch.get() {
+                Some((records, batch_bytes)) => bytes.saturating_mul(records) / batch_bytes.max(1),
+                None => (bytes / ASSUMED_RECORD_BYTES).min(limit.tokens_in(ASSUMED_RECORDS_MS_MAX)),
+            };
+            self.prepay(Rate::IngressBytes, |_| bytes, deadline).await?;
+            self.prepay(Rate::IngressMessages, records, deadline).await?;
+// Other requests may have reached the limit during the wait.
+self.admit_storage()?;
+        }
+        let account = &self.account;
+        account.start_request(&self.shard, (overflow, deadline)).await?;
+        Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
+    }
+
+    /// How long the client should pause after a request of this kind, in milliseconds.
+    pub fn throttle_time_ms(&self, kind: RequestKind) -> u64 {
+        let rates = kind.rates().iter();
+        let delays = rates.map(|rate| self.account.throttle_time_ms(*rate));
+        delays.max().unwrap_or(0)
+    }
+
+    /// Charges a batch that arrived as `bytes` and takes `stored_bytes` in the log.
+    pub fn charge_batch(&self, records: u64, bytes: usize, stored_bytes: usize) {
+        let account = &self.account;
+        account.last_batch.set(Some((records, bytes as u64)));
+        account.recent_bytes.set(account.recent_bytes.get() + stored_bytes as u64);
+        self.spend(Rate::IngressBytes, bytes as u64);
+        self.spend(Rate::IngressMessages, records);
+    }
+
+    /// Waits for the token of a new producer id and spends it.
+    pub async fn charge_producer_id(&self) -> Result<(), Rejection> {
+        let paid = self.prepay(Rate::ProducerIds, |_| 1, self.wait.get().1).await;
+        paid.map_err(|rejection| self.count(rejection))?;
+        self.spend(Rate::ProducerIds, 1);
+        Ok(())
+    }
+
+    /// Runs a fetch within the egress quota. `read` receives a size limit and whether it may wait for
+    /// data, and returns its result with the size. A result for which the tenant has no tokens is
+    /// dropped and read again later, so that a throttled fetch holds no memory.
+    ///
+    /// # Errors
+    /// [`Rejection::Throttled`] if the tokens are not available by `deadline`.
+    pub async fn fetch<T>(
+        &self,
+        deadline: Monotonic,
+        read: impl AsyncFn(usize, bool) -> (T, usize),
+    ) -> Result<T, Rejection> {
+        const RATE: Rate = Rate::EgressBytes;
+        let (account, (overflow, request_deadline)) = (&self.account, self.wait.get());
+        let expected = &account.fetch_bytes;
+        let mut pays_first = account.throttle_time_ms(RATE) > 0;
+        loop {
+            let _refund = Prepayment(self, &[RATE]);
+            if pays_first {
+                let deadline = deadline.min(request_deadline);
+                let paid = self.prepay(RATE, |_| expected.get(), deadline).await;
+                paid.map_err(|rejection| match overflow {
+                    Overflow::Reject => self.count(rejection),
+                    Overflow::Delay => rejection,
+                })?;
+            }
+            let limit = account.limit(&self.shard, RATE);
+            let bytes_max = limit.map_or(usize::MAX, |it| it.tokens_in(FETCH_MS_MAX) as usize);
+            // A fetch must not hold tokens while it waits for data.
+            let (result, bytes) = read(bytes_max.max(1), !pays_first).await;
+            let (bytes, paid) = (bytes as u64, self.prepaid[RATE as usize].get());
+            expected.set(bytes.max(expected.get() / 2));
+            if pays_first && bytes == 0 {
+                pays_first = false;
+                continue;
+            }
+            // A small underestimate becomes debt, which is cheaper than reading again.
+            let is_paid = limit.is_none() || bytes <= 2 * paid;
+            if is_paid || self.prepay(RATE, |_| bytes - paid, clock::monotonic()).await.is_ok() {
+                self.spend(RATE, bytes);
+                return Ok(result);
+            }
+            pays_first = true;
+        }
+    }
+
+    /// Counts a rejection if a quota or disk pressure caused it, and returns it.
+    pub fn count(&self, rejection: Rejection) -> Rejection {
+        match rejection {
+            Rejection::QuotaExceeded(Some(values)) | Rejection::Throttled(Some(values)) => {
+                self.account.count_rejection(values.quota);
+            }
+            Rejection::DiskPressure => {
+                self.account.count_rejection(Quota::StoredBytes);
+                self.shard.counters.record_rejection(AdmissionRejection::DiskLevel);
+            }
+            _ => {}
+        }
+        rejection
+    }
+
+    /// Checks the quota of stored bytes and the disk pressure.
+    fn admit_storage(&self) -> Result<(), Rejection> {
+        let (view, account) = (self.shard.quotas.view.borrow(), &self.account);
+        let rejection = account.read(&self.shard, |tenant| view.admit_publish(tenant, account.recent_bytes.get()).err());
+        rejection.map_or(Ok(()), Err)
+    }
+
+    async fn prepay(
+        &self,
+        rate: Rate,
+        cost: impl Fn(RateLimit) -> u64,
+        deadline: Monotonic,
+    ) -> Result<(), Rejection> {
+        let wait = (self.wait.get().0, deadline);
+        let tokens = self.account.acquire(&self.shard, rate, cost, wait).await?;
+        let prepaid = &self.prepaid[rate as usize];
+        prepaid.set(prepaid.get() + tokens);
+        Ok(())
+    }
+
+    fn spend(&self, rate: Rate, tokens: u64) {
+        let prepaid = &self.prepaid[rate as usize];
+        let covered = tokens.min(prepaid.get());
+        prepaid.set(prepaid.get() - covered);
+        self.account.spend(rate, tokens, covered);
+    }
+}
+
+/// Refunds the unspent tokens of a request on drop.
+pub struct Prepayment<'a>(&'a Meter, &'static [Rate]);
+
+impl Drop for Prepayment<'_> {
+    fn drop(&mut self) {
+        let Self(meter, rates) = self;
+        for &rate in *rates {
+            meter.account.spend(rate, 0, meter.prepaid[rate as usize].take());
+        }
+    }
+}
+
+/// Counts a request as in flight for its tenant until it is dropped.
+pub struct RequestPermit(Rc<Account>);
+
+impl Drop for RequestPermit {
+    fn drop(&mut self) {
+        self.0.finish_request();
+    }
+}
+
+/// Counts a connection for its tenant until it is dropped.
+pub struct ConnectionPermit {
+    shard: Rc<Shard>,
+    account: Rc<Account>,
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        let Self { shard, account } = self;
+        let open = account.connections.get() - 1;
+        account.connections.set(open);
+        if account.quota(shard, Quota::Connections).is_some() {
+            // If the queue is full, the next collection corrects the count.
+            shard.send_quota_request(QuotaRequest::Connections(account.tenant, open, None));
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! Quotas on running brokers. A slow machine can only lower a rate, so these tests check upper bounds and
+//! progress. `engine/src/quota/tests/` checks lower bounds on a virtual clock.
+
+use std::thread;
+use std::time::Instant;
+
+use bytes::Bytes;
+use corelog_tests::access::Access;
+use corelog_tests::{http, kafka, wait};
+use corelog_wire::{
+    ErrorCode, FetchPartition, FetchRequest, FetchTopic, HeartbeatRequest, MetadataRequest,
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use serde_json::{Value, json};
+
+use super::{OPERATOR, Secured, Setup, batch};
+
+const TOPIC: &str = "orders";
+const PUBLISH: &str = "/v1/topics/orders/messages:publish";
+const FETCH: &str = "/v1/groups/readers/messages:fetch";
+
+/// A tenant with an admin of the same name and one topic.
+struct Tenant<'a> {
+    secured: &'a Secured,
+    name: &'a str,
+    access: Access,
+}
+
+impl<'a> Tenant<'a> {
+    fn new(secured: &'a Secured, name: &'a str, quotas: Value) -> Self {
+        secured.create_tenant(name);
+        let access = secured.create_user(name, name, "admin");
+        secured.create_topic(name, TOPIC, 3);
+        secured.set_quotas(name, &quotas);
+        Self { secured, name, access }
+    }
+
+    fn kafka(&self, broker: usize) -> kafka::Connection {
+        self.secured.kafka(broker, &self.access)
+    }
+
+    fn post(&self, broker: usize, path: &str, body: Value) -> http::Response {
+        self.secured.request(broker, &self.access, "POST", path, &body)
+    }
+
+    fn publish(&self, broker: usize, bytes: usize) -> http::Response {
+        let (mut http, path) = (self.secured.http(broker, &self.access), format!("{PUBLISH}?partition=0"));
+        http.request_with("POST", &path, "content-type: application/octet-stream\r\n", &vec![b'x'; bytes]).unwrap()
+    }
+
+    #[track_caller]
+    fn wait_for_usage(&self, quota: &str, field: &str, condition: impl Fn(u64) -> bool) {
+        let path = format!("/v1/tenants/{}", self.name);
+        self.secured.wait_everywhere(OPERATOR, &path, |tenant| condition(tenant["usage"][quota][field].as_u64().unwrap()));
+    }
+}
+
+fn produce_request(acks: i16, partition: i32, batch: Bytes) -> ProduceRequest {
+    ProduceRequest {
+        acks,
+        timeout_ms: 30_000,
+        topic_data: vec![TopicProduceData {
+            name: TOPIC.into(),
+            partition_data: vec![PartitionProduceData { index: partition, records: batch.into() }],
+            ..TopicProduceData::default()
+        }],
+        ..ProduceRequest::default()
+    }
+}
+
+/// Publishes a batch and returns the throttle time.
+#[track_caller]
+fn produce(kafka: &mut kafka::Connection, partition: i32, batch: Bytes) -> i32 {
+    let response = kafka.request(&produce_request(-1, partition, batch), 9).unwrap();
+    let result = &response.responses[0].partition_responses[0];
+    assert_eq!(result.error_code, ErrorCode::NONE, "{result:?}");
+    response.throttle_time_ms
+}
+
+/// Checks that `work` takes as long as `amount` requires at `limit` per second. The allowance covers the
+/// burst of one second and the requests that pass on debt.
+#[track_caller]
+fn assert_limited(amount: usize, limit: usize, work: impl FnOnce()) {
+    let start = Instant::now();
+    work();
+    let allowed = limit as f64 * (1.1 * start.elapsed().as_secs_f64() + 2.0);
+    assert!(amount as f64 <= allowed, "{amount} passed, but the quota allows {allowed}");
+}
+
+fn in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T) + Sync) {
+    thread::scope(|scope| {
+        for item in items {
+            scope.spawn(|| work(item));
+        }
+    });
+}
+
+#[track_caller]
+fn assert_names_quota(response: &http::Response, status: u16, quota: &str, limit: u64) {
+    let body = response.json().unwrap();
+    assert_eq!(response.status, status, "{body}");
+    let expected = format!("{quota} exceeded: the limit is {limit} and the usage is ");
+    assert!(body["detail"].as_str().unwrap().contains(&expected), "{body}");
+    assert_eq!(response.header("retry-after").is_some(), status == 429);
+}
+
+#[test]
+fn rates_hold_on_one_broker() {
+    let secured = Setup::standalone().start();
+    let cases: Vec<fn(&Secured)> = vec![
+        many_connections_share_the_byte_rate,
+        pipelined_publishes_without_acks_share_the_message_rate,
+        oversized_batch_passes_without_expiring_a_group_session,
+        fetches_are_clamped_and_throttled,
+        producer_ids_are_throttled,
+        cpu_time_is_throttled_except_for_heartbeats,
+    ];
+    in_parallel(cases, |case| case(&secured));
+}
+
+fn many_connections_share_the_byte_rate(secured: &Secured) {
+    let tenant = Tenant::new(secured, "bytes", json!({"ingress_bytes_per_s": 200_000}));
+    let connections = (0..20).map(|_| tenant.kafka(0)).collect();
+    assert_limited(20 * 60_000, 200_000, || {
+        in_parallel(connections, |mut kafka| {
+            produce(&mut kafka, 0, batch(1, 60_000));
+        });
+    });
+    tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |it| it > 0);
+}
+
+fn pipelined_publishes_without_acks_share_the_message_rate(secured: &Secured) {
+    let tenant = Tenant::new(secured, "messages", json!({"ingress_messages_per_s": 200}));
+    let mut kafka = tenant.kafka(0);
+    assert_limited(1_000, 200, || {
+        for _ in 0..50 {
+            kafka.send(&produce_request(0, 0, batch(20, 10)), 9).unwrap();
+        }
+        assert_eq!(kafka.produce(TOPIC, 0, batch(1, 10)).unwrap().base_offset, 1_000);
+    });
+}
+
+fn heartbeat(kafka: &mut kafka::Connection) {
+    let request = HeartbeatRequest { group_id: "readers".into(), ..HeartbeatRequest::default() };
+    assert_eq!(kafka.request(&request, 4).unwrap().throttle_time_ms, 0);
+}
+
+fn oversized_batch_passes_without_expiring_a_group_session(secured: &Secured) {
+    let tenant = Tenant::new(secured, "debt", json!({"ingress_bytes_per_s": 1_000}));
+    let mut kafka = tenant.kafka(0);
+    assert!(produce(&mut kafka, 0, batch(1, 500_000)) > 0);
+    let rejected = tenant.publish(0, 1_000);
+    assert_names_quota(&rejected, 429, "ingress_bytes_per_s", 1_000);
+    assert!(rejected.header("retry-after").unwrap().parse::<u32>().unwrap() > 100);
+
+    // A publish that would block the next heartbeat fails with a retriable error.
+    heartbeat(&mut kafka);
+    let result = kafka.produce(TOPIC, 0, batch(1, 1_000)).unwrap();
+    assert_eq!(result.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
+    assert!(result.error_message.unwrap().contains("ingress_bytes_per_s"));
+    heartbeat(&mut kafka);
+    tenant.wait_for_usage("ingress_bytes_per_s", "rejections", |it| it == 2);
+    tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |it| it < 15_000);
+
+    secured.set_quotas("debt", &json!({"ingress_bytes_per_s": null}));
+    assert_eq!(produce(&mut kafka, 0, batch(1, 1_000)), 0);
+}
+
+fn fetches_are_clamped_and_throttled(secured: &Secured) {
+    let tenant = Tenant::new(secured, "egress", json!({"egress_bytes_per_s": 100_000}));
+    let mut kafka = tenant.kafka(0);
+    for _ in 0..20 {
+        assert_eq!(produce(&mut kafka, 0, batch(1, 10_000)), 0);
+    }
+    let request = FetchRequest {
+        max_bytes: 1 << 20,
+        topics: vec![FetchTopic {
+            topic: TOPIC.into(),
+            partitions: vec![FetchPartition { partition_max_bytes: 1 << 20, ..FetchPartition::default() }],
+            ..FetchTopic::default()
+        }],
+        ..FetchRequest::default()
+    };
+    let consume = |mut kafka: kafka::Connection| {
+        let mut total = 0;
+        wait::until("the consumer has its records", || {
+            let response = kafka.request(&request, 11).unwrap();
+            let bytes = response.responses.first().map_or(0, |it| it.partitions[0].records.bytes_len());
+            assert!(bytes <= 25_000 && (bytes > 0 || response.throttle_time_ms > 0), "{bytes}");
+            total += bytes;
+            total >= 60_000
+        });
+    };
+    let connections = (0..10).map(|_| tenant.kafka(0)).collect();
+    assert_limited(600_000, 100_000, || in_parallel(connections, consume));
+
+    secured.set_quotas("egress", &json!({"egress_bytes_per_s": 10}));
+    let rejected = wait::for_value("a fetch is rejected", || {
+        Some(tenant.post(0, FETCH, json!({"topic": TOPIC, "from": "earliest"}))).filter(|it| it.status != 200)
+    });
+    assert_names_quota(&rejected, 429, "egress_bytes_per_s", 10);
+}
+
+fn producer_ids_are_throttled(secured: &Secured) {
+    let tenant = Tenant::new(secured, "ids", json!({"producer_ids_per_s": 2}));
+    assert_limited(9, 2, || {
+        for _ in 0..9 {
+            tenant.kafka(0).init_producer().unwrap();
+        }
+    });
+    let mut http = secured.http(0, &tenant.access);
+    let rejected = wait::for_value("a request is rejected", || {
+        Some(http.request("POST", "/v1/producers", b"{}").unwrap()).filter(|it| it.status >= 300)
+    });
+    assert_names_quota(&rejected, 429, "producer_ids_per_s", 2);
+}
+
+fn cpu_time_is_throttled_except_for_heartbeats(secured: &Secured) {
+    let tenant = Tenant::new(secured, "cpu", json!({"request_cpu_percent": 1}));
+    let mut kafka = tenant.kafka(0);
+    wait::until("a request is throttled", || {
+        (0..1_000).any(|_| kafka.request(&MetadataRequest::default(), 9).unwrap().throttle_time_ms > 0)
+    });
+    heartbeat(&mut kafka);
+}
+
+#[test]
+fn quotas_hold_across_brokers() {
+    let secured = Setup::zones().start();
+    let cases: Vec<fn(&Secured)> = vec![
+        brokers_share_the_byte_rate,
+        stored_bytes_count_one_replica_and_can_be_freed,
+        groups_are_limited,
+        connections_are_limited,
+        in_flight_requests_are_limited,
+    ];
+    in_parallel(cases, |case| case(&secured));
+
+    // An operator can undo quotas that admit nothing in the operator's own tenant.
+    secured.set_quotas("default", &json!({"connections": 0, "in_flight_requests": 0}));
+    let mut kafka = secured.kafka(0, &secured.user(OPERATOR));
+    assert_eq!(kafka.request(&MetadataRequest::default(), 9).unwrap().throttle_time_ms, 0);
+    secured.set_quotas("default", &json!({"connections": null}));
+}
+
+fn brokers_share_the_byte_rate(secured: &Secured) {
+    let tenant = Tenant::new(secured, "bytes", json!({"ingress_bytes_per_s": 100_000}));
+    assert_limited(750_000, 100_000, || {
+        in_parallel(vec![0, 1, 2], |partition| {
+            let mut remaining = 25;
+            wait::until("every batch is stored", || {
+                let mut kafka = tenant.kafka(secured.leader("bytes", TOPIC, partition as usize));
+                let mut publish = || kafka.produce(TOPIC, partition, batch(1, 10_000)).unwrap().error_code;
+                remaining -= (0..remaining).take_while(|_| publish() == ErrorCode::NONE).count();
+                remaining == 0
+            });
+        });
+    });
+}
+
+fn stored_bytes_count_one_replica_and_can_be_freed(secured: &Secured) {
+    let tenant = Tenant::new(secured, "stored", json!({"stored_bytes": 100_000}));
+    for broker in 0..3 {
+        assert_eq!(tenant.publish(broker, 40_000).status, 200);
+    }
+    tenant.wait_for_usage("stored_bytes", "used", |it| (120_000..130_000).contains(&it));
+    for broker in 0..3 {
+        assert_names_quota(&tenant.publish(broker, 1), 409, "stored_bytes", 100_000);
+        // Two of the publishes were forwarded, and the leader did not charge them again.
+        let sample = "corelog_tenant_ingress_records_total{tenant=\"stored\"} 1\n";
+        wait::until(sample, || secured.metrics(broker).contains(sample));
+    }
+    let result = tenant.kafka(0).produce(TOPIC, 0, batch(1, 1)).unwrap();
+    assert_eq!(result.error_code, ErrorCode::POLICY_VIOLATION);
+    assert!(result.error_message.unwrap().contains("stored_bytes"));
+
+    let deletion = json!({"offsets": [{"partition": 0, "offset": 2}]});
+    assert_eq!(tenant.post(0, "/v1/topics/orders/messages:delete", deletion).status, 200);
+    wait::until("publishing resumes", || tenant.publish(0, 1).status == 200);
+}
+
+fn groups_are_limited(secured: &Secured) {
+    let tenant = Tenant::new(secured, "groups", json!({"groups": 2}));
+    let commit = |group: &str| {
+        let offsets = json!({"topic": TOPIC, "offsets": [{"partition": 0, "offset": 0}]});
+        tenant.post(0, &format!("/v1/groups/{group}/offsets:commit"), offsets)
+    };
+    for group in ["a", "b"] {
+        wait::until("the group exists", || commit(group).status == 200);
+    }
+    tenant.wait_for_usage("groups", "used", |it| it == 2);
+    // Groups are created implicitly, by a commit or a join.
+    for group in ["c", "d", "e"] {
+        assert_names_quota(&commit(group), 409, "groups", 2);
+    }
+    let joined = tenant.post(1, "/v1/groups/f/members:join", json!({"topics": [TOPIC]}));
+    assert_names_quota(&joined, 409, "groups", 2);
+    assert_eq!(commit("a").status, 200);
+    tenant.wait_for_usage("groups", "rejections", |it| it == 4);
+    secured.request(0, &tenant.access, "DELETE", "/v1/groups/a", &Value::Null);
+    wait::until("a new group is accepted", || commit("c").status == 200);
+}
+
+fn connections_are_limited(secured: &Secured) {
+    let tenant = Tenant::new(secured, "connections", json!({"connections": 1_000}));
+    let idle = [tenant.kafka(0), tenant.kafka(1)];
+    secured.set_quotas("connections", &json!({"connections": 2}));
+    tenant.wait_for_usage("connections", "used", |it| it == 2);
+    assert_names_quota(&tenant.publish(2, 1), 429, "connections", 2);
+    assert!(tenant.kafka(2).init_producer().is_err());
+    let deleted = secured.request(2, &tenant.access, "DELETE", "/v1/topics/orders", &Value::Null);
+    assert_eq!((deleted.status, deleted.header("connection")), (204, Some("close")));
+    drop(idle);
+    wait::until("a connection is accepted", || tenant.kafka(2).init_producer().is_ok());
+}
+
+fn in_flight_requests_are_limited(secured: &Secured) {
+    let tenant = Tenant::new(secured, "requests", json!({"in_flight_requests": 1}));
+    thread::scope(|scope| {
+        let poll = json!({"topic": TOPIC, "from": "earliest", "max_wait_ms": 20_000});
+        let has_messages = |it: http::Response| it.json().unwrap()["messages"][0].is_object();
+        let tenant = &tenant;
+        scope.spawn(move || wait::until("a message arrives", || has_messages(tenant.post(0, FETCH, poll.clone()))));
+        let rejected = wait::for_value("a request is rejected", || {
+            Some(secured.request(1, &tenant.access, "GET", "/v1/topics", &Value::Null)).filter(|it| it.status != 200)
+        });
+        secured.set_quotas("requests", &json!({"in_flight_requests": 5}));
+        assert_eq!(tenant.publish(1, 1).status, 200);
+        assert_names_quota(&rejected, 429, "in_flight_requests", 1);
+    });
+}
+
+#[test]
+fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
+    let mut secured = Setup::standalone().start();
+    let quotas = json!({"ingress_bytes_per_s": 1_000, "burst_ms": 600_000});
+    for name in ["low", "normal"] {
+        Tenant::new(&secured, name, quotas.clone());
+    }
+    secured.change("PATCH", "/v1/tenants/low", &json!({"priority": "low"}));
+    let broker = &mut secured.cluster.brokers[0];
+    broker.stop().unwrap();
+    broker.set_argument("--disk-low-free-bytes", &(1_u64 << 50).to_string());
+    broker.set_argument("--disk-full-free-bytes", "1048576");
+    broker.restart().unwrap();
+    wait::until("the disk is under pressure", || secured.counter("corelog_disk_pressure") == 2);
+    let [low, normal] = ["low", "normal"].map(|name| Tenant { secured: &secured, name, access: secured.user(name) });
+
+    assert_eq!(normal.post(0, "/v1/topics", json!({"name": "new"})).status, 507);
+    assert_eq!(produce(&mut normal.kafka(0), 0, batch(1, 200_000)), 0);
+    assert!(produce(&mut low.kafka(0), 0, batch(1, 200_000)) > 0);
+    wait::until("the over-quota tenant is rejected", || low.publish(0, 1_000).status == 507);
+    let result = low.kafka(0).produce(TOPIC, 0, batch(1, 1)).unwrap();
+    assert_eq!(result.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
+    assert_eq!(normal.publish(0, 1_000).status, 200);
+}
