@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
 use crate::group::RebalanceEvent;
-use crate::ids::{TenantId, BrokerId, CoreIndex, LogId, Offset, PartitionId};
+use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId, TenantId};
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use crate::request::{Request, RequestId, RequestResult};

@@ -110,8 +110,8 @@ pub struct ConnectionLimit {
 
 /// The slot of one connection, freed on drop.
 pub struct ConnectionSlot {
-/// Counts an HTTP connection against the quota of its tenant.
-pub tenant: Cell<Option<ConnectionPermit>>,
+    /// Counts an HTTP connection against the quota of its tenant.
+    pub tenant: Cell<Option<ConnectionPermit>>,
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,

@@ -12,14 +12,14 @@ use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::fairness::Share;
 use corelog_engine::health::{BrokerHealth, ClusterView};
-use corelog_engine::ids::{CoreIndex, 
-    BrokerId, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
+use corelog_engine::ids::{
+    BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
 use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
+use corelog_engine::quota::UsageTable;
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
-use corelog_engine::quota::UsageTable;
 use corelog_engine::time::Wall;
 use corelog_net::auth::token::TokenValidator;
 use corelog_runtime::Accepted;
@@ -93,8 +93,8 @@ pub enum ToCore {
     Report(Reply<CoreReport>),
     /// A request for the health of the core and of the partitions it leads, and for its quota usage.
     Health(Reply<(BrokerHealth, UsageTable)>),
-/// Tokens or usage for the quotas.
-Quota(QuotaUpdate),
+    /// Tokens or usage for the quotas.
+    Quota(QuotaUpdate),
     /// The latest observed state of the cluster.
     ClusterView(Arc<ClusterView>),
     /// Stops accepting work. Replied to once the core's tasks can observe the stop signal.
@@ -199,8 +199,8 @@ pub enum ToSupport {
     ),
     /// Allocates a producer ID, or bumps the epoch of the given producer.
     InitProducer(Option<Producer>, Reply<Result<Producer, DetailedRejection>>),
-/// A quota request from a core.
-Quota(CoreIndex, QuotaRequest),
+    /// A quota request from a core.
+    Quota(CoreIndex, QuotaRequest),
     /// Shuts down the thread.
     Stop,
 }

@@ -102,7 +102,7 @@ pub struct Shard {
     /// Limits concurrent validation and recompression of large batches.
     pub(crate) validation_permits: Rc<Semaphore>,
     pub(crate) pools: Pools,
-pub(crate) quotas: CoreQuotas,
+    pub(crate) quotas: CoreQuotas,
     pub(crate) connection_limit: Rc<ConnectionLimit>,
     pub(crate) verifier: Verifier,
     pub(crate) sessions: Sessions,
@@ -166,7 +166,7 @@ impl Shard {
             verifier: Verifier::new(),
             sessions: Sessions::default(),
             stopping: Rc::default(),
-quotas: CoreQuotas::default(),
+            quotas: CoreQuotas::default(),
             links: Links::default(),
             tls: CoreTls::new(Arc::clone(&settings.initial_tls), resources.connections),
             forwarder: Forwarder::default(),
@@ -439,10 +439,12 @@ quotas: CoreQuotas::default(),
                 let _ = reply.send(is_released);
             }
             ToCore::Report(reply) => drop(reply.send(self.report())),
-            ToCore::Health(reply) => { let mut usage = self.state.borrow().tenant_amounts();
-self.quotas.collect(self, &mut usage);
-let _ = reply.send((self.state.borrow().health(), usage)); }
-ToCore::Quota(update) => self.quotas.update(self, update),
+            ToCore::Health(reply) => {
+                let mut usage = self.state.borrow().tenant_amounts();
+                self.quotas.collect(self, &mut usage);
+                let _ = reply.send((self.state.borrow().health(), usage));
+            }
+            ToCore::Quota(update) => self.quotas.update(self, update),
             ToCore::Tls(state) => self.tls.update(state),
             ToCore::ClusterView(view) => {
                 *self.cluster_view.borrow_mut() = (view, clock::monotonic())
@@ -518,7 +520,9 @@ ToCore::Quota(update) => self.quotas.update(self, update),
 
     /// Sends a quota request to the support thread. Returns false if its inbox is full or closed.
     pub(crate) fn send_quota_request(&self, request: QuotaRequest) -> bool {
-        self.support.try_send(ToSupport::Quota(self.core, request)).is_ok()
+        self.support
+            .try_send(ToSupport::Quota(self.core, request))
+            .is_ok()
     }
 
     /// Reserves `bytes` in `pool`, waiting behind earlier reservations of that pool.

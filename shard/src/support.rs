@@ -44,8 +44,8 @@ use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
 use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
-use self::quotas::QuotaDriver;
 pub use self::initial_operator::InitialOperator;
+use self::quotas::QuotaDriver;
 use crate::data_directory::DeletionScan;
 use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, ToCore, ToSupport};
@@ -156,7 +156,7 @@ pub fn start(
                         let records = subscription.records;
                         let broker = options.start.broker;
                         let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
-let quotas = health.quotas.clone();
+                        let quotas = health.quotas.clone();
                         tokio::spawn(metadata_events::log_events(control.subscribe()));
                         if options.peers.is_some() {
                             tokio::spawn(run_controller(
@@ -317,7 +317,7 @@ struct Support {
     registry_queues: registry::ChangeQueues,
     distributed: watch::Receiver<AppliedIndex>,
     level: watch::Receiver<DiskLevel>,
-quotas: QuotaDriver,
+    quotas: QuotaDriver,
     /// Held while a block is reserved, so that concurrent requests share the block.
     producer_ids: Mutex<ProducerIdAllocator>,
     deletions: Mutex<TopicDeletions<DeleteRequest>>,
@@ -330,11 +330,16 @@ async fn run(
     scan: DeletionScan,
     inbox: Receiver<ToSupport>,
     cores: CoreSenders,
-quotas: QuotaDriver,
+    quotas: QuotaDriver,
 ) -> Result<(), ControlError> {
     let (progress, distributed) = watch::channel(AppliedIndex(0));
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
-    tokio::spawn(watch_space(options.clone(), cores.clone(), level_sender, quotas.clone()));
+    tokio::spawn(watch_space(
+        options.clone(),
+        cores.clone(),
+        level_sender,
+        quotas.clone(),
+    ));
     let support = Support {
         control: control.clone(),
         options,
@@ -342,7 +347,7 @@ quotas: QuotaDriver,
         registry_queues: registry::ChangeQueues::default(),
         distributed,
         level,
-quotas,
+        quotas,
         producer_ids: Mutex::default(),
         deletions: Mutex::default(),
     };
@@ -438,7 +443,7 @@ impl Support {
             ToSupport::InitProducer(previous, reply) => {
                 let _ = reply.send(self.init_producer(previous).await.map_err(to_rejection));
             }
-ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
+            ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
             ToSupport::Stop => {}
         }
     }

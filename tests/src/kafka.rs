@@ -124,14 +124,14 @@ impl Connection {
         let frame = encode_request(self.correlation_id, client_id, version, request)
             .map_err(|error| invalid(error.to_string()))?;
         self.stream.write_all(&frame.into_bytes())
-}
+    }
 
     /// Sends a request and waits for the response.
     ///
     /// # Errors
     /// Fails on a connection error, a timeout, a malformed response or a correlation ID mismatch.
     pub fn request<R: Request>(&mut self, request: &R, version: i16) -> io::Result<R::Response> {
-self.send(request, version)?;
+        self.send(request, version)?;
         if self.half_close {
             self.stream.socket().shutdown(Shutdown::Write)?;
         }

@@ -35,9 +35,13 @@ impl DiskThresholds {
     /// The restrictions on tenants, which tighten after each third of the way from low to full.
     pub fn pressure(self, free_bytes: u64) -> DiskPressure {
         let third = self.low_free_bytes.saturating_sub(self.full_free_bytes) / 3;
-        if free_bytes < self.full_free_bytes + third { DiskPressure::RejectOverQuota }
-        else if free_bytes < self.full_free_bytes + 2 * third { DiskPressure::NoBursts }
-        else { DiskPressure::None }
+        if free_bytes < self.full_free_bytes + third {
+            DiskPressure::RejectOverQuota
+        } else if free_bytes < self.full_free_bytes + 2 * third {
+            DiskPressure::NoBursts
+        } else {
+            DiskPressure::None
+        }
     }
 
     /// The level that follows `current`. Leaving a level requires 10% more free space than its

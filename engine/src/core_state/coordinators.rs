@@ -18,7 +18,7 @@ use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
 use crate::effect::{Effect, Report};
 use crate::group::{AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupRecord};
-use crate::ids::{TenantId, Offset, PartitionId, TopicId};
+use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
 use crate::metadata::OFFSETS_TOPIC;
@@ -73,11 +73,17 @@ impl Coordinators {
             return Err(Rejection::CoordinatorUnavailable);
         }
         let tenant = env.image.registry().tenant(request.tenant());
-        if let Some(&limit) = tenant.and_then(|it| it.quotas.get(&Quota::Groups)) && state.coordinator.creates_group(&request) {
-            let local = self.groups_by_tenant().filter(|it| it.0 == request.tenant());
+        if let Some(&limit) = tenant.and_then(|it| it.quotas.get(&Quota::Groups))
+            && state.coordinator.creates_group(&request)
+        {
+            let local = self
+                .groups_by_tenant()
+                .filter(|it| it.0 == request.tenant());
             let remote = self.remote_groups.get(&request.tenant()).unwrap_or(&0);
             let used = remote.saturating_add(local.map(|it| it.1 as u64).sum());
-            if used >= limit { return Err(Rejection::quota_exceeded(Quota::Groups, limit, used)); }
+            if used >= limit {
+                return Err(Rejection::quota_exceeded(Quota::Groups, limit, used));
+            }
         }
         self.run(partition, partitions, cx, |coordinator, effects| {
             coordinator.handle(id, request, env.now, effects);
@@ -87,10 +93,14 @@ impl Coordinators {
 
     /// The number of groups per coordinator and tenant.
     pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
-        self.states.values().flat_map(|it| it.coordinator.groups_by_tenant())
+        self.states
+            .values()
+            .flat_map(|it| it.coordinator.groups_by_tenant())
     }
 
-    pub fn set_remote_groups(&mut self, groups: BTreeMap<TenantId, u64>) { self.remote_groups = groups; }
+    pub fn set_remote_groups(&mut self, groups: BTreeMap<TenantId, u64>) {
+        self.remote_groups = groups;
+    }
 
     /// Completes a coordinator's append with its committed offset or an error.
     pub fn on_appended(

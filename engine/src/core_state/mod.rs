@@ -36,9 +36,9 @@ use crate::ids::{PartitionId, TopicId};
 use crate::metadata::Image;
 use crate::partition::Replica;
 use crate::quota::UsageTable;
-use crate::tenant::Quota;
 use crate::rejection::Rejection;
 use crate::request::PartitionDescription;
+use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
 use dispatch::Subsystems;
 
@@ -161,10 +161,16 @@ impl CoreState {
     pub fn tenant_amounts(&self) -> UsageTable {
         let (mut table, image) = (UsageTable::default(), self.image());
         for replica in self.replicas().filter(|it| it.check_leader().is_ok()) {
-            let topic = image.topic(replica.partition().topic).filter(|it| !it.internal);
+            let topic = image
+                .topic(replica.partition().topic)
+                .filter(|it| !it.internal);
             if let Some(tenant) = topic.and_then(|it| image.registry().tenant_named(&it.tenant)) {
                 table.add_used(tenant.id, Quota::Partitions, 1);
-                table.add_used(tenant.id, Quota::StoredBytes, replica.log().retained_bytes());
+                table.add_used(
+                    tenant.id,
+                    Quota::StoredBytes,
+                    replica.log().retained_bytes(),
+                );
             }
         }
         for (tenant, groups) in self.subsystems.coordinators.groups_by_tenant() {

@@ -107,7 +107,7 @@ impl Coordinator {
             status: Status::Loading,
             clock: ExpiryClock::new(now),
             groups: BTreeMap::new(),
-group_counts: BTreeMap::new(),
+            group_counts: BTreeMap::new(),
             wakes: BTreeSet::new(),
             outstanding: PendingOperations::default(),
             modified: ModifiedKeys::default(),
@@ -147,7 +147,9 @@ group_counts: BTreeMap::new(),
         self.modified = ModifiedKeys::default();
         self.groups.retain(|_, group| !group.is_removable());
         self.bytes = self.groups.values().map(|group| group.bytes).sum();
-for id in self.groups.keys() { *self.group_counts.entry(id.tenant).or_default() += 1; }
+        for id in self.groups.keys() {
+            *self.group_counts.entry(id.tenant).or_default() += 1;
+        }
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
             self.with_group(&name, now, out, |group, ctx| group.finish_loading(ctx));
         }
@@ -182,7 +184,7 @@ for id in self.groups.keys() { *self.group_counts.entry(id.tenant).or_default() 
                     let group = Group::new(name.clone());
                     self.bytes += group.bytes;
                     self.groups.insert(name.clone(), group);
-*self.group_counts.entry(name.tenant).or_default() += 1;
+                    *self.group_counts.entry(name.tenant).or_default() += 1;
                     return self.dispatch(id, &name, request.action, now, out);
                 }
             };
@@ -287,7 +289,7 @@ for id in self.groups.keys() { *self.group_counts.entry(id.tenant).or_default() 
         self.status = Status::Resigned;
         self.outstanding.reject_all(Rejection::NotCoordinator, out);
         self.groups.clear();
-self.group_counts.clear();
+        self.group_counts.clear();
         self.wakes.clear();
         self.bytes = 0;
     }
@@ -332,14 +334,20 @@ self.group_counts.clear();
 
     /// The number of groups of each tenant that has any.
     pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
-self.group_counts.iter().map(|(id, count)| (*id, *count))
+        self.group_counts.iter().map(|(id, count)| (*id, *count))
     }
 
     /// Whether handling `request` would create a group.
     pub fn creates_group(&self, request: &GroupRequest) -> bool {
-        self.is_serving() && matches!(request.action, GroupAction::Join(_) | GroupAction::Commit(_))
+        self.is_serving()
+            && matches!(
+                request.action,
+                GroupAction::Join(_) | GroupAction::Commit(_)
+            )
             && self.missing_group_response(&request.action).is_none()
-            && !self.groups.contains_key(&GroupId::new(request.tenant(), &request.group))
+            && !self
+                .groups
+                .contains_key(&GroupId::new(request.tenant(), &request.group))
     }
 
     /// The number of pending requests.
@@ -536,7 +544,9 @@ self.group_counts.iter().map(|(id, count)| (*id, *count))
 
     fn remove_group(&mut self, name: &GroupId) {
         if let Some(group) = self.groups.remove(name) {
-if let Some(count @ 2..) = self.group_counts.remove(&name.tenant) { self.group_counts.insert(name.tenant, count - 1); }
+            if let Some(count @ 2..) = self.group_counts.remove(&name.tenant) {
+                self.group_counts.insert(name.tenant, count - 1);
+            }
             self.bytes -= group.bytes;
             if let Some(scheduled) = group.scheduled_wake {
                 self.wakes.remove(&(scheduled, name.clone()));

@@ -167,11 +167,14 @@ impl BrokerQuotas {
     /// The report for a peer.
     pub fn report(&self, now: Monotonic) -> QuotaReport {
         let usage = self.usage.iter();
-        let demand = self.buckets.iter().map(|((tenant, rate), bucket)| {
-            ((*tenant, rate.quota() as u8), bucket.demand(now))
-        });
+        let demand = self
+            .buckets
+            .iter()
+            .map(|((tenant, rate), bucket)| ((*tenant, rate.quota() as u8), bucket.demand(now)));
         QuotaReport {
-            usage: usage.map(|(id, quota, it)| ((id, quota as u8), it)).collect(),
+            usage: usage
+                .map(|(id, quota, it)| ((id, quota as u8), it))
+                .collect(),
             demand: demand.collect(),
             disk_pressure: self.disk_pressure,
         }

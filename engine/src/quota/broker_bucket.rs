@@ -189,7 +189,9 @@ impl BrokerBucket {
         let is_announced = |(start, end)| now < end && now.ms_since(start) >= ANNOUNCE_MS;
         self.share = match self.backlog.is_some_and(is_announced) {
             true => fair,
-            false => (own + unused.max(0.0) / brokers).min(fair).max(1.0 / brokers),
+            false => (own + unused.max(0.0) / brokers)
+                .min(fair)
+                .max(1.0 / brokers),
         };
     }
 

@@ -90,7 +90,12 @@ impl Problem {
             detail: rejection.detail().unwrap_or_default(),
             kafka_code: rejection.kafka_code(),
             retry: rejection.retry(),
-retry_after_s: match rejection { Rejection::Throttled(Some(quota)) => u16::try_from(quota.retry_after_ms.div_ceil(1_000)).unwrap_or(u16::MAX), _ => 0, },
+            retry_after_s: match rejection {
+                Rejection::Throttled(Some(quota)) => {
+                    u16::try_from(quota.retry_after_ms.div_ceil(1_000)).unwrap_or(u16::MAX)
+                }
+                _ => 0,
+            },
             allow: None,
             extensions: BTreeMap::new(),
         }
@@ -171,7 +176,9 @@ retry_after_s: match rejection { Rejection::Throttled(Some(quota)) => u16::try_f
         let json = HttpResponse::json(self.status, &self);
         HttpResponse {
             content_type: Some(PROBLEM_CONTENT_TYPE),
-            retry_after_s: self.is_transient().then_some(RETRY_AFTER_S.max(self.retry_after_s.into())),
+            retry_after_s: self
+                .is_transient()
+                .then_some(RETRY_AFTER_S.max(self.retry_after_s.into())),
             allow: self.allow,
             ..json
         }

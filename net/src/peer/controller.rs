@@ -156,16 +156,19 @@ pub(super) mod tests {
         vec![
             ControllerResponse::Ack(Wall(5)),
             ControllerResponse::NotController,
-            ControllerResponse::Health(BrokerHealth {
-                disk_level: DiskLevel::Low,
-                has_stalled_core: true,
-                degraded: vec![DegradedPartition {
-                    partition: PARTITION,
-                    epoch: LeaderEpoch(4),
-                    is_available: true,
-                    lagging: vec![LOG],
-                }],
-            }, None),
+            ControllerResponse::Health(
+                BrokerHealth {
+                    disk_level: DiskLevel::Low,
+                    has_stalled_core: true,
+                    degraded: vec![DegradedPartition {
+                        partition: PARTITION,
+                        epoch: LeaderEpoch(4),
+                        is_available: true,
+                        lagging: vec![LOG],
+                    }],
+                },
+                None,
+            ),
             ControllerResponse::CommandResult(Ok(())),
             ControllerResponse::CommandResult(Err(DetailedRejection::new(
                 corelog_engine::rejection::Rejection::RequestTimedOut,

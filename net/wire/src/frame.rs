@@ -237,7 +237,12 @@ pub fn encode_response<R: Response>(
 ///
 /// # Errors
 /// See [`encode_response`].
-pub fn encode_throttled_response<R: Response>(correlation_id: i32, version: i16, response: &R, throttle_time_ms: i32) -> Result<EncodedBytes, EncodeError> {
+pub fn encode_throttled_response<R: Response>(
+    correlation_id: i32,
+    version: i16,
+    response: &R,
+    throttle_time_ms: i32,
+) -> Result<EncodedBytes, EncodeError> {
     let mut writer = Writer::frame();
     writer.throttle_time_ms = (throttle_time_ms > 0).then_some(throttle_time_ms);
     write_response_header(&mut writer, correlation_id, R::API, version);

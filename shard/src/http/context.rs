@@ -53,8 +53,8 @@ pub(super) struct RequestContext {
     pub(super) body: Option<(Incoming, BodyLimits)>,
     /// Whether part of the body may be unread. If so, the response carries `Connection: close`.
     pub(super) has_unread_body: bool,
-/// Whether the connection closes after the response because it exceeds the tenant's quota.
-pub(super) closes_connection: bool,
+    /// Whether the connection closes after the response because it exceeds the tenant's quota.
+    pub(super) closes_connection: bool,
     /// Memory reserved for the request body.
     pub(super) body_reservation: Option<Reservation>,
     /// Memory reserved for the response until it is sent.

@@ -20,8 +20,8 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
-throttle,     cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, tenants,
-    topics, users,
+    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, tenants,
+    throttle, topics, users,
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -60,7 +60,10 @@ pub(super) async fn serve_request(
                 (route.label(), problem.into_response(), None, true)
             }
             Ok((route, mut context)) => {
-                let result = match throttle::admit(service, slot, &route, &mut context).await { Ok(_admitted) => handle(&route, &mut context).await, Err(rejection) => Err(rejection.into()), };
+                let result = match throttle::admit(service, slot, &route, &mut context).await {
+                    Ok(_admitted) => handle(&route, &mut context).await,
+                    Err(rejection) => Err(rejection.into()),
+                };
                 if let Err(problem) = &result {
                     tracing::debug!(
                         request = ?id,
@@ -152,7 +155,7 @@ fn parse_head(
         has_unread_body: has_body(&parts),
         headers: parts.headers,
         body: (bytes_max > 0).then_some((body, rules)),
-closes_connection: false,
+        closes_connection: false,
         body_reservation: None,
         response_reservation: None,
     };

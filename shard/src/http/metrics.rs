@@ -51,7 +51,7 @@ struct Snapshot {
     group_lags: Vec<(Labels, u64)>,
     partition_sums: PartitionCounts,
     health: HealthMetrics,
-tenants: TenantMetrics,
+    tenants: TenantMetrics,
     resident_bytes: Option<u64>,
     /// By listener.
     tls_files: [(&'static str, FileStatus); 2],
@@ -86,7 +86,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         group_lags,
         partition_sums,
         health,
-tenants: service.describe_cluster(|it| TenantMetrics::new(shard.quotas.view(), it.registry()))?,
+        tenants: service
+            .describe_cluster(|it| TenantMetrics::new(shard.quotas.view(), it.registry()))?,
         resident_bytes: blocking(resident_bytes).await,
         tls_files: [
             ("client", tls.client.status.clone()),
@@ -103,7 +104,11 @@ tenants: service.describe_cluster(|it| TenantMetrics::new(shard.quotas.view(), i
     let Snapshot {
         logs, group_lags, ..
     } = &snapshot;
-    let bytes = (logs.partitions.len() + logs.topics.len() + group_lags.len() + 4 * snapshot.tenants.tenants.len()) * 500;
+    let bytes = (logs.partitions.len()
+        + logs.topics.len()
+        + group_lags.len()
+        + 4 * snapshot.tenants.tenants.len())
+        * 500;
     let text = offload_if_large(bytes, move || encode_snapshot(snapshot)).await;
     let text = text.map_err(|_| Rejection::Overloaded)?;
     Ok(metrics_response(Bytes::from(text)))
@@ -145,7 +150,7 @@ impl Collector for Snapshot {
         self.resources(&mut out)?;
         self.cluster(&mut out)?;
         self.health.encode(&mut out)?;
-self.tenants.encode(&mut out)?;
+        self.tenants.encode(&mut out)?;
         self.logs(&mut out)
     }
 }

@@ -14,15 +14,30 @@ use crate::service::Service;
 const DELAY_MS_MAX: u64 = 1_000;
 
 /// Admits a request before its body is read. The caller holds the result while it handles the request.
-pub(super) async fn admit<'a>(service: &'a Service, slot: &ConnectionSlot, route: &Route, context: &mut RequestContext) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
-    let content_length = context.body.as_ref().and_then(|(_, limits)| limits.content_length);
+pub(super) async fn admit<'a>(
+    service: &'a Service,
+    slot: &ConnectionSlot,
+    route: &Route,
+    context: &mut RequestContext,
+) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
+    let content_length = context
+        .body
+        .as_ref()
+        .and_then(|(_, limits)| limits.content_length);
     let kind = service.quota_kind(match route {
         Route::Publish { .. } => RequestKind::Publish(content_length.unwrap_or(0)),
         Route::Fetch { .. } | Route::ReadMessage { .. } => RequestKind::Fetch,
         Route::InitProducer => RequestKind::InitProducer,
-        Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => RequestKind::Membership,
+        Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => {
+            RequestKind::Membership
+        }
         // A tenant that has reached a quota must be able to inspect and reduce its usage.
-        Route::DeleteTopic { .. } | Route::DeleteMessages { .. } | Route::DeleteGroup { .. } | Route::DescribeTenant { .. } | Route::Live | Route::Ready => RequestKind::Exempt,
+        Route::DeleteTopic { .. }
+        | Route::DeleteMessages { .. }
+        | Route::DeleteGroup { .. }
+        | Route::DescribeTenant { .. }
+        | Route::Live
+        | Route::Ready => RequestKind::Exempt,
         _ => RequestKind::Other,
     });
     let (meter, is_exempt) = (service.meter(), kind == RequestKind::Exempt);

@@ -35,8 +35,8 @@ pub(super) struct Call {
     pub correlation_id: i32,
     /// The request exceeded the memory budget, and its records were discarded.
     pub is_oversized: bool,
-/// The decision of the tenant's quotas.
-pub throttle: Throttle,
+    /// The decision of the tenant's quotas.
+    pub throttle: Throttle,
 }
 
 /// The action that the writer task takes for a completed request.
@@ -190,7 +190,12 @@ impl Call {
         reservation: Option<Reservation>,
     ) -> ResponseAction {
         let throttle_time_ms = self.throttle.time_ms(&self.service);
-match encode_throttled_response(self.correlation_id, self.version, response, throttle_time_ms) {
+        match encode_throttled_response(
+            self.correlation_id,
+            self.version,
+            response,
+            throttle_time_ms,
+        ) {
             Ok(encoded) => ResponseAction::Send(encoded, reservation),
             Err(error) => {
                 tracing::warn!(%error, version = self.version, "failed to encode response");

@@ -18,11 +18,11 @@ use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
 use super::response_queue::{InFlightRequest, ResponseQueue};
 use super::sasl::Exchange;
-use crate::authentication::Session;
 use super::throttle::{ConnectionThrottle, Throttle};
-use crate::quotas::RequestKind;
+use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
+use crate::quotas::RequestKind;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::service::{Routing, Service};
 use crate::shard::{InFlightGuard, Shard};
@@ -40,8 +40,8 @@ pub(super) struct Connection {
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
-/// Delays the requests that exceed the tenant's quotas.
-pub throttle: ConnectionThrottle,
+    /// Delays the requests that exceed the tenant's quotas.
+    pub throttle: ConnectionThrottle,
     service: Service,
     addressing: Addressing,
     routing: Routing,
@@ -70,15 +70,17 @@ pub(super) async fn serve(
         Ok(service) => service,
         Err(reason) => return reason,
     };
-let throttle = ConnectionThrottle::default();
-if let Err(reason) = throttle.count(&service, RequestKind::Other).await { return reason; }
+    let throttle = ConnectionThrottle::default();
+    if let Err(reason) = throttle.count(&service, RequestKind::Other).await {
+        return reason;
+    }
     let connection = Connection {
         shard: Rc::clone(shard),
         service,
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
-throttle,
+        throttle,
         addressing,
         routing,
         session: Rc::clone(session),
@@ -160,7 +162,10 @@ async fn read_request(
         shard.reject_connection();
         return Err(Disconnect::ConnectionLimit);
     }
-let (throttle, admitted) = connection.throttle.admit(&connection.service, api, bytes).await?;
+    let (throttle, admitted) = connection
+        .throttle
+        .admit(&connection.service, api, bytes)
+        .await?;
     let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
         let unqueued = async {
             queue.drained().await;
@@ -184,7 +189,7 @@ let (throttle, admitted) = connection.throttle.admit(&connection.service, api, b
         bytes,
         is_barrier: api.is_some_and(dispatch::is_barrier),
         in_flight_guard: InFlightGuard::new(shard),
-quota_permit: admitted.map(|(permit, _)| permit),
+        quota_permit: admitted.map(|(permit, _)| permit),
     });
     Ok(())
 }
@@ -194,7 +199,7 @@ async fn start_request(
     connection: &Connection,
     frame: Bytes,
     is_oversized: bool,
-throttle: Throttle,
+    throttle: Throttle,
 ) -> Result<Pending, Disconnect> {
     let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok(decoded) => decoded,
@@ -217,7 +222,7 @@ throttle: Throttle,
         version: header.version,
         correlation_id: header.correlation_id,
         is_oversized,
-throttle,
+        throttle,
     };
     let name = header.api.name();
     connection
@@ -241,7 +246,7 @@ async fn write_loop(
             reservation,
             bytes,
             in_flight_guard,
-quota_permit,
+            quota_permit,
             ..
         } = queue.next().await;
         tenants::assign(share);

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, FindCoordinatorRequest, JoinGroupRequest, Message,
-    MetadataRequest, Reader, Request, WireString,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, FindCoordinatorRequest,
+    JoinGroupRequest, Message, MetadataRequest, Reader, Request, WireString,
 };
 
 use super::call::{Call, Disconnect, Pending};
@@ -60,9 +60,11 @@ pub(super) async fn handle_request(
         ApiKey::FindCoordinator => {
             after_failover(call, decode::<FindCoordinatorRequest>(body, version)?)
         }
-        ApiKey::JoinGroup => { let request: JoinGroupRequest = decode(body, version)?;
-connection.throttle.on_join(request.session_timeout_ms);
-groups::join(call, client_id, request) }
+        ApiKey::JoinGroup => {
+            let request: JoinGroupRequest = decode(body, version)?;
+            connection.throttle.on_join(request.session_timeout_ms);
+            groups::join(call, client_id, request)
+        }
         ApiKey::Heartbeat => groups::heartbeat(call, decode(body, version)?),
         ApiKey::LeaveGroup => groups::leave(call, decode(body, version)?),
         ApiKey::SyncGroup => groups::sync(call, decode(body, version)?),

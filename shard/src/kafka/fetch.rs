@@ -43,7 +43,9 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
     connection.fetch_rotation.set(rotation.wrapping_add(1));
     let sessions = Rc::clone(&connection.sessions);
     Pending::deferred(async move {
-if call.throttle.rejection.is_some() { return throttled(&call, &sessions, session); }
+        if call.throttle.rejection.is_some() {
+            return throttled(&call, &sessions, session);
+        }
         let parameters = FetchParameters {
             bytes_min: options.bytes_min,
             bytes_max: options.bytes_max,
@@ -54,7 +56,11 @@ if call.throttle.rejection.is_some() { return throttled(&call, &sessions, sessio
         };
         let resolved: Vec<_> = requested.iter().map(|it| resolve(&call, it)).collect();
         let fetched = call.service.fetch(&resolved, &parameters).await;
-if let Some(Err(error)) = fetched.partitions.first() && matches!(error.rejection, Rejection::Throttled(_)) { return throttled(&call, &sessions, session); }
+        if let Some(Err(error)) = fetched.partitions.first()
+            && matches!(error.rejection, Rejection::Throttled(_))
+        {
+            return throttled(&call, &sessions, session);
+        }
         let mut response = FetchResponseBuilder::new(session.id);
         for (entry, result) in requested.iter().zip(fetched.partitions) {
             let data = match result {
@@ -78,7 +84,9 @@ if let Some(Err(error)) = fetched.partitions.first() && matches!(error.rejection
 /// Responds without partitions, as Kafka does. Clients accept this only with a throttle time, and do not
 /// open a session from it.
 fn throttled(call: &Call, sessions: &FetchSessions, mut session: SessionContext) -> ResponseAction {
-    if !session.is_incremental { sessions.close(std::mem::take(&mut session.id)); }
+    if !session.is_incremental {
+        sessions.close(std::mem::take(&mut session.id));
+    }
     let mut response = FetchResponseBuilder::new(session.id).finish();
     response.throttle_time_ms = 1;
     call.respond(&response)

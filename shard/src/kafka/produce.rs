@@ -88,7 +88,9 @@ fn admit(call: &Call, plan: &ProducePlan, now: Now) -> Result<Produce, Rejection
     if call.is_oversized {
         return Err(Rejection::RecordListTooLarge);
     }
-if let Some(rejection) = call.throttle.rejection { return Err(call.service.meter().count(rejection)); }
+    if let Some(rejection) = call.throttle.rejection {
+        return Err(call.service.meter().count(rejection));
+    }
     call.service.produce(now, plan.timeout_ms, plan.acks != -1)
 }
 

@@ -36,8 +36,8 @@ pub(super) struct InFlightRequest {
     pub is_barrier: bool,
     /// Counts the request as in flight on the shard until its response is sent.
     pub in_flight_guard: InFlightGuard,
-/// Counts the request as in flight for its tenant.
-pub quota_permit: Option<RequestPermit>,
+    /// Counts the request as in flight for its tenant.
+    pub quota_permit: Option<RequestPermit>,
 }
 
 #[derive(Default)]

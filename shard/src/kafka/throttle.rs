@@ -70,8 +70,13 @@ impl ConnectionThrottle {
             RequestKind::Other => OTHER_DELAY_MS_MAX,
             _ => DATA_DELAY_MS_MAX,
         });
-        let deadline = session.deadline(now).map_or(deadline, |it| it.min(deadline));
-        let admitted = service.meter().admit_request(kind, Overflow::Delay, deadline).await;
+        let deadline = session
+            .deadline(now)
+            .map_or(deadline, |it| it.min(deadline));
+        let admitted = service
+            .meter()
+            .admit_request(kind, Overflow::Delay, deadline)
+            .await;
         let throttle = Throttle {
             kind,
             deadline,

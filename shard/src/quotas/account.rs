@@ -114,8 +114,8 @@ impl Account {
             if must_fail || now >= deadline && delay_ms > 0 {
                 let view = shard.quotas.view.borrow();
                 let used = view.cluster.get(self.tenant, rate.quota()).used;
-// The measured rate lags, but a throttled tenant is using its whole limit.
-let used = used.max(self.quota(shard, rate.quota()).unwrap_or(0));
+                // The measured rate lags, but a throttled tenant is using its whole limit.
+                let used = used.max(self.quota(shard, rate.quota()).unwrap_or(0));
                 return Err(self.throttled(shard, rate.quota(), used, delay_ms.max(1)));
             }
             let ticket = ticket.get_or_insert_with(|| state.waiting.join());
@@ -153,7 +153,10 @@ let used = used.max(self.quota(shard, rate.quota()).unwrap_or(0));
 
     pub fn on_grant(&self, rate: Rate, grant: TokenGrant) {
         let state = &self.rates[rate as usize];
-        state.bucket.borrow_mut().on_grant(grant, clock::monotonic());
+        state
+            .bucket
+            .borrow_mut()
+            .on_grant(grant, clock::monotonic());
         state.waiting.wake_first();
     }
 
@@ -232,7 +235,10 @@ let used = used.max(self.quota(shard, rate.quota()).unwrap_or(0));
         for (rate, state) in Rate::ALL.into_iter().zip(&self.rates) {
             if let Some(limit) = self.limit(shard, rate).filter(|_| state.waiting.is_empty()) {
                 let send = |request| self.send(shard, rate, request);
-                state.bucket.borrow_mut().settle(limit, clock::monotonic(), send);
+                state
+                    .bucket
+                    .borrow_mut()
+                    .settle(limit, clock::monotonic(), send);
             }
         }
         true

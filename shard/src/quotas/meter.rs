@@ -87,7 +87,10 @@ impl Meter {
         permit: &Cell<Option<ConnectionPermit>>,
     ) -> Result<(), Rejection> {
         let (shard, account) = (&self.shard, &self.account);
-        if let Some(held) = permit.take().filter(|it| it.account.tenant == account.tenant) {
+        if let Some(held) = permit
+            .take()
+            .filter(|it| it.account.tenant == account.tenant)
+        {
             permit.set(Some(held));
             return Ok(());
         }
@@ -99,8 +102,14 @@ impl Meter {
         };
         if let Some(limit) = account.quota(shard, Quota::Connections) {
             let (sender, total) = reply();
-            shard.send_quota_request(QuotaRequest::Connections(account.tenant, open, Some(sender)));
-            let remote = shard.quotas.remote_amount(account.tenant, Quota::Connections);
+            shard.send_quota_request(QuotaRequest::Connections(
+                account.tenant,
+                open,
+                Some(sender),
+            ));
+            let remote = shard
+                .quotas
+                .remote_amount(account.tenant, Quota::Connections);
             let total = total.await.unwrap_or(open.saturating_add(remote));
             if total > limit {
                 return Err(self.count(account.throttled(shard, Quota::Connections, total - 1, 0)));
@@ -127,22 +136,28 @@ impl Meter {
         }
         self.wait.set((overflow, deadline));
         self.account.charge_cpu();
-        let prepayment = Prepayment(self, &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages]);
+        let prepayment = Prepayment(
+            self,
+            &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages],
+        );
         // CPU time is only known afterwards, so this waits until earlier requests are paid for.
         self.prepay(Rate::Cpu, |_| 1, deadline).await?;
         if let RequestKind::Publish(bytes) = kind {
-self.admit_storage()?;
+            self.admit_storage()?;
             let records = |limit: RateLimit| match self.account.last_batch.get() {
                 Some((records, batch_bytes)) => bytes.saturating_mul(records) / batch_bytes.max(1),
                 None => (bytes / ASSUMED_RECORD_BYTES).min(limit.tokens_in(ASSUMED_RECORDS_MS_MAX)),
             };
             self.prepay(Rate::IngressBytes, |_| bytes, deadline).await?;
-            self.prepay(Rate::IngressMessages, records, deadline).await?;
-// Other requests may have reached the limit during the wait.
-self.admit_storage()?;
+            self.prepay(Rate::IngressMessages, records, deadline)
+                .await?;
+            // Other requests may have reached the limit during the wait.
+            self.admit_storage()?;
         }
         let account = &self.account;
-        account.start_request(&self.shard, (overflow, deadline)).await?;
+        account
+            .start_request(&self.shard, (overflow, deadline))
+            .await?;
         Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
     }
 
@@ -157,14 +172,18 @@ self.admit_storage()?;
     pub fn charge_batch(&self, records: u64, bytes: usize, stored_bytes: usize) {
         let account = &self.account;
         account.last_batch.set(Some((records, bytes as u64)));
-        account.recent_bytes.set(account.recent_bytes.get() + stored_bytes as u64);
+        account
+            .recent_bytes
+            .set(account.recent_bytes.get() + stored_bytes as u64);
         self.spend(Rate::IngressBytes, bytes as u64);
         self.spend(Rate::IngressMessages, records);
     }
 
     /// Waits for the token of a new producer id and spends it.
     pub async fn charge_producer_id(&self) -> Result<(), Rejection> {
-        let paid = self.prepay(Rate::ProducerIds, |_| 1, self.wait.get().1).await;
+        let paid = self
+            .prepay(Rate::ProducerIds, |_| 1, self.wait.get().1)
+            .await;
         paid.map_err(|rejection| self.count(rejection))?;
         self.spend(Rate::ProducerIds, 1);
         Ok(())
@@ -207,7 +226,12 @@ self.admit_storage()?;
             }
             // A small underestimate becomes debt, which is cheaper than reading again.
             let is_paid = limit.is_none() || bytes <= 2 * paid;
-            if is_paid || self.prepay(RATE, |_| bytes - paid, clock::monotonic()).await.is_ok() {
+            if is_paid
+                || self
+                    .prepay(RATE, |_| bytes - paid, clock::monotonic())
+                    .await
+                    .is_ok()
+            {
                 self.spend(RATE, bytes);
                 return Ok(result);
             }
@@ -223,7 +247,9 @@ self.admit_storage()?;
             }
             Rejection::DiskPressure => {
                 self.account.count_rejection(Quota::StoredBytes);
-                self.shard.counters.record_rejection(AdmissionRejection::DiskLevel);
+                self.shard
+                    .counters
+                    .record_rejection(AdmissionRejection::DiskLevel);
             }
             _ => {}
         }
@@ -233,7 +259,9 @@ self.admit_storage()?;
     /// Checks the quota of stored bytes and the disk pressure.
     fn admit_storage(&self) -> Result<(), Rejection> {
         let (view, account) = (self.shard.quotas.view.borrow(), &self.account);
-        let rejection = account.read(&self.shard, |tenant| view.admit_publish(tenant, account.recent_bytes.get()).err());
+        let rejection = account.read(&self.shard, |tenant| {
+            view.admit_publish(tenant, account.recent_bytes.get()).err()
+        });
         rejection.map_or(Ok(()), Err)
     }
 
@@ -265,7 +293,9 @@ impl Drop for Prepayment<'_> {
     fn drop(&mut self) {
         let Self(meter, rates) = self;
         for &rate in *rates {
-            meter.account.spend(rate, 0, meter.prepaid[rate as usize].take());
+            meter
+                .account
+                .spend(rate, 0, meter.prepaid[rate as usize].take());
         }
     }
 }

@@ -78,7 +78,8 @@ impl CoreQuotas {
     /// Adds the usage since the previous call to `table`, and drops idle accounts.
     pub fn collect(&self, shard: &Shard, table: &mut UsageTable) {
         let mut accounts = self.accounts.borrow_mut();
-        accounts.retain(|_, account| account.collect(shard, table) || Rc::strong_count(account) > 1);
+        accounts
+            .retain(|_, account| account.collect(shard, table) || Rc::strong_count(account) > 1);
     }
 
     /// The amount in use on all other cores of the cluster.

@@ -33,7 +33,13 @@ impl WaitQueue {
     }
 
     pub fn wake_first(&self) {
-        if let Some(waker) = self.0.borrow_mut().values_mut().next().and_then(Option::take) {
+        if let Some(waker) = self
+            .0
+            .borrow_mut()
+            .values_mut()
+            .next()
+            .and_then(Option::take)
+        {
             waker.wake();
         }
     }

@@ -160,6 +160,13 @@ impl Service {
                 if *cordoned { "cordon" } else { "uncordon" },
                 format!("broker {broker}"),
             ),
+            AdminCommand::SetPool { broker, pool } => (
+                "set_pool",
+                format!(
+                    "broker {broker} to pool {}",
+                    pool.as_deref().unwrap_or("(none)")
+                ),
+            ),
             AdminCommand::Decommission(broker) => ("decommission", format!("broker {broker}")),
             AdminCommand::UnsafeRecover {
                 partition,

@@ -86,21 +86,30 @@ impl Service {
         requested: &[Result<FetchPartition, Rejection>],
         parameters: &FetchParameters<'_>,
     ) -> FetchResult {
-let failed = |rejection| FetchResult {
-                partitions: vec![Err(fetch_error(rejection)); requested.len()],
-                bytes: 0,
-                reservation: Reservation::new(&self.shard, Pool::Responses),
+        let failed = |rejection| FetchResult {
+            partitions: vec![Err(fetch_error(rejection)); requested.len()],
+            bytes: 0,
+            reservation: Reservation::new(&self.shard, Pool::Responses),
+        };
+        let now = self.shard.now().monotonic;
+        let read = async |bytes_max: usize, may_wait| {
+            let parameters = FetchParameters {
+                bytes_min: parameters.bytes_min.min(bytes_max.div_ceil(2)),
+                bytes_max: parameters.bytes_max.min(bytes_max),
+                wait_until: if may_wait { parameters.wait_until } else { now },
+                ..*parameters
             };
-let now = self.shard.now().monotonic;
-let read = async |bytes_max: usize, may_wait| {
-let parameters = FetchParameters { bytes_min: parameters.bytes_min.min(bytes_max.div_ceil(2)), bytes_max: parameters.bytes_max.min(bytes_max), wait_until: if may_wait { parameters.wait_until } else { now }, ..*parameters };
-let result = self.fetch_within_budget(requested, &parameters).await;
-let result = result.unwrap_or_else(|| failed(Rejection::Overloaded));
-let bytes = result.bytes;
-(result, bytes) };
-let deadline = parameters.wait_until.max(now.plus_ms(THROTTLE_WAIT_MS_MIN));
-self.meter.fetch(deadline, read).await.unwrap_or_else(failed)
-}
+            let result = self.fetch_within_budget(requested, &parameters).await;
+            let result = result.unwrap_or_else(|| failed(Rejection::Overloaded));
+            let bytes = result.bytes;
+            (result, bytes)
+        };
+        let deadline = parameters.wait_until.max(now.plus_ms(THROTTLE_WAIT_MS_MIN));
+        self.meter
+            .fetch(deadline, read)
+            .await
+            .unwrap_or_else(failed)
+    }
 
     /// Returns `None` if a wait for memory times out.
     async fn fetch_within_budget(

@@ -283,7 +283,7 @@ impl Service {
         });
         self.authorize_request(&request)?;
         let sent = self.send_with_retries(coordinator, request);
-let meter = self.meter.clone();
+        let meter = self.meter.clone();
         Ok(async move {
             match sent.await {
                 Ok(Response::Group(response)) => Ok(response),

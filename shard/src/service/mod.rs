@@ -52,7 +52,7 @@ pub use self::routing::Routing;
 pub struct Service {
     shard: Rc<Shard>,
     principal: Rc<Principal>,
-meter: Rc<Meter>,
+    meter: Rc<Meter>,
     routing: Routing,
 }
 
@@ -61,7 +61,7 @@ impl Service {
     pub fn new(shard: &Rc<Shard>, principal: Principal, routing: Routing) -> Self {
         Self {
             shard: Rc::clone(shard),
-meter: Rc::new(Meter::new(shard, principal.tenant_id)),
+            meter: Rc::new(Meter::new(shard, principal.tenant_id)),
             principal: Rc::new(principal),
             routing,
         }

@@ -97,9 +97,13 @@ impl Produce {
     ) -> Result<PendingPublish, PublishRejection> {
         let ProduceTarget { partition, rules } = target;
         let service = &self.service;
-let bytes = records.len();
-let batches = service.prepare_batches(records, rules, &mut self.reservations).await?;
-service.meter.charge_batch(batches.record_count(), bytes, batches.bytes().len());
+        let bytes = records.len();
+        let batches = service
+            .prepare_batches(records, rules, &mut self.reservations)
+            .await?;
+        service
+            .meter
+            .charge_batch(batches.record_count(), bytes, batches.bytes().len());
         let publish = Publish {
             partition,
             batches,
@@ -173,12 +177,16 @@ impl Service {
         previous: Option<Producer>,
     ) -> Result<Producer, DetailedRejection> {
         self.authorize(Action::InitProducer)?;
-if previous.is_none() { self.meter.charge_producer_id().await?; }
+        if previous.is_none() {
+            self.meter.charge_producer_id().await?;
+        }
         let message = |reply| ToSupport::InitProducer(previous, reply);
-let producer = self.shard.call_support(message).await?;
-// An unknown or exhausted producer receives a new id instead of a new epoch.
-if previous.is_some_and(|it| it.id != producer.id) { self.meter.charge_producer_id().await?; }
-Ok(producer)
+        let producer = self.shard.call_support(message).await?;
+        // An unknown or exhausted producer receives a new id instead of a new epoch.
+        if previous.is_some_and(|it| it.id != producer.id) {
+            self.meter.charge_producer_id().await?;
+        }
+        Ok(producer)
     }
 
     /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is

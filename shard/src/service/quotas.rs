@@ -25,7 +25,9 @@ impl Service {
     pub fn tenant_usage(&self, tenant: TenantId) -> TenantUsage {
         let view = self.shard.quotas.view();
         let quotas = Quota::ALL.into_iter().filter(|it| *it != Quota::BurstMs);
-        let mut usage: TenantUsage = quotas.map(|it| (it, view.cluster.get(tenant, it))).collect();
+        let mut usage: TenantUsage = quotas
+            .map(|it| (it, view.cluster.get(tenant, it)))
+            .collect();
         // The view includes only partitions that have a leader.
         usage.entry(Quota::Partitions).or_default().used = self.shard.image(|image| {
             let tenant = image.registry().tenant(tenant);

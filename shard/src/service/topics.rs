@@ -26,7 +26,9 @@ impl Service {
         let creation = async {
             self.admit(RequestClass::Creation)?;
             let message = |reply| ToSupport::CreateTopic(request, reply);
-            self.shard.call_support(message).await.inspect_err(|error| { self.meter.count(error.rejection); })
+            self.shard.call_support(message).await.inspect_err(|error| {
+                self.meter.count(error.rejection);
+            })
         };
         let plan = match validate_only {
             true => creation.await?,
@@ -60,7 +62,9 @@ impl Service {
                 self.admit(RequestClass::Creation)?;
             }
             let message = |reply| ToSupport::AlterTopic(change, reply);
-            self.shard.call_support(message).await.inspect_err(|error| { self.meter.count(error.rejection); })
+            self.shard.call_support(message).await.inspect_err(|error| {
+                self.meter.count(error.rejection);
+            })
         };
         if validate_only {
             return alteration.await;

@@ -190,10 +190,7 @@ impl ControllerDriver {
         reply: oneshot::Sender<Vec<u8>>,
     ) {
         if message == ControllerMessage::Health {
-            return respond(
-                Some(reply),
-                &self.health.response(),
-            );
+            return respond(Some(reply), &self.health.response());
         }
         if let ControllerMessage::Request(core, partition, request) = message {
             if let Some(core) = self.cores.get(usize::from(core.get())) {

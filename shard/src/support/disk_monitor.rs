@@ -32,7 +32,7 @@ pub(super) async fn watch_space(
     options: SupportOptions,
     cores: CoreSenders,
     level_sender: watch::Sender<DiskLevel>,
-quotas: QuotaDriver,
+    quotas: QuotaDriver,
 ) {
     let mut level = DiskLevel::Normal;
     let mut preallocation = 0;
@@ -44,7 +44,7 @@ quotas: QuotaDriver,
         let mut interval = CHECK_INTERVAL;
         // A failed check does not mean that the disk is full, so it keeps the current level.
         if let Ok(free) = free_bytes(&options.data_dir) {
-quotas.state().set_disk_pressure(thresholds.pressure(free));
+            quotas.state().set_disk_pressure(thresholds.pressure(free));
             let new_level = thresholds.level(level, free);
             if std::mem::replace(&mut level, new_level) != new_level {
                 tracing::warn!(

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct HealthMonitor {
     observations: mpsc::Sender<(BrokerId, Observation)>,
     local: watch::Receiver<BrokerHealth>,
-pub(super) quotas: QuotaDriver,
+    pub(super) quotas: QuotaDriver,
 }
 
 impl HealthMonitor {
@@ -39,9 +39,13 @@ impl HealthMonitor {
         let monitor = Self {
             observations,
             local,
-quotas: QuotaDriver::new(cores.len()),
+            quotas: QuotaDriver::new(cores.len()),
         };
-        tokio::spawn(monitor.clone().poll_cores(control.clone(), broker, cores.clone(), collected));
+        tokio::spawn(
+            monitor
+                .clone()
+                .poll_cores(control.clone(), broker, cores.clone(), collected),
+        );
         tokio::spawn(monitor.clone().run(control, broker, cores, received));
         monitor
     }
@@ -60,7 +64,7 @@ quotas: QuotaDriver::new(cores.len()),
 
     async fn poll_cores(
         self,
-control: Control,
+        control: Control,
         broker: BrokerId,
         cores: CoreSenders,
         collected: watch::Sender<BrokerHealth>,
@@ -76,14 +80,14 @@ control: Control,
                 };
                 match timeout(limit, request).await {
                     Ok(Some((report, usage))) => {
-self.quotas.state().on_core_usage(index, &usage);
+                        self.quotas.state().on_core_usage(index, &usage);
                         health.disk_level = health.disk_level.max(report.disk_level);
                         health.degraded.extend(report.degraded);
                     }
                     Ok(None) | Err(_) => health.has_stalled_core = true,
                 }
             }
-self.quotas.tick(&control, broker, &cores);
+            self.quotas.tick(&control, broker, &cores);
             collected.send_replace(health.clone());
             self.observe(broker, Observation::Health(health)).await;
             sleep(POLL_INTERVAL).await;
@@ -94,7 +98,9 @@ self.quotas.tick(&control, broker, &cores);
         if let Some(ControllerResponse::Health(health, report)) =
             send_to_broker(control, peer, ControllerMessage::Health).await
         {
-self.quotas.state().on_report(peer, report.unwrap_or_default(), clock::monotonic());
+            self.quotas
+                .state()
+                .on_report(peer, report.unwrap_or_default(), clock::monotonic());
             self.observe(peer, Observation::Health(health)).await;
         }
     }

@@ -16,7 +16,10 @@ pub(crate) struct QuotaDriver(Arc<Mutex<BrokerQuotas>>);
 
 impl QuotaDriver {
     pub fn new(cores: usize) -> Self {
-        Self(Arc::new(Mutex::new(BrokerQuotas::new(cores, clock::monotonic()))))
+        Self(Arc::new(Mutex::new(BrokerQuotas::new(
+            cores,
+            clock::monotonic(),
+        ))))
     }
 
     pub fn state(&self) -> MutexGuard<'_, BrokerQuotas> {
@@ -27,7 +30,9 @@ impl QuotaDriver {
     pub async fn serve(&self, core: CoreIndex, request: QuotaRequest, cores: &CoreSenders) {
         match request {
             QuotaRequest::Tokens(tenant, rate, request) => {
-                let grant = self.state().grant(core, (tenant, rate), request, clock::monotonic());
+                let grant = self
+                    .state()
+                    .grant(core, (tenant, rate), request, clock::monotonic());
                 let update = ToCore::Quota(QuotaUpdate::Grant(tenant, rate, grant));
                 // The core sends no further request for this rate until the grant arrives.
                 let _ = cores[usize::from(core.get())].send(update).await;
@@ -45,7 +50,9 @@ impl QuotaDriver {
     pub fn tick(&self, control: &Control, broker: BrokerId, cores: &CoreSenders) {
         let (mut state, now) = (self.state(), clock::monotonic());
         let view = Arc::new(control.read(|image| {
-            let peers = image.brokers().filter(|(id, it)| *id != broker && !it.fenced);
+            let peers = image
+                .brokers()
+                .filter(|(id, it)| *id != broker && !it.fenced);
             state.set_peers(peers.map(|(id, _)| id));
             state.tick(now);
             state.view(image, now)

@@ -32,7 +32,11 @@ impl<'a> Tenant<'a> {
         let access = secured.create_user(name, name, "admin");
         secured.create_topic(name, TOPIC, 3);
         secured.set_quotas(name, &quotas);
-        Self { secured, name, access }
+        Self {
+            secured,
+            name,
+            access,
+        }
     }
 
     fn kafka(&self, broker: usize) -> kafka::Connection {
@@ -40,18 +44,30 @@ impl<'a> Tenant<'a> {
     }
 
     fn post(&self, broker: usize, path: &str, body: Value) -> http::Response {
-        self.secured.request(broker, &self.access, "POST", path, &body)
+        self.secured
+            .request(broker, &self.access, "POST", path, &body)
     }
 
     fn publish(&self, broker: usize, bytes: usize) -> http::Response {
-        let (mut http, path) = (self.secured.http(broker, &self.access), format!("{PUBLISH}?partition=0"));
-        http.request_with("POST", &path, "content-type: application/octet-stream\r\n", &vec![b'x'; bytes]).unwrap()
+        let (mut http, path) = (
+            self.secured.http(broker, &self.access),
+            format!("{PUBLISH}?partition=0"),
+        );
+        http.request_with(
+            "POST",
+            &path,
+            "content-type: application/octet-stream\r\n",
+            &vec![b'x'; bytes],
+        )
+        .unwrap()
     }
 
     #[track_caller]
     fn wait_for_usage(&self, quota: &str, field: &str, condition: impl Fn(u64) -> bool) {
         let path = format!("/v1/tenants/{}", self.name);
-        self.secured.wait_everywhere(OPERATOR, &path, |tenant| condition(tenant["usage"][quota][field].as_u64().unwrap()));
+        self.secured.wait_everywhere(OPERATOR, &path, |tenant| {
+            condition(tenant["usage"][quota][field].as_u64().unwrap())
+        });
     }
 }
 
@@ -61,7 +77,10 @@ fn produce_request(acks: i16, partition: i32, batch: Bytes) -> ProduceRequest {
         timeout_ms: 30_000,
         topic_data: vec![TopicProduceData {
             name: TOPIC.into(),
-            partition_data: vec![PartitionProduceData { index: partition, records: batch.into() }],
+            partition_data: vec![PartitionProduceData {
+                index: partition,
+                records: batch.into(),
+            }],
             ..TopicProduceData::default()
         }],
         ..ProduceRequest::default()
@@ -71,7 +90,9 @@ fn produce_request(acks: i16, partition: i32, batch: Bytes) -> ProduceRequest {
 /// Publishes a batch and returns the throttle time.
 #[track_caller]
 fn produce(kafka: &mut kafka::Connection, partition: i32, batch: Bytes) -> i32 {
-    let response = kafka.request(&produce_request(-1, partition, batch), 9).unwrap();
+    let response = kafka
+        .request(&produce_request(-1, partition, batch), 9)
+        .unwrap();
     let result = &response.responses[0].partition_responses[0];
     assert_eq!(result.error_code, ErrorCode::NONE, "{result:?}");
     response.throttle_time_ms
@@ -84,7 +105,10 @@ fn assert_limited(amount: usize, limit: usize, work: impl FnOnce()) {
     let start = Instant::now();
     work();
     let allowed = limit as f64 * (1.1 * start.elapsed().as_secs_f64() + 2.0);
-    assert!(amount as f64 <= allowed, "{amount} passed, but the quota allows {allowed}");
+    assert!(
+        amount as f64 <= allowed,
+        "{amount} passed, but the quota allows {allowed}"
+    );
 }
 
 fn in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T) + Sync) {
@@ -100,7 +124,10 @@ fn assert_names_quota(response: &http::Response, status: u16, quota: &str, limit
     let body = response.json().unwrap();
     assert_eq!(response.status, status, "{body}");
     let expected = format!("{quota} exceeded: the limit is {limit} and the usage is ");
-    assert!(body["detail"].as_str().unwrap().contains(&expected), "{body}");
+    assert!(
+        body["detail"].as_str().unwrap().contains(&expected),
+        "{body}"
+    );
     assert_eq!(response.header("retry-after").is_some(), status == 429);
 }
 
@@ -134,14 +161,22 @@ fn pipelined_publishes_without_acks_share_the_message_rate(secured: &Secured) {
     let mut kafka = tenant.kafka(0);
     assert_limited(1_000, 200, || {
         for _ in 0..50 {
-            kafka.send(&produce_request(0, 0, batch(20, 10)), 9).unwrap();
+            kafka
+                .send(&produce_request(0, 0, batch(20, 10)), 9)
+                .unwrap();
         }
-        assert_eq!(kafka.produce(TOPIC, 0, batch(1, 10)).unwrap().base_offset, 1_000);
+        assert_eq!(
+            kafka.produce(TOPIC, 0, batch(1, 10)).unwrap().base_offset,
+            1_000
+        );
     });
 }
 
 fn heartbeat(kafka: &mut kafka::Connection) {
-    let request = HeartbeatRequest { group_id: "readers".into(), ..HeartbeatRequest::default() };
+    let request = HeartbeatRequest {
+        group_id: "readers".into(),
+        ..HeartbeatRequest::default()
+    };
     assert_eq!(kafka.request(&request, 4).unwrap().throttle_time_ms, 0);
 }
 
@@ -151,13 +186,25 @@ fn oversized_batch_passes_without_expiring_a_group_session(secured: &Secured) {
     assert!(produce(&mut kafka, 0, batch(1, 500_000)) > 0);
     let rejected = tenant.publish(0, 1_000);
     assert_names_quota(&rejected, 429, "ingress_bytes_per_s", 1_000);
-    assert!(rejected.header("retry-after").unwrap().parse::<u32>().unwrap() > 100);
+    assert!(
+        rejected
+            .header("retry-after")
+            .unwrap()
+            .parse::<u32>()
+            .unwrap()
+            > 100
+    );
 
     // A publish that would block the next heartbeat fails with a retriable error.
     heartbeat(&mut kafka);
     let result = kafka.produce(TOPIC, 0, batch(1, 1_000)).unwrap();
     assert_eq!(result.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
-    assert!(result.error_message.unwrap().contains("ingress_bytes_per_s"));
+    assert!(
+        result
+            .error_message
+            .unwrap()
+            .contains("ingress_bytes_per_s")
+    );
     heartbeat(&mut kafka);
     tenant.wait_for_usage("ingress_bytes_per_s", "rejections", |it| it == 2);
     tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |it| it < 15_000);
@@ -176,7 +223,10 @@ fn fetches_are_clamped_and_throttled(secured: &Secured) {
         max_bytes: 1 << 20,
         topics: vec![FetchTopic {
             topic: TOPIC.into(),
-            partitions: vec![FetchPartition { partition_max_bytes: 1 << 20, ..FetchPartition::default() }],
+            partitions: vec![FetchPartition {
+                partition_max_bytes: 1 << 20,
+                ..FetchPartition::default()
+            }],
             ..FetchTopic::default()
         }],
         ..FetchRequest::default()
@@ -185,8 +235,14 @@ fn fetches_are_clamped_and_throttled(secured: &Secured) {
         let mut total = 0;
         wait::until("the consumer has its records", || {
             let response = kafka.request(&request, 11).unwrap();
-            let bytes = response.responses.first().map_or(0, |it| it.partitions[0].records.bytes_len());
-            assert!(bytes <= 25_000 && (bytes > 0 || response.throttle_time_ms > 0), "{bytes}");
+            let bytes = response
+                .responses
+                .first()
+                .map_or(0, |it| it.partitions[0].records.bytes_len());
+            assert!(
+                bytes <= 25_000 && (bytes > 0 || response.throttle_time_ms > 0),
+                "{bytes}"
+            );
             total += bytes;
             total >= 60_000
         });
@@ -196,7 +252,8 @@ fn fetches_are_clamped_and_throttled(secured: &Secured) {
 
     secured.set_quotas("egress", &json!({"egress_bytes_per_s": 10}));
     let rejected = wait::for_value("a fetch is rejected", || {
-        Some(tenant.post(0, FETCH, json!({"topic": TOPIC, "from": "earliest"}))).filter(|it| it.status != 200)
+        Some(tenant.post(0, FETCH, json!({"topic": TOPIC, "from": "earliest"})))
+            .filter(|it| it.status != 200)
     });
     assert_names_quota(&rejected, 429, "egress_bytes_per_s", 10);
 }
@@ -219,7 +276,13 @@ fn cpu_time_is_throttled_except_for_heartbeats(secured: &Secured) {
     let tenant = Tenant::new(secured, "cpu", json!({"request_cpu_percent": 1}));
     let mut kafka = tenant.kafka(0);
     wait::until("a request is throttled", || {
-        (0..1_000).any(|_| kafka.request(&MetadataRequest::default(), 9).unwrap().throttle_time_ms > 0)
+        (0..1_000).any(|_| {
+            kafka
+                .request(&MetadataRequest::default(), 9)
+                .unwrap()
+                .throttle_time_ms
+                > 0
+        })
     });
     heartbeat(&mut kafka);
 }
@@ -237,9 +300,18 @@ fn quotas_hold_across_brokers() {
     in_parallel(cases, |case| case(&secured));
 
     // An operator can undo quotas that admit nothing in the operator's own tenant.
-    secured.set_quotas("default", &json!({"connections": 0, "in_flight_requests": 0}));
+    secured.set_quotas(
+        "default",
+        &json!({"connections": 0, "in_flight_requests": 0}),
+    );
     let mut kafka = secured.kafka(0, &secured.user(OPERATOR));
-    assert_eq!(kafka.request(&MetadataRequest::default(), 9).unwrap().throttle_time_ms, 0);
+    assert_eq!(
+        kafka
+            .request(&MetadataRequest::default(), 9)
+            .unwrap()
+            .throttle_time_ms,
+        0
+    );
     secured.set_quotas("default", &json!({"connections": null}));
 }
 
@@ -250,8 +322,15 @@ fn brokers_share_the_byte_rate(secured: &Secured) {
             let mut remaining = 25;
             wait::until("every batch is stored", || {
                 let mut kafka = tenant.kafka(secured.leader("bytes", TOPIC, partition as usize));
-                let mut publish = || kafka.produce(TOPIC, partition, batch(1, 10_000)).unwrap().error_code;
-                remaining -= (0..remaining).take_while(|_| publish() == ErrorCode::NONE).count();
+                let mut publish = || {
+                    kafka
+                        .produce(TOPIC, partition, batch(1, 10_000))
+                        .unwrap()
+                        .error_code
+                };
+                remaining -= (0..remaining)
+                    .take_while(|_| publish() == ErrorCode::NONE)
+                    .count();
                 remaining == 0
             });
         });
@@ -263,7 +342,9 @@ fn stored_bytes_count_one_replica_and_can_be_freed(secured: &Secured) {
     for broker in 0..3 {
         assert_eq!(tenant.publish(broker, 40_000).status, 200);
     }
-    tenant.wait_for_usage("stored_bytes", "used", |it| (120_000..130_000).contains(&it));
+    tenant.wait_for_usage("stored_bytes", "used", |it| {
+        (120_000..130_000).contains(&it)
+    });
     for broker in 0..3 {
         assert_names_quota(&tenant.publish(broker, 1), 409, "stored_bytes", 100_000);
         // Two of the publishes were forwarded, and the leader did not charge them again.
@@ -275,7 +356,12 @@ fn stored_bytes_count_one_replica_and_can_be_freed(secured: &Secured) {
     assert!(result.error_message.unwrap().contains("stored_bytes"));
 
     let deletion = json!({"offsets": [{"partition": 0, "offset": 2}]});
-    assert_eq!(tenant.post(0, "/v1/topics/orders/messages:delete", deletion).status, 200);
+    assert_eq!(
+        tenant
+            .post(0, "/v1/topics/orders/messages:delete", deletion)
+            .status,
+        200
+    );
     wait::until("publishing resumes", || tenant.publish(0, 1).status == 200);
 }
 
@@ -308,10 +394,21 @@ fn connections_are_limited(secured: &Secured) {
     tenant.wait_for_usage("connections", "used", |it| it == 2);
     assert_names_quota(&tenant.publish(2, 1), 429, "connections", 2);
     assert!(tenant.kafka(2).init_producer().is_err());
-    let deleted = secured.request(2, &tenant.access, "DELETE", "/v1/topics/orders", &Value::Null);
-    assert_eq!((deleted.status, deleted.header("connection")), (204, Some("close")));
+    let deleted = secured.request(
+        2,
+        &tenant.access,
+        "DELETE",
+        "/v1/topics/orders",
+        &Value::Null,
+    );
+    assert_eq!(
+        (deleted.status, deleted.header("connection")),
+        (204, Some("close"))
+    );
     drop(idle);
-    wait::until("a connection is accepted", || tenant.kafka(2).init_producer().is_ok());
+    wait::until("a connection is accepted", || {
+        tenant.kafka(2).init_producer().is_ok()
+    });
 }
 
 fn in_flight_requests_are_limited(secured: &Secured) {
@@ -320,9 +417,14 @@ fn in_flight_requests_are_limited(secured: &Secured) {
         let poll = json!({"topic": TOPIC, "from": "earliest", "max_wait_ms": 20_000});
         let has_messages = |it: http::Response| it.json().unwrap()["messages"][0].is_object();
         let tenant = &tenant;
-        scope.spawn(move || wait::until("a message arrives", || has_messages(tenant.post(0, FETCH, poll.clone()))));
+        scope.spawn(move || {
+            wait::until("a message arrives", || {
+                has_messages(tenant.post(0, FETCH, poll.clone()))
+            })
+        });
         let rejected = wait::for_value("a request is rejected", || {
-            Some(secured.request(1, &tenant.access, "GET", "/v1/topics", &Value::Null)).filter(|it| it.status != 200)
+            Some(secured.request(1, &tenant.access, "GET", "/v1/topics", &Value::Null))
+                .filter(|it| it.status != 200)
         });
         secured.set_quotas("requests", &json!({"in_flight_requests": 5}));
         assert_eq!(tenant.publish(1, 1).status, 200);
@@ -343,13 +445,24 @@ fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
     broker.set_argument("--disk-low-free-bytes", &(1_u64 << 50).to_string());
     broker.set_argument("--disk-full-free-bytes", "1048576");
     broker.restart().unwrap();
-    wait::until("the disk is under pressure", || secured.counter("corelog_disk_pressure") == 2);
-    let [low, normal] = ["low", "normal"].map(|name| Tenant { secured: &secured, name, access: secured.user(name) });
+    wait::until("the disk is under pressure", || {
+        secured.counter("corelog_disk_pressure") == 2
+    });
+    let [low, normal] = ["low", "normal"].map(|name| Tenant {
+        secured: &secured,
+        name,
+        access: secured.user(name),
+    });
 
-    assert_eq!(normal.post(0, "/v1/topics", json!({"name": "new"})).status, 507);
+    assert_eq!(
+        normal.post(0, "/v1/topics", json!({"name": "new"})).status,
+        507
+    );
     assert_eq!(produce(&mut normal.kafka(0), 0, batch(1, 200_000)), 0);
     assert!(produce(&mut low.kafka(0), 0, batch(1, 200_000)) > 0);
-    wait::until("the over-quota tenant is rejected", || low.publish(0, 1_000).status == 507);
+    wait::until("the over-quota tenant is rejected", || {
+        low.publish(0, 1_000).status == 507
+    });
     let result = low.kafka(0).produce(TOPIC, 0, batch(1, 1)).unwrap();
     assert_eq!(result.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
     assert_eq!(normal.publish(0, 1_000).status, 200);

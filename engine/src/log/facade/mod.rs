@@ -272,7 +272,8 @@ impl Log {
         let segments = &self.store.segments;
         let deleted = segments.iter().next().map_or(0, |first| {
             let end = segments.after(first.base()).unwrap_or(self.end());
-            let records = |offset: Offset| u128::from(offset.get().saturating_sub(first.base().get()));
+            let records =
+                |offset: Offset| u128::from(offset.get().saturating_sub(first.base().get()));
             u128::from(first.bytes()) * records(self.start().min(end)) / records(end).max(1)
         });
         self.bytes() - deleted as u64

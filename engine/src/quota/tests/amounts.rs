@@ -3,7 +3,9 @@
 use crate::broker::DiskThresholds;
 use crate::ids::{BrokerId, CoreIndex, TenantId};
 use crate::metadata::Image;
-use crate::quota::{BrokerQuotas, DiskPressure, GroupSession, QuotaView, Rate, UsageTable, in_flight_share};
+use crate::quota::{
+    BrokerQuotas, DiskPressure, GroupSession, QuotaView, Rate, UsageTable, in_flight_share,
+};
 use crate::rejection::Rejection;
 use crate::tenant::{Priority, Quota, Tenant};
 use crate::time::Monotonic;
@@ -55,7 +57,8 @@ fn disk_pressure_removes_bursts_and_then_rejects_over_quota_tenants() {
         (150, 0, Err(Rejection::DiskPressure)),
     ] {
         let mut view = QuotaView::default();
-        view.peer_pressure.insert(TENANT, thresholds.pressure(free_bytes));
+        view.peer_pressure
+            .insert(TENANT, thresholds.pressure(free_bytes));
         let bursts = [&normal, &low].map(|it| view.limit(it, Rate::IngressBytes).unwrap().burst_ms);
         assert_eq!(bursts, [1_000, low_burst_ms]);
         assert_eq!(view.admit_publish(&low, 89), Ok(()));

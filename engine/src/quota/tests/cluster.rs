@@ -73,7 +73,9 @@ impl Cluster {
             clients: Vec::new(),
             isolated: Vec::new(),
             fenced: Vec::new(),
-            brokers: (0..brokers).map(|_| BrokerQuotas::new(cores, Monotonic(0))).collect(),
+            brokers: (0..brokers)
+                .map(|_| BrokerQuotas::new(cores, Monotonic(0)))
+                .collect(),
             cores: (0..brokers * cores).map(|_| Core::default()).collect(),
             events: BTreeMap::new(),
             now_ms: 0,
@@ -164,7 +166,9 @@ impl Cluster {
         for core in (broker..self.cores.len()).step_by(brokers) {
             let (state, mut sent) = (&mut self.cores[core], None);
             if state.waiting.is_empty() {
-                state.bucket.settle(limit(), now, |it| sent.replace(it).is_none());
+                state
+                    .bucket
+                    .settle(limit(), now, |it| sent.replace(it).is_none());
             }
             self.send(core, sent);
         }
@@ -217,7 +221,10 @@ impl Cluster {
     }
 
     fn schedule(&mut self, delay_ms: u64, event: Event) {
-        self.events.entry(self.now_ms + delay_ms).or_default().push(event);
+        self.events
+            .entry(self.now_ms + delay_ms)
+            .or_default()
+            .push(event);
     }
 
     fn schedule_within(&mut self, ms: u64, event: Event) {
@@ -226,7 +233,10 @@ impl Cluster {
     }
 
     fn random_below(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         (self.random >> 33) % bound
     }
 }

@@ -13,7 +13,11 @@ const COST: u64 = 16_000;
 
 /// The lowest and highest use over ten seconds, in percent of the limit, unless both are within `bound`.
 fn violation(seconds: &[u64], bound: RangeInclusive<u64>) -> Option<(u64, u64)> {
-    let windows = || seconds.windows(10).map(|it| it.iter().sum::<u64>() * 10 / LIMIT);
+    let windows = || {
+        seconds
+            .windows(10)
+            .map(|it| it.iter().sum::<u64>() * 10 / LIMIT)
+    };
     let (min, max) = (windows().min().unwrap(), windows().max().unwrap());
     (!bound.contains(&min) || !bound.contains(&max)).then_some((min, max))
 }
@@ -30,7 +34,13 @@ fn rate_is_independent_of_cores_brokers_connections_and_client_behavior() {
     use Behavior::{HonorsThrottle, Http, IgnoresThrottle, Reconnects, Underestimates};
     let mut violations = Vec::new();
     for (brokers, cores) in [(1, 1), (1, 32), (3, 1), (3, 16), (9, 4)] {
-        for behavior in [IgnoresThrottle, HonorsThrottle, Reconnects, Underestimates, Http] {
+        for behavior in [
+            IgnoresThrottle,
+            HonorsThrottle,
+            Reconnects,
+            Underestimates,
+            Http,
+        ] {
             for (connections, seed) in [(1, 1), (1, 2), (100, 3), (100, 4)] {
                 let mut cluster = Cluster::new(brokers, cores, seed);
                 (0..connections).for_each(|core| cluster.connect(core, COST, behavior));
@@ -130,7 +140,13 @@ fn idle_tenant_has_no_bucket() {
     let mut cluster = Cluster::new(3, 4, 1);
     cluster.connect(0, COST, Behavior::Paced(1_000_000));
     cluster.run(1);
-    assert_ne!(cluster.brokers[0].report(cluster.now()), QuotaReport::default());
+    assert_ne!(
+        cluster.brokers[0].report(cluster.now()),
+        QuotaReport::default()
+    );
     cluster.run(15);
-    assert_eq!(cluster.brokers[0].report(cluster.now()), QuotaReport::default());
+    assert_eq!(
+        cluster.brokers[0].report(cluster.now()),
+        QuotaReport::default()
+    );
 }

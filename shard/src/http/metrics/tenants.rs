@@ -12,11 +12,31 @@ use super::exposition::{Exposition, Labels};
 
 /// The quota, name and help text of the counter of each rate.
 const RATE_COUNTERS: [(Quota, &str, &str); 5] = [
-    (Quota::IngressMessagesPerS, "corelog_tenant_ingress_records", "Records received from the tenant"),
-    (Quota::IngressBytesPerS, "corelog_tenant_ingress_bytes", "Bytes of batches received from the tenant"),
-    (Quota::EgressBytesPerS, "corelog_tenant_egress_bytes", "Bytes of batches fetched by the tenant"),
-    (Quota::RequestCpuPercent, "corelog_tenant_cpu_microseconds", "CPU time spent on the tenant's connections"),
-    (Quota::ProducerIdsPerS, "corelog_tenant_producer_ids", "Producer ids allocated to the tenant"),
+    (
+        Quota::IngressMessagesPerS,
+        "corelog_tenant_ingress_records",
+        "Records received from the tenant",
+    ),
+    (
+        Quota::IngressBytesPerS,
+        "corelog_tenant_ingress_bytes",
+        "Bytes of batches received from the tenant",
+    ),
+    (
+        Quota::EgressBytesPerS,
+        "corelog_tenant_egress_bytes",
+        "Bytes of batches fetched by the tenant",
+    ),
+    (
+        Quota::RequestCpuPercent,
+        "corelog_tenant_cpu_microseconds",
+        "CPU time spent on the tenant's connections",
+    ),
+    (
+        Quota::ProducerIdsPerS,
+        "corelog_tenant_producer_ids",
+        "Producer ids allocated to the tenant",
+    ),
 ];
 
 /// The values of one scrape.
@@ -41,14 +61,23 @@ impl TenantMetrics {
         for (quota, name, help) in RATE_COUNTERS {
             let entries = totals.iter().filter(|it| it.1 == quota);
             let samples = entries.filter_map(|(id, _, usage)| {
-                Some((vec![("tenant", self.tenants.get(&id)?.0.clone())], usage.used))
+                Some((
+                    vec![("tenant", self.tenants.get(&id)?.0.clone())],
+                    usage.used,
+                ))
             });
             out.counters(name, help, samples)?;
         }
         let limits = self.tenants.values().flat_map(|(name, quotas)| {
-            quotas.iter().map(|(quota, limit)| (labels(name, *quota), *limit))
+            quotas
+                .iter()
+                .map(|(quota, limit)| (labels(name, *quota), *limit))
         });
-        out.gauges("corelog_tenant_quota_limit", "The tenant's limit for the whole cluster", limits)?;
+        out.gauges(
+            "corelog_tenant_quota_limit",
+            "The tenant's limit for the whole cluster",
+            limits,
+        )?;
         out.gauges(
             "corelog_tenant_quota_usage",
             "The tenant's current rate or amount on this broker",
@@ -57,12 +86,14 @@ impl TenantMetrics {
         out.counters(
             "corelog_tenant_throttled_milliseconds",
             "Time for which the quota delayed requests",
-            self.entries(totals).map(|(labels, it)| (labels, it.throttled_ms)),
+            self.entries(totals)
+                .map(|(labels, it)| (labels, it.throttled_ms)),
         )?;
         out.counters(
             "corelog_tenant_rejections",
             "Requests and connections that the quota rejected",
-            self.entries(totals).map(|(labels, it)| (labels, it.rejections)),
+            self.entries(totals)
+                .map(|(labels, it)| (labels, it.rejections)),
         )?;
         out.gauges(
             "corelog_disk_pressure",

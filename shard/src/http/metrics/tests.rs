@@ -2,9 +2,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{TenantId, BrokerId, LeaderEpoch, Offset};
-use corelog_engine::request::PartitionDescription;
+use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, TenantId};
 use corelog_engine::quota::QuotaView;
+use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::Quota;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::directory::Space;
@@ -62,11 +62,16 @@ fn snapshot() -> Snapshot {
     let topic = || ("topic", String::from("a\"b"));
     let mut view = ClusterView::default();
     view.controller = Some(BrokerId(2));
-let mut usage = QuotaView::default();
-for quota in Quota::ALL { usage.totals.add_used(TenantId(1), quota, 7); }
-usage.broker.add_used(TenantId(1), Quota::Groups, 2);
-Snapshot {
-tenants: TenantMetrics { view: usage.into(), tenants: [(TenantId(1), ("shop".into(), [(Quota::Groups, 5)].into()))].into() },
+    let mut usage = QuotaView::default();
+    for quota in Quota::ALL {
+        usage.totals.add_used(TenantId(1), quota, 7);
+    }
+    usage.broker.add_used(TenantId(1), Quota::Groups, 2);
+    Snapshot {
+        tenants: TenantMetrics {
+            view: usage.into(),
+            tenants: [(TenantId(1), ("shop".into(), [(Quota::Groups, 5)].into()))].into(),
+        },
         tls_files: ["client", "peer"].map(|listener| (listener, FileStatus::default())),
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
