@@ -232,7 +232,14 @@ impl Broker {
             .map(|cluster| cluster.advertised_host.clone());
         let certificates = CertificateReloader::start(&options.tls, peer_host)
             .map_err(|error| BrokerError::new("failed to configure TLS", error))?;
-        let initial_operator = initial_operator(&options.authentication)?;
+        let password_file = options
+            .authentication
+            .initial_operator_password_file
+            .as_deref();
+        let operator_credentials = password_file
+            .map(hash_password_file)
+            .transpose()
+            .map_err(|error| BrokerError::new("invalid initial_operator_password_file", error))?;
         // An existing directory is locked before binding, so that a duplicate broker reports the
         // lock conflict instead of a port conflict. A new directory is created only after binding
         // succeeds.
@@ -286,7 +293,14 @@ impl Broker {
             &senders,
         )
         .map_err(|message| BrokerError { message })?;
-        support_options.initial_operator = initial_operator;
+        let (audit, audit_writers) = AuditLog::start(&options.data_dir.join("audit"), broker)
+            .map_err(|error| BrokerError::new("failed to start the audit log", error))?;
+        support_options.initial_operator =
+            operator_credentials.map(|credentials| InitialOperator {
+                credentials,
+                reset: options.authentication.reset_operator_password,
+                audit: audit.clone(),
+            });
         let incarnation = support_options.start.incarnation;
         let peers = support_options.peers.clone();
         let controller_id = Arc::clone(&support_options.controller_id);
@@ -307,8 +321,6 @@ impl Broker {
         if let Some(cluster) = &options.cluster {
             replication.control_lease_ms = cluster.control_lease_ms;
         }
-        let (audit, audit_writers) = AuditLog::start(&options.data_dir.join("audit"), broker)
-            .map_err(|error| BrokerError::new("failed to start the audit log", error))?;
         let mut cores = Vec::with_capacity(options.cores);
         let mut listening = Vec::with_capacity(options.cores);
         for (index, (inbox, addresses)) in inboxes.into_iter().zip(core_addresses).enumerate() {
@@ -447,20 +459,6 @@ impl Broker {
         }
         outcome
     }
-}
-
-/// Reads and hashes the password of the first operator, if one is configured.
-fn initial_operator(
-    options: &AuthenticationOptions,
-) -> Result<Option<InitialOperator>, BrokerError> {
-    let Some(path) = &options.initial_operator_password_file else {
-        return Ok(None);
-    };
-    let setting = format!("initial_operator_password_file = {}", path.display());
-    Ok(Some(InitialOperator {
-        credentials: hash_password_file(path).map_err(|error| BrokerError::new(&setting, error))?,
-        reset: options.reset_operator_password,
-    }))
 }
 
 /// Checks that every virtual node has a core, a unique ID and a port.

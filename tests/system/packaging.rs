@@ -6,7 +6,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use corelog_tests::access::Access;
 use corelog_tests::broker::binary;
+use corelog_tests::certificates::Authority;
 use corelog_tests::http::Connection;
 use corelog_tests::scratch::Scratch;
 
@@ -52,10 +54,7 @@ fn start(sample: &'static str, network: [u8; 3], directory: &Path) -> SampleBrok
             "/var/lib/corelog",
             broker_directory.join("data").to_str().unwrap(),
         )
-        .replace(
-            "/etc/corelog/secret",
-            directory.join("secret").to_str().unwrap(),
-        );
+        .replace("/etc/corelog", directory.to_str().unwrap());
     let http = text
         .lines()
         .find_map(|line| line.strip_prefix("http_listen = "));
@@ -74,8 +73,13 @@ fn start(sample: &'static str, network: [u8; 3], directory: &Path) -> SampleBrok
     }
 }
 
-fn is_ready(broker: &SampleBroker) -> bool {
-    let response = Connection::open(&broker.http).and_then(|mut connection| {
+fn is_ready(broker: &SampleBroker, operator: &Access) -> bool {
+    let access = if broker.sample.starts_with("zone") {
+        operator.clone()
+    } else {
+        Access::default()
+    };
+    let response = Connection::open_as(&broker.http, &access).and_then(|mut connection| {
         connection.set_read_timeout(Duration::from_secs(5))?;
         connection.request("GET", "/health/ready", b"")
     });
@@ -88,10 +92,23 @@ fn every_sample_configuration_starts_a_broker() {
     fs::write(scratch.path().join("secret"), "the secret of the samples").unwrap();
     // A loopback subnet derived from the process id avoids conflicts with other listeners.
     let [high, low] = (std::process::id() as u16).to_be_bytes();
+    let authority = Authority::new().unwrap();
+    let hosts = [1, 2, 3].map(|last| rcgen::SanType::IpAddress([127, high, low, last].into()));
+    let identity = authority
+        .issue_with("broker", |it| it.subject_alt_names = hosts.into())
+        .unwrap();
+    fs::copy(authority.ca_file(), scratch.path().join("ca.pem")).unwrap();
+    fs::copy(identity.certificate_file, scratch.path().join("broker.pem")).unwrap();
+    fs::copy(identity.key_file, scratch.path().join("broker.key")).unwrap();
+    fs::write(scratch.path().join("operator-password"), "password").unwrap();
+    let operator = authority
+        .access(None)
+        .unwrap()
+        .with_password("admin", "password");
     let started = SAMPLES.map(|sample| start(sample, [127, high, low], scratch.path()));
     let deadline = Instant::now() + READY_TIMEOUT;
     for broker in &started {
-        while !is_ready(broker) {
+        while !is_ready(broker, &operator) {
             let log = scratch.path().join(broker.sample).join("log");
             assert!(
                 Instant::now() < deadline,
@@ -102,7 +119,7 @@ fn every_sample_configuration_starts_a_broker() {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    let mut connection = Connection::open(&started[0].http).unwrap();
+    let mut connection = Connection::open_as(&started[0].http, &operator).unwrap();
     let cluster = connection.request("GET", "/v1/cluster", b"").unwrap();
     let brokers = cluster.json().unwrap()["brokers"].as_array().map(Vec::len);
     assert_eq!(

@@ -219,6 +219,18 @@ impl AuditLog {
         );
     }
 
+    /// Records a change that the broker made because of its configuration.
+    pub fn broker_action(&self, operation: &str, resource: &dyn Display) {
+        self.admin.push(
+            "action",
+            &[
+                ("operation", &operation),
+                ("resource", resource),
+                ("outcome", &"success"),
+            ],
+        );
+    }
+
     /// Records an action that the authorizer denied.
     pub fn denial(&self, principal: &Principal, action: Action<'_>) {
         let (operation, resource_type, resource) = action.describe();

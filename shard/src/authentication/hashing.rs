@@ -5,10 +5,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::rc::{Rc, Weak};
-use std::{fs, io};
 
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
@@ -81,8 +81,9 @@ pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, Det
 }
 
 /// Derives the credentials of the password in a file, on the calling thread.
-pub(crate) fn hash_password_file(path: &Path) -> io::Result<Vec<ScramCredential>> {
-    derive(fs::read_to_string(path)?.trim_end_matches(['\r', '\n'])).map_err(io::Error::other)
+pub(crate) fn hash_password_file(path: &Path) -> Result<Vec<ScramCredential>, String> {
+    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    derive(text.trim_end_matches(['\r', '\n']))
 }
 
 fn derive(password: &str) -> Result<Vec<ScramCredential>, String> {

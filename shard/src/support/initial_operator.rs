@@ -9,6 +9,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{INITIAL_OPERATOR, ScramCredential};
 
 use super::decide_with_retry;
+use crate::audit::AuditLog;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -19,6 +20,8 @@ pub struct InitialOperator {
     pub credentials: Vec<ScramCredential>,
     /// Whether the password is applied even if the cluster has an operator.
     pub reset: bool,
+    /// Records the change.
+    pub audit: AuditLog,
 }
 
 impl InitialOperator {
@@ -37,7 +40,11 @@ impl InitialOperator {
 
     /// Returns `false` if the attempt must be repeated.
     async fn try_install(&self, control: &Control) -> bool {
-        let Self { credentials, reset } = self.clone();
+        let Self {
+            credentials,
+            reset,
+            audit,
+        } = self.clone();
         let plan = move |image: &Image| {
             let records = match reset {
                 true => reset_initial_operator(image, &credentials)?,
@@ -49,11 +56,17 @@ impl InitialOperator {
         let user = INITIAL_OPERATOR;
         match decide_with_retry(control, None, plan).await {
             Ok((_, false)) => {}
-            Ok(_) if reset => tracing::warn!(
-                user,
-                "reset the operator's password; remove reset_operator_password now"
-            ),
-            Ok(_) => tracing::info!(user, "created the first operator"),
+            Ok(_) if reset => {
+                audit.broker_action("reset_operator_password", &user);
+                tracing::warn!(
+                    user,
+                    "reset the operator's password; remove reset_operator_password now"
+                );
+            }
+            Ok(_) => {
+                audit.broker_action("create_initial_operator", &user);
+                tracing::info!(user, "created the first operator");
+            }
             Err(ControlError::Rejected(error))
                 if error.rejection != Rejection::UnsupportedVersion =>
             {

@@ -120,16 +120,15 @@ fn describe_quorum(address: &str, partition_index: i32) -> Result<QuorumPartitio
 fn broker_serves_admin_requests_and_reports_unsupported_ones() {
     let broker = Broker::start(Options::default()).unwrap();
     check(&broker.kafka_address());
-    let mut kafka = Connection::open(&broker.kafka_address()).unwrap();
-    kafka
-        .request(&SaslHandshakeRequest::default(), 1)
-        .unwrap_err();
+    let mut socket = std::net::TcpStream::connect(broker.kafka_address()).unwrap();
+    // The header of a LeaderAndIsr request, which only Kafka's controller sends.
+    std::io::Write::write_all(&mut socket, &[0, 0, 0, 10, 0, 4, 0, 0, 0, 0, 0, 1, 0, 0]).unwrap();
     wait::until("the request is counted and logged", || {
         broker
             .counter("corelog_kafka_unsupported_requests_total")
             .unwrap()
             == 1
-            && broker.log_tail().contains("SaslHandshake is not supported")
+            && broker.log_tail().contains("unsupported Kafka request")
     });
 }
 

@@ -1,6 +1,9 @@
 //! Tests of TLS, authentication, authorization, tenants and quotas, and their shared fixture.
 #![allow(dead_code)]
 
+mod authentication;
+mod procedures;
+mod tokens;
 mod fairness;
 mod peer_tls;
 mod quotas;
