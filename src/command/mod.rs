@@ -21,6 +21,7 @@ pub mod http_client;
 pub mod zones;
 
 use std::cell::OnceCell;
+use std::io::ErrorKind;
 
 use clap::Args;
 use corelog_client::core::TopicMetadata;
@@ -95,6 +96,14 @@ fn explain_connect_error(profile: &Profile, error: &ClientError) -> Failure {
     let (address, cause, remedy) = match error {
         ClientError::Tls { address, error } | ClientError::Disconnected { address, error } => {
             (address, error.to_string(), tls_remedy(error))
+        }
+        ClientError::Connect { address, error }
+            if matches!(
+                error.kind(),
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
+            ) =>
+        {
+            (address, error.to_string(), None)
         }
         ClientError::Protocol { address, error } => (address, error.to_string(), None),
         _ => return Failure::new(error.to_string()),
