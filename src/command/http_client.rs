@@ -174,9 +174,10 @@ impl Problem {
             "non_empty_group" => "stop its consumers first",
             "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
             "unknown_user" => "`corelog user list` shows the existing users",
+            _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",
             _ => return message,
         };
-        format!("{message}: {remedy}")
+        format!("{message}; {remedy}")
     }
 }
 

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
+use corelog_client::wire::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 use super::http_client::{HttpAddress, encode_path_segment};
@@ -237,7 +238,16 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         Err(error) if error.is_retriable() => Vec::new(),
         offsets => offsets?,
     };
-    let settings = client.topic_settings(name).await?;
+    let settings = match client.topic_settings(name).await {
+        Err(ClientError::Rejected {
+            code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ..
+        }) => {
+            output.note("settings are omitted because they require a describe-configs ACL");
+            Vec::new()
+        }
+        settings => settings?,
+    };
     let Some(topic) = client.metadata().topic(name) else {
         return Err(Failure::new(format!(
             "topic {name} was deleted while it was being described"
@@ -357,7 +367,10 @@ fn format_description(description: &TopicDescription) -> String {
     {
         text += &format!("\n\n{replicas}");
     }
-    text + &format!("\n\n{settings}")
+    if !description.settings.is_empty() {
+        text += &format!("\n\n{settings}");
+    }
+    text
 }
 
 async fn delete(arguments: &NameArguments, output: &Output) -> Result<(), Failure> {

@@ -197,14 +197,12 @@ fn commands_manage_tenants_users_acls_and_quotas() {
         shell.run("corelog consume orders -g billing -o start -n 1 --profile bob.toml"),
         "hat\n"
     );
-    shell.fails(
-        "corelog publish orders x --profile bob.toml",
-        "AUTHORIZATION_FAILED",
-    );
+    shell.fails("corelog publish orders x --profile bob.toml", "write ACL");
     shell.fails(
         "corelog cluster status --profile bob.toml",
         "corelog whoami",
     );
+    shell.run("corelog topic describe orders --profile bob.toml");
     shell.fails("corelog user create carol", "--password-stdin");
     shell.fails(
         "corelog user create carol --write-profile bob.toml",
@@ -311,7 +309,7 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
         for (environment, remedy) in [
             ("CORELOG_PASSWORD=wrong", "password"),
             ("CORELOG_USER=service", "no password for user service"),
-            ("CORELOG_CLIENT_TLS=false", "TLS"),
+            ("CORELOG_CLIENT_TLS=false", "--tls"),
             (other_ca.as_str(), "not signed by a trusted CA"),
             (no_login.as_str(), "--profile"),
         ] {

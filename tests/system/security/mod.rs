@@ -1,5 +1,4 @@
 //! Tests of TLS, authentication, authorization, tenants and quotas, and their shared fixture.
-#![allow(dead_code)]
 
 mod authentication;
 mod procedures;

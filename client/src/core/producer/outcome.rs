@@ -91,6 +91,15 @@ impl fmt::Display for PublishFailure {
                 message: Some(message),
             } => write!(f, "rejected by the broker: {code}: {message}"),
             Self::Rejected {
+                code:
+                    code @ (ErrorCode::TOPIC_AUTHORIZATION_FAILED
+                    | ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
+                message: None,
+            } => write!(
+                f,
+                "rejected by the broker: {code}; publishing requires a write ACL for the topic"
+            ),
+            Self::Rejected {
                 code,
                 message: None,
             } => write!(f, "rejected by the broker: {code}"),
