@@ -62,6 +62,8 @@ enum Fault {
     RebalanceInProgress,
     /// Omits all partitions from a ListOffsets response.
     MissingPartitions,
+    /// Reports a throttle time, and stops reading for this many milliseconds.
+    Throttle(u64),
 }
 
 const TRANSPORT_FAULTS: [Fault; 8] = [
@@ -119,6 +121,7 @@ fn serve_connection(
                     ..HeartbeatResponse::default()
                 }),
                 Some(Fault::MissingPartitions) => AnyResponse::ListOffsets(Default::default()),
+                Some(Fault::Throttle(_)) => throttled(valid_response(&request.unwrap(), port)),
                 _ => valid_response(&request.unwrap(), port),
             };
             let encoded = encode_any_response(header.correlation_id, header.version, &response);
@@ -151,6 +154,10 @@ fn serve_connection(
                     stream.write_all(&[&encoded[..], &encoded[..]].concat())?
                 }
                 Some(Fault::NoResponse) => {}
+                Some(Fault::Throttle(muted_ms)) => {
+                    stream.write_all(&encoded)?;
+                    thread::sleep(Duration::from_millis(muted_ms));
+                }
             }
         }
         match stream.read(&mut chunk)? {
@@ -532,5 +539,53 @@ async fn producer_recovers_from_every_fault<R: Runtime>() {
         };
         let outcome = producer.publish(&record).await;
         assert!(outcome.is_ok(), "{fault:?}: {outcome:?}");
+    }
+}
+
+/// Reports a throttle time that no test outlasts, so a client that also waits for it fails.
+fn throttled(mut response: AnyResponse) -> AnyResponse {
+    let throttle_time_ms = match &mut response {
+        AnyResponse::Produce(response) => &mut response.throttle_time_ms,
+        AnyResponse::Fetch(response) => &mut response.throttle_time_ms,
+        AnyResponse::Metadata(response) => &mut response.throttle_time_ms,
+        _ => return response,
+    };
+    *throttle_time_ms = 300_000;
+    response
+}
+
+on_both_runtimes!(throttling_causes_no_timeout_and_no_extra_delay());
+async fn throttling_causes_no_timeout_and_no_extra_delay<R: Runtime>() {
+    const TIMEOUT_MS: u64 = 1_000;
+    const MUTED_MS: u64 = 1_500;
+    for target in [ApiKey::Metadata, ApiKey::Produce, ApiKey::Fetch] {
+        let connections = Arc::new(AtomicUsize::new(0));
+        let (counter, is_first) = (connections.clone(), AtomicBool::new(true));
+        let address = serve_with(move |api| {
+            counter.fetch_add(usize::from(api == ApiKey::ApiVersions), Ordering::Relaxed);
+            (api == target && is_first.swap(false, Ordering::Relaxed)).then_some(Fault::Throttle(MUTED_MS))
+        });
+        let settings = ClientSettings { request_timeout_ms: TIMEOUT_MS, ..ClientSettings::default() };
+        let client = Client::<R>::connect(&address, settings).await.unwrap();
+        if target == ApiKey::Fetch {
+            let settings = ConsumerSettings { max_wait_ms: 0, ..ConsumerSettings::default() };
+            let mut consumer = Consumer::new(client, settings);
+            consumer.assign(TOPIC, 0, StartAt::Offset(0)).await.unwrap();
+            assert!(consumer.next(60_000).await.unwrap().is_some());
+            assert!(consumer.next(MUTED_MS).await.unwrap().is_none());
+        } else {
+            let settings = ProducerSettings { request_timeout_ms: 0, batch_bytes_max: 1, ..ProducerSettings::default() };
+            let producer = Producer::start(client, settings);
+            // Some requests are in flight when the throttling starts, and others follow.
+            let mut deliveries = Vec::new();
+            for _ in 0..10 {
+                deliveries.push(producer.enqueue(&ProducerRecord::to(TOPIC)).await.unwrap());
+            }
+            for delivery in deliveries {
+                delivery.await.unwrap();
+            }
+        }
+        // A timeout would add a connection to those for metadata and for the leader.
+        assert_eq!(connections.load(Ordering::Relaxed), 2, "{target:?}");
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -31,22 +31,26 @@ pub struct Client {
     pub name: &'static str,
     /// Unsupported admin calls. A set of related calls is identified by its first call.
     pub unsupported: &'static [&'static str],
+    /// The TLS and SASL settings, as a JSON object.
+    security: Option<String>,
 }
 
 /// The compression codecs. Every client supports all of them.
 pub const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
 /// All clients under test.
-pub const CLIENTS: [Client; 8] = [
+pub static CLIENTS: [Client; 8] = [
     Client {
         name: "kcat",
         unsupported: &["create", "groups", "delete-group"],
+security: None,
     },
     Client::fully_supported("confluent-kafka"),
     Client::fully_supported("kafka-python"),
     Client {
         name: "aiokafka",
         unsupported: &["delete-group"],
+security: None,
     },
     Client::fully_supported("kafkajs"),
     Client::fully_supported("franz-go"),
@@ -165,7 +169,26 @@ impl Client {
         Self {
             name,
             unsupported: &[],
+security: None,
         }
+    }
+
+    /// The same client with TLS and SASL settings.
+    #[must_use]
+    pub fn secured(&self, settings: &BTreeMap<&str, String>) -> Self {
+        Self { security: serde_json::to_string(settings).ok(), ..*self }
+    }
+
+    /// Tries to produce one record and returns the client's error output.
+    ///
+    /// # Panics
+    /// If the client succeeds or does not exit.
+    pub fn produce_error(&self, brokers: &str, topic: &str) -> String {
+        let mut process = Process::start(self, "produce", brokers, &[topic, "denied", "none", "0", "0"]);
+        if process.exit_status().success() {
+            process.fail("succeeded unexpectedly");
+        }
+        process.error_output()
     }
 
     /// Whether the client supports an admin call.
@@ -277,6 +300,7 @@ impl Process {
         let spawned = Command::new(client.program())
             .args([command, brokers])
             .args(arguments)
+.envs(client.security.iter().map(|it| ("CORELOG_SECURITY", it)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -314,16 +338,24 @@ impl Process {
 
     fn fail(&mut self, reason: &str) -> ! {
         let _ = self.child.kill();
+        let stderr = self.error_output();
+        panic!("{}: {reason}\n{stderr}", self.description);
+    }
+
+    fn error_output(&mut self) -> String {
         let stderr = self.stderr.take().and_then(|reader| reader.join().ok());
-        panic!(
-            "{}: {reason}\n{}",
-            self.description,
-            stderr.unwrap_or_default()
-        );
+        stderr.unwrap_or_default()
     }
 
     /// Closes stdin and waits for a successful exit.
     fn wait(mut self) {
+        let status = self.exit_status();
+        if !status.success() {
+            self.fail(&status.to_string());
+        }
+    }
+
+    fn exit_status(&mut self) -> ExitStatus {
         drop(self.input.take());
         let started_at = Instant::now();
         while self.is_running() {
@@ -333,8 +365,8 @@ impl Process {
             thread::sleep(POLL_INTERVAL);
         }
         match self.child.wait() {
-            Ok(status) if status.success() => {}
-            status => self.fail(&format!("{status:?}")),
+Ok(status) => status,
+Err(error) => self.fail(&error.to_string()),
         }
     }
 }

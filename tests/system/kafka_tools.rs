@@ -15,14 +15,14 @@ const GROUPS: &str = "consumer.group.ConsumerGroupCommand";
 const PRODUCER_PERFORMANCE: &str = "ProducerPerformance";
 
 /// The launcher for Kafka's tools and the brokers that they connect to.
-struct KafkaTools {
+pub struct KafkaTools {
     program: PathBuf,
     bootstrap_servers: String,
 }
 
 impl KafkaTools {
     /// Prints a notice and returns `None` if the tools are not installed.
-    fn find(addresses: &[String]) -> Option<Self> {
+    pub fn find(addresses: &[String]) -> Option<Self> {
         let directory = std::env::var_os(PROGRAMS_VARIABLE).unwrap_or_default();
         let program = PathBuf::from(directory).join("kafka-tool");
         if !program.exists() {
@@ -38,7 +38,7 @@ impl KafkaTools {
 
     /// Runs the tool class `tool` with space-separated arguments. Returns stdout, or stdout and
     /// stderr on failure.
-    fn try_run(&self, tool: &str, arguments: &str) -> Result<String, String> {
+    pub fn try_run(&self, tool: &str, arguments: &str) -> Result<String, String> {
         let mut command = Command::new(&self.program);
         command.arg(format!("org.apache.kafka.tools.{tool}"));
         if tool != "DumpLogSegments" {

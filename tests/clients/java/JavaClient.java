@@ -55,6 +55,8 @@ public final class JavaClient {
             try (var file = new FileReader(security.get("properties_file").asText())) {
                 properties.load(file);
             }
+            String tokenUrl = properties.getProperty("sasl.oauthbearer.token.endpoint.url", "");
+            System.setProperty("org.apache.kafka.sasl.oauthbearer.allowed.urls", tokenUrl);
         }
         switch (arguments[0]) {
             case "produce" -> {

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use corelog_client::batch::Codec;
 use corelog_client::core::{
@@ -14,6 +15,7 @@ use corelog_client::transport::{
     Client, ClientError, ClientSettings, Consumer, NewTopic, Producer, Runtime, Tls, TlsSettings,
 };
 use corelog_tests::scratch::Scratch;
+use corelog_wire::MetadataRequest;
 use serde_json::Value;
 
 use super::{PARTITIONS, publish_to, results, sorted};
@@ -46,13 +48,19 @@ pub struct Kafka {
 impl Kafka {
     /// Prints a notice and returns `None` if no launcher is configured.
     pub fn start() -> Option<Self> {
+        let sessions = "--set connections.max.reauth.ms=5000";
+        Self::start_with(&format!("--tls --user {USER}:{PASSWORD} {sessions}"))
+    }
+
+    /// Like [`Kafka::start`], with space-separated arguments for the launcher.
+    pub fn start_with(arguments: &str) -> Option<Self> {
         let Some(launcher) = std::env::var_os(LAUNCHER_VARIABLE) else {
             eprintln!("skipped Apache Kafka: {LAUNCHER_VARIABLE} is not set");
             return None;
         };
         let scratch = Scratch::new("corelog-kafka").unwrap();
         let mut process = Command::new(launcher)
-            .args(["--one", "--tls", "--user", &format!("{USER}:{PASSWORD}")])
+            .arg("--one").args(arguments.split_whitespace())
             .arg("--directory")
             .arg(scratch.path().join("kafka"))
             .stdout(Stdio::piped())
@@ -108,6 +116,7 @@ fn client_works_with_apache_kafka_on_both_runtimes() {
     on_monoio(check_all_listeners::<Monoio>(&kafka, "monoio"));
     on_tokio(check_wrong_password_is_rejected::<Tokio>(&kafka));
     on_monoio(check_wrong_password_is_rejected::<Monoio>(&kafka));
+    on_tokio(check_reauthentication::<Tokio>(&kafka));
 }
 
 /// Produces and consumes with each listener, SASL mechanism and codec.
@@ -158,4 +167,12 @@ async fn check_wrong_password_is_rejected<R: Runtime>(kafka: &Kafka) {
             "{error}"
         );
     }
+}
+
+/// Kafka closes a connection that sends a request after its session has expired.
+async fn check_reauthentication<R: Runtime>(kafka: &Kafka) {
+    let settings = sasl_settings(Mechanism::ScramSha256, PASSWORD);
+    let mut connection = R::open(kafka.info("sasl_plaintext").into(), settings).await.unwrap();
+    R::sleep_until(Instant::now() + Duration::from_secs(6)).await;
+    connection.call(&MetadataRequest::default(), 30_000).await.unwrap();
 }

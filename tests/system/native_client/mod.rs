@@ -3,9 +3,8 @@
 mod admin_requests;
 mod examples;
 mod groups;
-mod kafka;
+pub mod kafka;
 mod producer;
-mod security;
 mod topic_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +22,7 @@ use corelog_tests::broker::{Broker, Options, free_ports};
 
 use crate::runtimes::{on_both_runtimes, on_monoio};
 
-const TOPIC: &str = "orders";
+pub const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 3;
 const WAIT_MS: u64 = 20_000;
 
@@ -60,7 +59,7 @@ async fn connect<R: Runtime>(broker: &Broker) -> Client<R> {
         .unwrap()
 }
 
-async fn publish<R: Runtime>(producer: &Producer<R>, numbers: Range<u32>) {
+pub async fn publish<R: Runtime>(producer: &Producer<R>, numbers: Range<u32>) {
     publish_to(TOPIC, producer, numbers).await;
 }
 
@@ -82,7 +81,7 @@ async fn publish_to<R: Runtime>(topic: &str, producer: &Producer<R>, numbers: Ra
 }
 
 /// Consumes `count` numbers and groups them by partition, in arrival order.
-async fn results<R: Runtime>(consumer: &mut Consumer<R>, count: usize) -> BTreeMap<i32, Vec<u32>> {
+pub async fn results<R: Runtime>(consumer: &mut Consumer<R>, count: usize) -> BTreeMap<i32, Vec<u32>> {
     let mut numbers: BTreeMap<i32, Vec<u32>> = BTreeMap::new();
     while numbers.values().map(Vec::len).sum::<usize>() < count {
         let batch = consumer.next(WAIT_MS).await.unwrap().unwrap();
@@ -97,7 +96,7 @@ fn number(record: &Record) -> u32 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-fn sorted(numbers: BTreeMap<i32, Vec<u32>>) -> Vec<u32> {
+pub fn sorted(numbers: BTreeMap<i32, Vec<u32>>) -> Vec<u32> {
     let mut sorted: Vec<u32> = numbers.into_values().flatten().collect();
     sorted.sort_unstable();
     sorted
