@@ -563,18 +563,29 @@ async fn throttling_causes_no_timeout_and_no_extra_delay<R: Runtime>() {
         let (counter, is_first) = (connections.clone(), AtomicBool::new(true));
         let address = serve_with(move |api| {
             counter.fetch_add(usize::from(api == ApiKey::ApiVersions), Ordering::Relaxed);
-            (api == target && is_first.swap(false, Ordering::Relaxed)).then_some(Fault::Throttle(MUTED_MS))
+            (api == target && is_first.swap(false, Ordering::Relaxed))
+                .then_some(Fault::Throttle(MUTED_MS))
         });
-        let settings = ClientSettings { request_timeout_ms: TIMEOUT_MS, ..ClientSettings::default() };
+        let settings = ClientSettings {
+            request_timeout_ms: TIMEOUT_MS,
+            ..ClientSettings::default()
+        };
         let client = Client::<R>::connect(&address, settings).await.unwrap();
         if target == ApiKey::Fetch {
-            let settings = ConsumerSettings { max_wait_ms: 0, ..ConsumerSettings::default() };
+            let settings = ConsumerSettings {
+                max_wait_ms: 0,
+                ..ConsumerSettings::default()
+            };
             let mut consumer = Consumer::new(client, settings);
             consumer.assign(TOPIC, 0, StartAt::Offset(0)).await.unwrap();
             assert!(consumer.next(60_000).await.unwrap().is_some());
             assert!(consumer.next(MUTED_MS).await.unwrap().is_none());
         } else {
-            let settings = ProducerSettings { request_timeout_ms: 0, batch_bytes_max: 1, ..ProducerSettings::default() };
+            let settings = ProducerSettings {
+                request_timeout_ms: 0,
+                batch_bytes_max: 1,
+                ..ProducerSettings::default()
+            };
             let producer = Producer::start(client, settings);
             // Some requests are in flight when the throttling starts, and others follow.
             let mut deliveries = Vec::new();

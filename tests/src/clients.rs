@@ -43,14 +43,14 @@ pub static CLIENTS: [Client; 8] = [
     Client {
         name: "kcat",
         unsupported: &["create", "groups", "delete-group"],
-security: None,
+        security: None,
     },
     Client::fully_supported("confluent-kafka"),
     Client::fully_supported("kafka-python"),
     Client {
         name: "aiokafka",
         unsupported: &["delete-group"],
-security: None,
+        security: None,
     },
     Client::fully_supported("kafkajs"),
     Client::fully_supported("franz-go"),
@@ -169,14 +169,17 @@ impl Client {
         Self {
             name,
             unsupported: &[],
-security: None,
+            security: None,
         }
     }
 
     /// The same client with TLS and SASL settings.
     #[must_use]
     pub fn secured(&self, settings: &BTreeMap<&str, String>) -> Self {
-        Self { security: serde_json::to_string(settings).ok(), ..*self }
+        Self {
+            security: serde_json::to_string(settings).ok(),
+            ..*self
+        }
     }
 
     /// Tries to produce one record and returns the client's error output.
@@ -184,7 +187,12 @@ security: None,
     /// # Panics
     /// If the client succeeds or does not exit.
     pub fn produce_error(&self, brokers: &str, topic: &str) -> String {
-        let mut process = Process::start(self, "produce", brokers, &[topic, "denied", "none", "0", "0"]);
+        let mut process = Process::start(
+            self,
+            "produce",
+            brokers,
+            &[topic, "denied", "none", "0", "0"],
+        );
         if process.exit_status().success() {
             process.fail("succeeded unexpectedly");
         }
@@ -300,7 +308,7 @@ impl Process {
         let spawned = Command::new(client.program())
             .args([command, brokers])
             .args(arguments)
-.envs(client.security.iter().map(|it| ("CORELOG_SECURITY", it)))
+            .envs(client.security.iter().map(|it| ("CORELOG_SECURITY", it)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -365,8 +373,8 @@ impl Process {
             thread::sleep(POLL_INTERVAL);
         }
         match self.child.wait() {
-Ok(status) => status,
-Err(error) => self.fail(&error.to_string()),
+            Ok(status) => status,
+            Err(error) => self.fail(&error.to_string()),
         }
     }
 }

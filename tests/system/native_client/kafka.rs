@@ -60,7 +60,8 @@ impl Kafka {
         };
         let scratch = Scratch::new("corelog-kafka").unwrap();
         let mut process = Command::new(launcher)
-            .arg("--one").args(arguments.split_whitespace())
+            .arg("--one")
+            .args(arguments.split_whitespace())
             .arg("--directory")
             .arg(scratch.path().join("kafka"))
             .stdout(Stdio::piped())
@@ -172,7 +173,12 @@ async fn check_wrong_password_is_rejected<R: Runtime>(kafka: &Kafka) {
 /// Kafka closes a connection that sends a request after its session has expired.
 async fn check_reauthentication<R: Runtime>(kafka: &Kafka) {
     let settings = sasl_settings(Mechanism::ScramSha256, PASSWORD);
-    let mut connection = R::open(kafka.info("sasl_plaintext").into(), settings).await.unwrap();
+    let mut connection = R::open(kafka.info("sasl_plaintext").into(), settings)
+        .await
+        .unwrap();
     R::sleep_until(Instant::now() + Duration::from_secs(6)).await;
-    connection.call(&MetadataRequest::default(), 30_000).await.unwrap();
+    connection
+        .call(&MetadataRequest::default(), 30_000)
+        .await
+        .unwrap();
 }

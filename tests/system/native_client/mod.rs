@@ -81,7 +81,10 @@ async fn publish_to<R: Runtime>(topic: &str, producer: &Producer<R>, numbers: Ra
 }
 
 /// Consumes `count` numbers and groups them by partition, in arrival order.
-pub async fn results<R: Runtime>(consumer: &mut Consumer<R>, count: usize) -> BTreeMap<i32, Vec<u32>> {
+pub async fn results<R: Runtime>(
+    consumer: &mut Consumer<R>,
+    count: usize,
+) -> BTreeMap<i32, Vec<u32>> {
     let mut numbers: BTreeMap<i32, Vec<u32>> = BTreeMap::new();
     while numbers.values().map(Vec::len).sum::<usize>() < count {
         let batch = consumer.next(WAIT_MS).await.unwrap().unwrap();

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_client::core::{
-    ConsumerSettings, Credentials, GroupSettings, Mechanism, ProducerRecord, ProducerSettings, PublishError, PublishFailure, StartAt,
+    ConsumerSettings, Credentials, GroupSettings, Mechanism, ProducerRecord, ProducerSettings,
+    PublishError, PublishFailure, StartAt,
 };
 use corelog_client::transport::{
-    Acl, AclFilter, AclOperation, CertificateFiles, Client, ClientError, ClientSettings, Consumer, NewTopic,
-    PatternType, Producer, ResourceType, Runtime, Tls, TlsSettings,
+    Acl, AclFilter, AclOperation, CertificateFiles, Client, ClientError, ClientSettings, Consumer,
+    NewTopic, PatternType, Producer, ResourceType, Runtime, Tls, TlsSettings,
 };
 use corelog_tests::certificates::{Authority, Identity};
 use corelog_wire::ErrorCode;
@@ -20,7 +21,11 @@ use super::{OPERATOR, Setup, password};
 use crate::native_client::{TOPIC, publish, results, sorted};
 use crate::runtimes::on_both_runtimes;
 
-const MECHANISMS: [Mechanism; 3] = [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512];
+const MECHANISMS: [Mechanism; 3] = [
+    Mechanism::Plain,
+    Mechanism::ScramSha256,
+    Mechanism::ScramSha512,
+];
 
 fn start() -> Shop {
     let shop = Shop::start(Setup::standalone());
@@ -31,30 +36,51 @@ fn start() -> Shop {
 fn tls(authority: &Authority, identity: Option<Identity>) -> ClientSettings {
     let settings = TlsSettings {
         ca_file: Some(authority.ca_file()),
-        certificate: identity.map(|it| CertificateFiles { chain_file: it.certificate_file, key_file: it.key_file }),
+        certificate: identity.map(|it| CertificateFiles {
+            chain_file: it.certificate_file,
+            key_file: it.key_file,
+        }),
     };
-    ClientSettings { tls: Some(Tls::new(&settings).unwrap()), connect_timeout_ms: 60_000, ..ClientSettings::default() }
+    ClientSettings {
+        tls: Some(Tls::new(&settings).unwrap()),
+        connect_timeout_ms: 60_000,
+        ..ClientSettings::default()
+    }
 }
 
 fn sasl(shop: &Shop, credentials: Credentials) -> ClientSettings {
-    ClientSettings { credentials: Some(credentials), ..tls(&shop.secured.authority, None) }
+    ClientSettings {
+        credentials: Some(credentials),
+        ..tls(&shop.secured.authority, None)
+    }
 }
 
 fn user(shop: &Shop, name: &str) -> ClientSettings {
-    sasl(shop, Credentials::new(Mechanism::Plain, name, &password(name)))
+    sasl(
+        shop,
+        Credentials::new(Mechanism::Plain, name, &password(name)),
+    )
 }
 
 async fn connect<R: Runtime>(shop: &Shop, settings: &ClientSettings) -> Client<R> {
-    Client::connect(&shop.secured.bootstrap(), settings.clone()).await.unwrap()
+    Client::connect(&shop.secured.bootstrap(), settings.clone())
+        .await
+        .unwrap()
 }
 
 /// A producer, and a consumer in the group that is named after the topic.
 async fn pair<R: Runtime>(shop: &Shop, settings: &ClientSettings) -> (Producer<R>, Consumer<R>) {
     // Small batches keep several requests in flight.
-    let batching = ProducerSettings { batch_bytes_max: 1_000, ..ProducerSettings::default() };
+    let batching = ProducerSettings {
+        batch_bytes_max: 1_000,
+        ..ProducerSettings::default()
+    };
     let mut consumer = Consumer::new(connect(shop, settings).await, ConsumerSettings::default());
     consumer.join(GroupSettings::new(TOPIC, &[TOPIC]), StartAt::Earliest);
-    (Producer::start(connect(shop, settings).await, batching), consumer)
+    (
+        Producer::start(connect(shop, settings).await, batching),
+        consumer,
+    )
 }
 
 /// Publishes, consumes and commits 200 records, which must arrive once and in order.
@@ -86,10 +112,13 @@ async fn consume_error<R: Runtime>(consumer: &mut Consumer<R>) -> ClientError {
     }
 }
 
-on_both_runtimes!(valid_credentials_work_and_invalid_ones_report_the_cause(super::start()));
+on_both_runtimes!(valid_credentials_work_and_invalid_ones_report_the_cause(
+    super::start()
+));
 async fn valid_credentials_work_and_invalid_ones_report_the_cause<R: Runtime>(shop: Shop) {
     let (authority, other) = (&shop.secured.authority, Authority::new().unwrap());
-    let with_password = |password: &str| MECHANISMS.map(|it| sasl(&shop, Credentials::new(it, "bob", password)));
+    let with_password =
+        |password: &str| MECHANISMS.map(|it| sasl(&shop, Credentials::new(it, "bob", password)));
     let mut valid = with_password(&password("bob")).to_vec();
     valid.push(sasl(&shop, Credentials::token(&token("bob", 3_600))));
     valid.push(tls(authority, authority.issue("bob").ok()));
@@ -99,21 +128,38 @@ async fn valid_credentials_work_and_invalid_ones_report_the_cause<R: Runtime>(sh
         pair.1.leave().await.unwrap();
     }
 
-    let mut invalid = with_password("guessed").map(|it| (it, "SASL_AUTHENTICATION_FAILED")).to_vec();
-    invalid.push((sasl(&shop, Credentials::token("a.b.c")), "SASL_AUTHENTICATION_FAILED"));
+    let mut invalid = with_password("guessed")
+        .map(|it| (it, "SASL_AUTHENTICATION_FAILED"))
+        .to_vec();
+    invalid.push((
+        sasl(&shop, Credentials::token("a.b.c")),
+        "SASL_AUTHENTICATION_FAILED",
+    ));
     invalid.push((tls(&other, None), "TLS"));
     invalid.push((tls(authority, other.issue("bob").ok()), "TLS"));
     invalid.push((tls(authority, None), "credentials"));
     invalid.push((ClientSettings::default(), "TLS"));
     for (settings, cause) in invalid {
-        let error = Client::<R>::connect(&shop.secured.bootstrap(), settings).await.unwrap_err();
+        let error = Client::<R>::connect(&shop.secured.bootstrap(), settings)
+            .await
+            .unwrap_err();
         assert!(error.to_string().contains(cause), "{cause}: {error}");
     }
-    let missing = TlsSettings { ca_file: Some(shop.secured.file("missing.pem")), certificate: None };
-    assert!(Tls::new(&missing).unwrap_err().to_string().contains("missing.pem"));
+    let missing = TlsSettings {
+        ca_file: Some(shop.secured.file("missing.pem")),
+        certificate: None,
+    };
+    assert!(
+        Tls::new(&missing)
+            .unwrap_err()
+            .to_string()
+            .contains("missing.pem")
+    );
 }
 
-on_both_runtimes!(sessions_are_renewed_without_losing_or_reordering_records(super::start()));
+on_both_runtimes!(sessions_are_renewed_without_losing_or_reordering_records(
+    super::start()
+));
 async fn sessions_are_renewed_without_losing_or_reordering_records<R: Runtime>(shop: Shop) {
     let is_down = Arc::new(AtomicBool::new(false));
     let fails = is_down.clone();
@@ -141,19 +187,33 @@ async fn denials_are_reported_instead_of_retried<R: Runtime>(shop: Shop) {
     let mut alice = connect::<R>(&shop, &user(&shop, "alice")).await;
     let mut clients = pair::<R>(&shop, &bob).await;
     exchange(&mut clients, 0).await;
-    assert_eq!(ClientError::from(publish_error(&clients.0, "other").await).code(), denied);
-    shop.secured.allow(TENANT, "bob", "read", "group", "allowed");
-    for (group, topic, code) in [("other", TOPIC, Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)), ("allowed", "other", denied)] {
-        let mut consumer = Consumer::new(connect::<R>(&shop, &bob).await, ConsumerSettings::default());
+    assert_eq!(
+        ClientError::from(publish_error(&clients.0, "other").await).code(),
+        denied
+    );
+    shop.secured
+        .allow(TENANT, "bob", "read", "group", "allowed");
+    for (group, topic, code) in [
+        ("other", TOPIC, Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)),
+        ("allowed", "other", denied),
+    ] {
+        let mut consumer =
+            Consumer::new(connect::<R>(&shop, &bob).await, ConsumerSettings::default());
         consumer.join(GroupSettings::new(group, &[topic]), StartAt::Earliest);
         assert_eq!(consume_error(&mut consumer).await.code(), code);
     }
 
-    let on_topics = AclFilter { resource_type: Some(ResourceType::Topic), ..AclFilter::default() };
+    let on_topics = AclFilter {
+        resource_type: Some(ResourceType::Topic),
+        ..AclFilter::default()
+    };
     let acls = alice.delete_acls(&on_topics).await.unwrap();
     // The lookup of the other topic also removes the leaders of the first from the metadata.
     for topic in [TOPIC, "other", TOPIC] {
-        assert_eq!(ClientError::from(publish_error(&clients.0, topic).await).code(), denied);
+        assert_eq!(
+            ClientError::from(publish_error(&clients.0, topic).await).code(),
+            denied
+        );
     }
     assert_eq!(consume_error(&mut clients.1).await.code(), denied);
     alice.create_acls(&acls).await.unwrap();
@@ -162,7 +222,10 @@ async fn denials_are_reported_instead_of_retried<R: Runtime>(shop: Shop) {
     let mut consumer = Consumer::new(connect::<R>(&shop, &bob).await, ConsumerSettings::default());
     consumer.assign_topic(TOPIC, StartAt::Latest).await.unwrap();
     for mechanism in [Mechanism::ScramSha256, Mechanism::ScramSha512] {
-        alice.set_scram_credential("bob", mechanism, "replaced").await.unwrap();
+        alice
+            .set_scram_credential("bob", mechanism, "replaced")
+            .await
+            .unwrap();
     }
     assert!(consume_error(&mut consumer).await.is_access_denied());
     for topic in [TOPIC, "new"] {
@@ -181,16 +244,27 @@ async fn admin_calls_manage_users_acls_and_quotas<R: Runtime>(shop: Shop) {
     let mut operator = connect::<R>(&shop, &user(&shop, OPERATOR)).await;
     let mut alice = connect::<R>(&shop, &user(&shop, "alice")).await;
     let mechanism = Mechanism::ScramSha512;
-    alice.set_scram_credential("carol", mechanism, &password("carol")).await.unwrap();
+    alice
+        .set_scram_credential("carol", mechanism, &password("carol"))
+        .await
+        .unwrap();
     let identity = shop.secured.get("carol", "/v1/whoami");
     assert!(identity["tenant"] == TENANT && identity["role"] == "user");
     let credentials = alice.scram_credentials().await.unwrap();
     let users = Vec::from_iter(credentials.iter().map(|it| &it.user));
     assert_eq!(users, ["alice", "alice", "bob", "bob", "carol"]);
-    let takeover = alice.set_scram_credential(OPERATOR, mechanism, "guessed").await;
-    assert_eq!(takeover.unwrap_err().code(), Some(ErrorCode::DUPLICATE_RESOURCE));
+    let takeover = alice
+        .set_scram_credential(OPERATOR, mechanism, "guessed")
+        .await;
+    assert_eq!(
+        takeover.unwrap_err().code(),
+        Some(ErrorCode::DUPLICATE_RESOURCE)
+    );
 
-    let acls = [Acl { pattern_type: PatternType::Prefixed, ..Acl::allow("carol", AclOperation::Write, ResourceType::Topic, "ord") }];
+    let acls = [Acl {
+        pattern_type: PatternType::Prefixed,
+        ..Acl::allow("carol", AclOperation::Write, ResourceType::Topic, "ord")
+    }];
     alice.create_acls(&acls).await.unwrap();
     let filter = AclFilter {
         principal: Some("User:carol".into()),
@@ -205,23 +279,45 @@ async fn admin_calls_manage_users_acls_and_quotas<R: Runtime>(shop: Shop) {
     let producer = Producer::start(carol, ProducerSettings::default());
 
     let rate = [("producer_byte_rate", Some(20_000.0))];
-    assert!(alice.alter_quotas(TENANT, &rate).await.unwrap_err().is_access_denied());
+    assert!(
+        alice
+            .alter_quotas(TENANT, &rate)
+            .await
+            .unwrap_err()
+            .is_access_denied()
+    );
     operator.alter_quotas(TENANT, &rate).await.unwrap();
     let expected = BTreeMap::from([("producer_byte_rate".to_owned(), 20_000.0)]);
     assert_eq!(alice.quotas(TENANT).await.unwrap(), expected);
-    assert_eq!(shop.secured.get("alice", "/v1/tenants/shop/quotas")["ingress_bytes_per_s"], 20_000);
+    assert_eq!(
+        shop.secured.get("alice", "/v1/tenants/shop/quotas")["ingress_bytes_per_s"],
+        20_000
+    );
     // These records exceed the burst allowance.
     publish(&producer, 0..700).await;
 
-    let amounts = [("producer_byte_rate", None), ("partitions", Some(3.0)), ("stored_bytes", Some(1.0))];
+    let amounts = [
+        ("producer_byte_rate", None),
+        ("partitions", Some(3.0)),
+        ("stored_bytes", Some(1.0)),
+    ];
     operator.alter_quotas(TENANT, &amounts).await.unwrap();
     for (quota, error) in [
-        ("partitions", alice.create_topic(&NewTopic::new("more", 1)).await.unwrap_err()),
+        (
+            "partitions",
+            alice
+                .create_topic(&NewTopic::new("more", 1))
+                .await
+                .unwrap_err(),
+        ),
         ("stored_bytes", publish_error(&producer, TOPIC).await.into()),
     ] {
         assert_eq!(error.code(), Some(ErrorCode::POLICY_VIOLATION), "{error}");
         assert!(error.to_string().contains(quota), "{error}");
     }
-    alice.delete_scram_credential("carol", mechanism).await.unwrap();
+    alice
+        .delete_scram_credential("carol", mechanism)
+        .await
+        .unwrap();
     assert_eq!(alice.scram_credentials().await.unwrap(), credentials[..4]);
 }

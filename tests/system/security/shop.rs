@@ -27,19 +27,29 @@ impl Shop {
         let keys = Scratch::new("corelog-jwks").unwrap();
         let file = keys.path().join("keys.json");
         fs::write(&file, KEY.key_set()).unwrap();
-        let secured = setup.tls().flag("--oauth-jwks", file.display()).flag("--oauth-issuer", ISSUER).flag("--oauth-audience", AUDIENCE).start();
+        let secured = setup
+            .tls()
+            .flag("--oauth-jwks", file.display())
+            .flag("--oauth-issuer", ISSUER)
+            .flag("--oauth-audience", AUDIENCE)
+            .start();
         secured.create_tenant(TENANT);
         secured.create_user(TENANT, "alice", "admin");
         secured.create_user(TENANT, "bob", "user");
-        Self { secured, _keys: keys }
+        Self {
+            secured,
+            _keys: keys,
+        }
     }
 
     /// Creates a topic with three partitions, and the minimal ACLs for `bob` to publish to it and to
     /// consume it in the group of the same name.
     pub fn create_topic_and_group(&self, name: &str) {
         self.secured.create_topic("alice", name, 3);
-        for (operation, resource_type) in [("write", "topic"), ("read", "topic"), ("read", "group")] {
-            self.secured.allow(TENANT, "bob", operation, resource_type, name);
+        for (operation, resource_type) in [("write", "topic"), ("read", "topic"), ("read", "group")]
+        {
+            self.secured
+                .allow(TENANT, "bob", operation, resource_type, name);
         }
     }
 

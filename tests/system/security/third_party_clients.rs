@@ -26,19 +26,31 @@ fn security(shop: &Shop, method: &str, user: &str, password: &str) -> Security {
         path.display().to_string()
     };
     let ca_file = shop.secured.authority.ca_file().display().to_string();
-    let protocol = if method == CERTIFICATE { "SSL" } else { "SASL_SSL" };
-    let mut java = format!("security.protocol={protocol}\nssl.truststore.type=PEM\nssl.truststore.location={ca_file}\n");
+    let protocol = if method == CERTIFICATE {
+        "SSL"
+    } else {
+        "SASL_SSL"
+    };
+    let mut java = format!(
+        "security.protocol={protocol}\nssl.truststore.type=PEM\nssl.truststore.location={ca_file}\n"
+    );
     let mut settings = Security::from([("protocol", protocol.into()), ("ca_file", ca_file)]);
     let package = "org.apache.kafka.common.security";
     match method {
         CERTIFICATE => {
             let identity = shop.secured.authority.issue(user).unwrap();
             let mut store = String::new();
-            for (name, file) in [("key_file", identity.key_file), ("certificate_file", identity.certificate_file)] {
+            for (name, file) in [
+                ("key_file", identity.key_file),
+                ("certificate_file", identity.certificate_file),
+            ] {
                 store += &fs::read_to_string(&file).unwrap();
                 settings.insert(name, file.display().to_string());
             }
-            java += &format!("ssl.keystore.type=PEM\nssl.keystore.location={}\n", write("pem", &store));
+            java += &format!(
+                "ssl.keystore.type=PEM\nssl.keystore.location={}\n",
+                write("pem", &store)
+            );
         }
         TOKEN => {
             let file = write("token", &token(user, 3_600));
@@ -52,12 +64,20 @@ fn security(shop: &Shop, method: &str, user: &str, password: &str) -> Security {
             settings.extend([("mechanism", method.into()), ("token_file", file)]);
         }
         _ => {
-            let module = if method == "PLAIN" { "plain.Plain" } else { "scram.Scram" };
+            let module = if method == "PLAIN" {
+                "plain.Plain"
+            } else {
+                "scram.Scram"
+            };
             java += &format!(
                 "sasl.mechanism={method}\n\
                  sasl.jaas.config={package}.{module}LoginModule required username={user:?} password={password:?};\n"
             );
-            settings.extend([("mechanism", method.into()), ("user", user.into()), ("password", password.into())]);
+            settings.extend([
+                ("mechanism", method.into()),
+                ("user", user.into()),
+                ("password", password.into()),
+            ]);
         }
     }
     settings.insert("properties_file", write("properties", &java));
@@ -65,11 +85,19 @@ fn security(shop: &Shop, method: &str, user: &str, password: &str) -> Security {
 }
 
 fn clients(names: &[&str]) -> impl Iterator<Item = &'static Client> {
-    installed().into_iter().filter(move |client| names.contains(&client.name))
+    installed()
+        .into_iter()
+        .filter(move |client| names.contains(&client.name))
 }
 
 fn load<'a>(topic: &'a str, prefix: &'a str) -> Load<'a> {
-    Load { topic, prefix, codecs: &["none"], count: 50, pause_ms: 0 }
+    Load {
+        topic,
+        prefix,
+        codecs: &["none"],
+        count: 50,
+        pause_ms: 0,
+    }
 }
 
 /// Each client produces and consumes in a group with every method, and reports a wrong password.
@@ -96,7 +124,10 @@ fn check_every_method(names: &[&str]) {
         for method in PASSWORD_MECHANISMS {
             let client = client.secured(&security(&shop, method, "bob", "guessed"));
             let error = client.produce_error(&brokers, topic);
-            assert!(error.contains("Authentication failed"), "{topic} with {method}: {error}");
+            assert!(
+                error.contains("Authentication failed"),
+                "{topic} with {method}: {error}"
+            );
         }
     }
 }
@@ -116,7 +147,9 @@ fn java_and_franz_go_authenticate_with_every_method() {
 #[test]
 #[ignore = "requires the full client matrix"]
 fn java_reauthenticates_before_its_token_expires() {
-    let Some(java) = clients(&["java"]).next() else { return };
+    let Some(java) = clients(&["java"]).next() else {
+        return;
+    };
     let shop = Shop::start(Setup::zones());
     shop.create_topic_and_group("orders");
     let security = security(&shop, TOKEN, "bob", "");
@@ -127,7 +160,11 @@ fn java_reauthenticates_before_its_token_expires() {
     };
     replace_token();
     let (java, brokers) = (java.secured(&security), shop.secured.bootstrap());
-    let load = Load { count: 700, pause_ms: 50, ..load("orders", "java") };
+    let load = Load {
+        count: 700,
+        pause_ms: 50,
+        ..load("orders", "java")
+    };
     thread::scope(|scope| {
         let clients = scope.spawn(|| {
             let mut consumer = java.consume(&brokers, "orders", Some("orders"));
@@ -148,7 +185,9 @@ fn java_reauthenticates_before_its_token_expires() {
 fn kafka_acls_and_kafka_configs_manage_a_tenant() {
     let shop = Shop::start(Setup::zones());
     let secured = &shop.secured;
-    let Some(tools) = KafkaTools::find(&secured.cluster.addresses()) else { return };
+    let Some(tools) = KafkaTools::find(&secured.cluster.addresses()) else {
+        return;
+    };
     let run = |user: &str, tool: &str, arguments: &str| {
         let file = &security(&shop, "SCRAM-SHA-512", user, &password(user))["properties_file"];
         tools.try_run(tool, &format!("--command-config {file} {arguments}"))
@@ -158,31 +197,71 @@ fn kafka_acls_and_kafka_configs_manage_a_tenant() {
     let expect = |output: String, text: &str| assert!(output.contains(text), "{text}: {output}");
 
     let carol = "--entity-type users --entity-name carol";
-    let scram = format!("SCRAM-SHA-256=[password={0}],SCRAM-SHA-512=[iterations=8192,password={0}]", password("carol"));
+    let scram = format!(
+        "SCRAM-SHA-256=[password={0}],SCRAM-SHA-512=[iterations=8192,password={0}]",
+        password("carol")
+    );
     configs("alice", &format!("--alter {carol} --add-config {scram}")).unwrap();
     secured.wait_everywhere("alice", "/v1/users/carol", |user| user["tenant"] == TENANT);
-    expect(configs("alice", &format!("--describe {carol}")).unwrap(), "SCRAM-SHA-512=iterations=8192");
-    expect(acls("carol", "--list").unwrap_err(), "ClusterAuthorizationException");
+    expect(
+        configs("alice", &format!("--describe {carol}")).unwrap(),
+        "SCRAM-SHA-512=iterations=8192",
+    );
+    expect(
+        acls("carol", "--list").unwrap_err(),
+        "ClusterAuthorizationException",
+    );
 
     let grant = "--add --allow-principal User:carol --producer --consumer --topic ord --group bill";
-    acls("alice", &format!("{grant} --resource-pattern-type prefixed")).unwrap();
-    let wait_for_acls = |count| secured.wait_everywhere("alice", "/v1/tenants/shop/acls", |list| list["acls"].as_array().unwrap().len() == count);
+    acls(
+        "alice",
+        &format!("{grant} --resource-pattern-type prefixed"),
+    )
+    .unwrap();
+    let wait_for_acls = |count| {
+        secured.wait_everywhere("alice", "/v1/tenants/shop/acls", |list| {
+            list["acls"].as_array().unwrap().len() == count
+        })
+    };
     wait_for_acls(5);
     secured.create_topic("carol", "orders", 1);
     let matching = "--topic orders --resource-pattern-type match";
-    expect(acls("alice", &format!("--list {matching}")).unwrap(), "principal=User:carol, host=*, operation=WRITE");
+    expect(
+        acls("alice", &format!("--list {matching}")).unwrap(),
+        "principal=User:carol, host=*, operation=WRITE",
+    );
     acls("alice", &format!("--remove --force {matching}")).unwrap();
     wait_for_acls(1);
-    configs("alice", &format!("--alter {carol} --delete-config SCRAM-SHA-512")).unwrap();
-    secured.wait_everywhere("alice", "/v1/users/carol", |user| user["mechanisms"] == json!(["SCRAM-SHA-256"]));
+    configs(
+        "alice",
+        &format!("--alter {carol} --delete-config SCRAM-SHA-512"),
+    )
+    .unwrap();
+    secured.wait_everywhere("alice", "/v1/users/carol", |user| {
+        user["mechanisms"] == json!(["SCRAM-SHA-256"])
+    });
 
     let tenant = "--entity-type users --entity-name shop";
     let rates = "--add-config producer_byte_rate=5000000,request_percentage=200";
-    let wait_for_quotas = |expected| secured.wait_everywhere("alice", "/v1/tenants/shop/quotas", |quotas| *quotas == expected);
-    expect(configs(OPERATOR, &format!("--alter {carol} {rates}")).unwrap_err(), "quotas belong to tenants");
+    let wait_for_quotas = |expected| {
+        secured.wait_everywhere("alice", "/v1/tenants/shop/quotas", |quotas| {
+            *quotas == expected
+        })
+    };
+    expect(
+        configs(OPERATOR, &format!("--alter {carol} {rates}")).unwrap_err(),
+        "quotas belong to tenants",
+    );
     configs(OPERATOR, &format!("--alter {tenant} {rates}")).unwrap();
     wait_for_quotas(json!({ "ingress_bytes_per_s": 5_000_000, "request_cpu_percent": 200 }));
-    expect(configs("alice", &format!("--describe {tenant}")).unwrap(), "producer_byte_rate=5000000");
-    configs(OPERATOR, &format!("--alter {tenant} --delete-config producer_byte_rate")).unwrap();
+    expect(
+        configs("alice", &format!("--describe {tenant}")).unwrap(),
+        "producer_byte_rate=5000000",
+    );
+    configs(
+        OPERATOR,
+        &format!("--alter {tenant} --delete-config producer_byte_rate"),
+    )
+    .unwrap();
     wait_for_quotas(json!({ "request_cpu_percent": 200 }));
 }

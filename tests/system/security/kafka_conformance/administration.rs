@@ -47,7 +47,12 @@ fn nullable(word: &str) -> Option<WireString> {
 /// Parses `RESOURCE PATTERN NAME PRINCIPAL HOST OPERATION PERMISSION`.
 fn filter(text: &str) -> DeleteAclsFilter {
     let words: Vec<_> = text.split(' ').collect();
-    let code = |names: &str, index: usize| names.split(' ').position(|name| name == words[index]).unwrap() as i8;
+    let code = |names: &str, index: usize| {
+        names
+            .split(' ')
+            .position(|name| name == words[index])
+            .unwrap() as i8
+    };
     DeleteAclsFilter {
         resource_type_filter: code(RESOURCES, 0),
         pattern_type_filter: code(PATTERNS, 1),
@@ -69,7 +74,9 @@ pub fn create_acls(acls: &[&str]) -> CreateAclsRequest {
         operation: acl.operation,
         permission_type: acl.permission_type,
     });
-    CreateAclsRequest { creations: creations.collect() }
+    CreateAclsRequest {
+        creations: creations.collect(),
+    }
 }
 
 pub fn describe_acls(text: &str) -> DescribeAclsRequest {
@@ -86,7 +93,9 @@ pub fn describe_acls(text: &str) -> DescribeAclsRequest {
 }
 
 pub fn delete_acls(filters: &[&str]) -> DeleteAclsRequest {
-    DeleteAclsRequest { filters: filters.iter().map(|text| filter(text)).collect() }
+    DeleteAclsRequest {
+        filters: filters.iter().map(|text| filter(text)).collect(),
+    }
 }
 
 fn matching_acls(scenario: &mut Scenario, filter: &str) -> Vec<AclCreation> {
@@ -150,16 +159,29 @@ fn acl_filters(scenario: &mut Scenario) {
         "delegation-token any - - - any any",
     ] {
         let index = |acl| all.creations.iter().position(|it| *it == acl).unwrap();
-        let matches: BTreeSet<_> = matching_acls(scenario, filter).into_iter().map(index).collect();
+        let matches: BTreeSet<_> = matching_acls(scenario, filter)
+            .into_iter()
+            .map(index)
+            .collect();
         scenario.record(format!("DescribeAcls {filter}"), format!("{matches:?}"));
     }
-    let overlapping = ["user any - - - any any", "topic match orders - - any any", "any literal orders - - read any"];
+    let overlapping = [
+        "user any - - - any any",
+        "topic match orders - - any any",
+        "any literal orders - - read any",
+    ];
     for case in ["overlapping filters", "repeated request"] {
         let results = scenario.call(&delete_acls(&overlapping)).filter_results;
-        let counts = Vec::from_iter(results.iter().map(|it| (it.error_code.code(), it.matching_acls.len())));
+        let counts = Vec::from_iter(
+            results
+                .iter()
+                .map(|it| (it.error_code.code(), it.matching_acls.len())),
+        );
         scenario.record(format!("DeleteAcls {case}"), format!("{counts:?}"));
     }
-    wait::until("three ACLs remain", || matching_acls(scenario, ALL_ACLS).len() == 3);
+    wait::until("three ACLs remain", || {
+        matching_acls(scenario, ALL_ACLS).len() == 3
+    });
 }
 
 fn acl_validation(scenario: &mut Scenario) {
@@ -182,7 +204,10 @@ fn acl_validation(scenario: &mut Scenario) {
     ] {
         scenario.check(acl, &create_acls(&[acl]));
     }
-    let mixed = scenario.call(&create_acls(&["topic literal '' User:bob * read allow", ACLS[0]]));
+    let mixed = scenario.call(&create_acls(&[
+        "topic literal '' User:bob * read allow",
+        ACLS[0],
+    ]));
     let codes = Vec::from_iter(mixed.results.iter().map(|it| it.error_code.name()));
     scenario.record("CreateAcls invalid and valid", codes.join(" "));
     let unknown = "unknown any - - - any any";
@@ -197,7 +222,9 @@ pub fn alter_credentials(text: &str) -> AlterUserScramCredentialsRequest {
         let words: Vec<_> = entry.split(' ').collect();
         let (name, mechanism) = (nullable(words[1]).unwrap(), words[2].parse().unwrap());
         match words[0] {
-            "delete" => request.deletions.push(ScramCredentialDeletion { name, mechanism }),
+            "delete" => request
+                .deletions
+                .push(ScramCredentialDeletion { name, mechanism }),
             _ => request.upsertions.push(ScramCredentialUpsertion {
                 name,
                 mechanism,
@@ -233,12 +260,18 @@ fn scram_credentials(scenario: &mut Scenario) {
         scenario.check(entries, &alter_credentials(entries));
     }
     let describe = |names: &str| DescribeUserScramCredentialsRequest {
-        users: Some(names.split(' ').map(|name| ScramUserName { name: name.into() }).collect()),
+        users: Some(
+            names
+                .split(' ')
+                .map(|name| ScramUserName { name: name.into() })
+                .collect(),
+        ),
     };
     wait::until("carol has both credentials", || {
         let results = scenario.call(&describe("carol")).results;
         let infos = results[0].credential_infos.iter();
-        BTreeSet::from_iter(infos.map(|it| (it.mechanism, it.iterations))) == BTreeSet::from([(1, 4_096), (2, 16_384)])
+        BTreeSet::from_iter(infos.map(|it| (it.mechanism, it.iterations)))
+            == BTreeSet::from([(1, 4_096), (2, 16_384)])
     });
     for names in ["dave", "unknown", "carol carol"] {
         scenario.check(names, &describe(names));
@@ -248,13 +281,25 @@ fn scram_credentials(scenario: &mut Scenario) {
 /// Parses `ENTITY_TYPE NAME KEY=VALUE...`. An empty value removes the quota.
 pub fn alter_quotas(text: &str, validate_only: bool) -> AlterClientQuotasRequest {
     let words: Vec<_> = text.split(' ').collect();
-    let ops = words[2..].iter().filter_map(|word| word.split_once('=')).map(|(key, value)| QuotaOperation {
-        key: key.into(),
-        value_bits: value.parse::<f64>().unwrap_or_default().to_bits() as i64,
-        remove: value.is_empty(),
-    });
-    let entity = vec![QuotaEntity { entity_type: words[0].into(), entity_name: nullable(words[1]) }];
-    AlterClientQuotasRequest { entries: vec![QuotaAlteration { entity, ops: ops.collect() }], validate_only }
+    let ops = words[2..]
+        .iter()
+        .filter_map(|word| word.split_once('='))
+        .map(|(key, value)| QuotaOperation {
+            key: key.into(),
+            value_bits: value.parse::<f64>().unwrap_or_default().to_bits() as i64,
+            remove: value.is_empty(),
+        });
+    let entity = vec![QuotaEntity {
+        entity_type: words[0].into(),
+        entity_name: nullable(words[1]),
+    }];
+    AlterClientQuotasRequest {
+        entries: vec![QuotaAlteration {
+            entity,
+            ops: ops.collect(),
+        }],
+        validate_only,
+    }
 }
 
 fn quotas(scenario: &mut Scenario) {
@@ -279,14 +324,34 @@ fn quotas(scenario: &mut Scenario) {
     let request = alter_quotas("user shop consumer_byte_rate=1000", false);
     scenario.call(&request);
     wait::until("only the quota that was not a dry run is set", || {
-        let entries = scenario.call(&DescribeClientQuotasRequest::default()).entries;
-        let values = vec![QuotaValue { key: "consumer_byte_rate".into(), value_bits: 1000_f64.to_bits() as i64 }];
-        entries == Some(vec![QuotaEntry { entity: request.entries[0].entity.clone(), values }])
+        let entries = scenario
+            .call(&DescribeClientQuotasRequest::default())
+            .entries;
+        let values = vec![QuotaValue {
+            key: "consumer_byte_rate".into(),
+            value_bits: 1000_f64.to_bits() as i64,
+        }];
+        entries
+            == Some(vec![QuotaEntry {
+                entity: request.entries[0].entity.clone(),
+                values,
+            }])
     });
     // Each component is `ENTITY_TYPE MATCH_TYPE NAME`.
     for filter in [
-        "", "user 0 shop", "user 0 bob", "user 0 -", "user 1 -", "user 2 -", "user 2 shop", "user 3 -", "client-id 2 -",
-        "unknown 2 -", "user 2 - user 2 -", "user 2 - client-id 2 -", "user 2 - ip 2 -",
+        "",
+        "user 0 shop",
+        "user 0 bob",
+        "user 0 -",
+        "user 1 -",
+        "user 2 -",
+        "user 2 shop",
+        "user 3 -",
+        "client-id 2 -",
+        "unknown 2 -",
+        "user 2 - user 2 -",
+        "user 2 - client-id 2 -",
+        "user 2 - ip 2 -",
     ] {
         let words: Vec<_> = filter.split_whitespace().collect();
         let components = words.chunks(3).map(|words| QuotaFilter {
@@ -294,8 +359,14 @@ fn quotas(scenario: &mut Scenario) {
             match_type: words[1].parse().unwrap(),
             match_name: nullable(words[2]),
         });
-        let response = scenario.call(&DescribeClientQuotasRequest { components: components.collect(), strict: true });
+        let response = scenario.call(&DescribeClientQuotasRequest {
+            components: components.collect(),
+            strict: true,
+        });
         let count = response.entries.unwrap_or_default().len();
-        scenario.record(format!("DescribeClientQuotas [{filter}]"), format!("{} {count}", response.error_code.name()));
+        scenario.record(
+            format!("DescribeClientQuotas [{filter}]"),
+            format!("{} {count}", response.error_code.name()),
+        );
     }
 }

@@ -18,13 +18,19 @@ use corelog_wire::{MetadataRequest, Request, SaslAuthenticateRequest, SaslHandsh
 use super::{OPERATOR, Setup, password};
 use crate::native_client::kafka::Kafka;
 
-const TRANSCRIPT_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/security/kafka_conformance/transcript.txt");
+const TRANSCRIPT_FILE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/system/security/kafka_conformance/transcript.txt"
+);
 
 /// A user without any rights of its own.
 const USER: &str = "bob";
 
 /// The lines in which corelog differs on purpose. `docs/kafka.md` gives the reasons.
-const DIFFERENCES_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/security/kafka_conformance/differences.txt");
+const DIFFERENCES_FILE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/tests/system/security/kafka_conformance/differences.txt"
+);
 
 /// A run of the scenario on one broker.
 struct Scenario {
@@ -52,7 +58,9 @@ impl Scenario {
 
     /// Sends a request as the operator, in its newest version.
     fn call<R: Request>(&mut self, request: &R) -> R::Response {
-        self.operator.request(request, R::API.versions().max).unwrap()
+        self.operator
+            .request(request, R::API.versions().max)
+            .unwrap()
     }
 
     /// Like [`Scenario::call`], but records the error codes.
@@ -66,7 +74,11 @@ impl Scenario {
 }
 
 fn log_in(address: &str, user: &str) -> Connection {
-    Connection::open_as(address, &Access::default().with_password(user, &password(user))).unwrap()
+    Connection::open_as(
+        address,
+        &Access::default().with_password(user, &password(user)),
+    )
+    .unwrap()
 }
 
 /// The distinct error codes at any level of a response.
@@ -76,7 +88,10 @@ fn errors(response: &io::Result<impl Debug>) -> String {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return "no response".into(),
         Err(_) => return "disconnect".into(),
     };
-    let codes = text.split("error_code: ").skip(1).filter_map(|rest| rest.split(' ').next());
+    let codes = text
+        .split("error_code: ")
+        .skip(1)
+        .filter_map(|rest| rest.split(' ').next());
     let codes: BTreeSet<_> = codes.filter(|code| *code != "NONE").collect();
     match codes.is_empty() {
         true => "ok".into(),
@@ -114,9 +129,21 @@ fn sasl_states(scenario: &mut Scenario) {
                 "unknown-user" => "\0unknown\0guessed".into(),
                 "garbage" => step.into(),
                 "metadata" => return errors(&connection.request(&MetadataRequest::default(), 13)),
-                name => return errors(&connection.request(&SaslHandshakeRequest { mechanism: name.into() }, 1)),
+                name => {
+                    return errors(&connection.request(
+                        &SaslHandshakeRequest {
+                            mechanism: name.into(),
+                        },
+                        1,
+                    ));
+                }
             };
-            errors(&connection.request(&SaslAuthenticateRequest { auth_bytes: message.into() }, 2))
+            errors(&connection.request(
+                &SaslAuthenticateRequest {
+                    auth_bytes: message.into(),
+                },
+                2,
+            ))
         });
         scenario.record(format!("SASL {steps}"), Vec::from_iter(outcomes).join(" "));
     }
@@ -125,9 +152,14 @@ fn sasl_states(scenario: &mut Scenario) {
 /// Compares a transcript with the files. A later file overrides the cases of an earlier one.
 fn assert_matches(transcript: &str, files: &[&str]) {
     fn cases(text: &str) -> BTreeMap<&str, &str> {
-        text.lines().filter_map(|line| line.split_once(" => ")).collect()
+        text.lines()
+            .filter_map(|line| line.split_once(" => "))
+            .collect()
     }
-    let expected: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
+    let expected: String = files
+        .iter()
+        .map(|file| fs::read_to_string(file).unwrap())
+        .collect();
     let (actual, expected) = (cases(transcript), cases(&expected));
     let mut mismatches = String::new();
     for (case, outcome) in &actual {
@@ -145,7 +177,10 @@ fn corelog_matches_the_transcript() {
     let secured = Setup::standalone().cores(1).start();
     secured.create_user("default", USER, "user");
     secured.create_tenant(administration::QUOTA_ENTITY);
-    assert_matches(&Scenario::run(&secured.bootstrap()), &[TRANSCRIPT_FILE, DIFFERENCES_FILE]);
+    assert_matches(
+        &Scenario::run(&secured.bootstrap()),
+        &[TRANSCRIPT_FILE, DIFFERENCES_FILE],
+    );
 }
 
 #[test]
@@ -157,7 +192,9 @@ fn apache_kafka_matches_the_transcript() {
         password(OPERATOR),
         password(USER)
     );
-    let Some(kafka) = Kafka::start_with(&arguments) else { return };
+    let Some(kafka) = Kafka::start_with(&arguments) else {
+        return;
+    };
     let transcript = Scenario::run(kafka.info("sasl_plaintext"));
     if std::env::var_os("CORELOG_UPDATE").is_some() {
         fs::write(TRANSCRIPT_FILE, &transcript).unwrap();

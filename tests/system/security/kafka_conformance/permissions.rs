@@ -7,7 +7,9 @@ use corelog_tests::kafka::Connection;
 use corelog_tests::wait;
 use corelog_wire::*;
 
-use super::administration::{alter_credentials, alter_quotas, create_acls, delete_acls, describe_acls, set_acls};
+use super::administration::{
+    alter_credentials, alter_quotas, create_acls, delete_acls, describe_acls, set_acls,
+};
 use super::{Scenario, USER, errors, log_in};
 use crate::security::batch;
 
@@ -50,14 +52,22 @@ impl Probe {
 
     fn record(&mut self, case: &str, errors: String) {
         let is_denied = errors.contains("AUTHORIZATION") || errors == "disconnect";
-        self.outcomes.insert(case.into(), if is_denied { errors } else { "allowed".into() });
+        self.outcomes.insert(
+            case.into(),
+            if is_denied { errors } else { "allowed".into() },
+        );
     }
 
     /// Records whether a listing includes a name.
     fn list<R: Request<Response: Debug>>(&mut self, version: i16, request: R, name: &str) {
         let response = self.connection.request(&request, version).unwrap();
-        let outcome = if format!("{response:?}").contains(name) { "listed" } else { "hidden" };
-        self.outcomes.insert(format!("{} listing", R::API.name()), outcome.into());
+        let outcome = if format!("{response:?}").contains(name) {
+            "listed"
+        } else {
+            "hidden"
+        };
+        self.outcomes
+            .insert(format!("{} listing", R::API.name()), outcome.into());
     }
 }
 
@@ -72,12 +82,19 @@ pub fn run(scenario: &mut Scenario) {
         scenario.call(&message!(FindCoordinatorRequest, coordinator_keys: vec![GROUP]));
         scenario.operator.commit(&GROUP, &TOPIC, 0, 0).is_ok()
     });
-    let mut probe = Probe { connection: log_in(&scenario.address, USER), outcomes: BTreeMap::new() };
+    let mut probe = Probe {
+        connection: log_in(&scenario.address, USER),
+        outcomes: BTreeMap::new(),
+    };
     let mut outcomes_with = |grant: &str| {
         scenario.call(&create_topic(DELETED_TOPIC, false));
         let acls = grant.split('+').filter_map(|acl| acl.split_once(':'));
         let acls = Vec::from_iter(acls.map(|(resource, operation)| {
-            let name = if resource == "cluster" { "kafka-cluster" } else { "*" };
+            let name = if resource == "cluster" {
+                "kafka-cluster"
+            } else {
+                "*"
+            };
             format!("{resource} literal {name} User:{USER} * {operation} allow")
         }));
         set_acls(scenario, &Vec::from_iter(acls.iter().map(String::as_str)));
@@ -91,15 +108,23 @@ pub fn run(scenario: &mut Scenario) {
     let with_acls = Vec::from_iter(GRANTS.split(' ').map(|grant| (grant, outcomes_with(grant))));
     for (case, baseline) in without_acls {
         let mut changes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (grant, outcomes) in with_acls.iter().filter(|(_, outcomes)| outcomes[&case] != baseline) {
+        for (grant, outcomes) in with_acls
+            .iter()
+            .filter(|(_, outcomes)| outcomes[&case] != baseline)
+        {
             let grants = changes.entry(&outcomes[&case]).or_default();
             // Omit a combination if one of its ACLs suffices.
             if !grant.split('+').any(|acl| grants.contains(&acl)) {
                 grants.push(grant);
             }
         }
-        let changes = changes.iter().map(|(outcome, grants)| format!("; {outcome} with {}", grants.join(" ")));
-        scenario.record(format!("access to {case}"), baseline + &String::from_iter(changes));
+        let changes = changes
+            .iter()
+            .map(|(outcome, grants)| format!("; {outcome} with {}", grants.join(" ")));
+        scenario.record(
+            format!("access to {case}"),
+            baseline + &String::from_iter(changes),
+        );
     }
 }
 
@@ -110,10 +135,18 @@ fn data_apis(probe: &mut Probe, topic_id: Uuid) {
         let fetched = errors(&probe.connection.fetch(topic, 0, 0));
         probe.record(&format!("Fetch{case}"), fetched);
         let topic = message!(MetadataRequestTopic, name: Some(topic.into()));
-        probe.call_case(case, 12, message!(MetadataRequest, topics: Some(vec![topic]), allow_auto_topic_creation: false));
+        probe.call_case(
+            case,
+            12,
+            message!(MetadataRequest, topics: Some(vec![topic]), allow_auto_topic_creation: false),
+        );
     }
     let topic = message!(MetadataRequestTopic, topic_id: topic_id);
-    probe.call_case(" by id", 12, message!(MetadataRequest, topics: Some(vec![topic])));
+    probe.call_case(
+        " by id",
+        12,
+        message!(MetadataRequest, topics: Some(vec![topic])),
+    );
     let topic = message!(FetchTopic, topic_id: topic_id, partitions: vec![Default::default()]);
     probe.call_case(" by id", 13, message!(FetchRequest, topics: vec![topic]));
     probe.list(12, MetadataRequest::default(), &TOPIC);
@@ -121,7 +154,10 @@ fn data_apis(probe: &mut Probe, topic_id: Uuid) {
     let topic = message!(ListOffsetsTopic, name: TOPIC, partitions: vec![Default::default()]);
     probe.call(7, message!(ListOffsetsRequest, topics: vec![topic]));
     let topic = message!(OffsetForLeaderTopic, topic: TOPIC, partitions: vec![Default::default()]);
-    probe.call(4, message!(OffsetForLeaderEpochRequest, topics: vec![topic]));
+    probe.call(
+        4,
+        message!(OffsetForLeaderEpochRequest, topics: vec![topic]),
+    );
     let topic = message!(DescribeProducersRequestTopic, name: TOPIC, partition_indexes: vec![0]);
     probe.call(0, message!(DescribeProducersRequest, topics: vec![topic]));
     let topic = message!(DeleteRecordsTopic, name: TOPIC, partitions: vec![Default::default()]);
@@ -130,39 +166,77 @@ fn data_apis(probe: &mut Probe, topic_id: Uuid) {
 
 fn topic_apis(probe: &mut Probe) {
     // The response has a separate error code for the settings of the topic.
-    let created = probe.connection.request(&create_topic("new".into(), true), 7).unwrap();
+    let created = probe
+        .connection
+        .request(&create_topic("new".into(), true), 7)
+        .unwrap();
     probe.record("CreateTopics", created.topics[0].error_code.name().into());
-    probe.call(5, message!(DeleteTopicsRequest, topic_names: vec![DELETED_TOPIC], timeout_ms: 30_000));
+    probe.call(
+        5,
+        message!(DeleteTopicsRequest, topic_names: vec![DELETED_TOPIC], timeout_ms: 30_000),
+    );
     let topic = message!(CreatePartitionsTopic, name: TOPIC, count: 2);
     probe.call(3, message!(CreatePartitionsRequest, topics: vec![topic], validate_only: true, timeout_ms: 30_000));
     let topic = message!(DescribeTopicPartitionsRequestTopic, name: TOPIC);
-    probe.call(0, message!(DescribeTopicPartitionsRequest, topics: vec![topic]));
+    probe.call(
+        0,
+        message!(DescribeTopicPartitionsRequest, topics: vec![topic]),
+    );
     for (case, kind, name) in [(" of a topic", 2, "orders"), (" of a broker", 4, "1")] {
-        let resource = message!(DescribeConfigsResource, resource_type: kind, resource_name: name.into());
-        probe.call_case(case, 4, message!(DescribeConfigsRequest, resources: vec![resource]));
-        let resource = message!(AlterConfigsResource, resource_type: kind, resource_name: name.into());
-        probe.call_case(case, 2, message!(AlterConfigsRequest, resources: vec![resource], validate_only: true));
+        let resource =
+            message!(DescribeConfigsResource, resource_type: kind, resource_name: name.into());
+        probe.call_case(
+            case,
+            4,
+            message!(DescribeConfigsRequest, resources: vec![resource]),
+        );
+        let resource =
+            message!(AlterConfigsResource, resource_type: kind, resource_name: name.into());
+        probe.call_case(
+            case,
+            2,
+            message!(AlterConfigsRequest, resources: vec![resource], validate_only: true),
+        );
         let resource = message!(IncrementalAlterConfigsResource, resource_type: kind, resource_name: name.into());
         probe.call_case(case, 1, message!(IncrementalAlterConfigsRequest, resources: vec![resource], validate_only: true));
     }
 }
 
 fn group_apis(probe: &mut Probe) {
-    probe.call(4, message!(FindCoordinatorRequest, coordinator_keys: vec![GROUP]));
-    probe.call(5, message!(JoinGroupRequest, group_id: OTHER_GROUP, member_id: "unknown".into()));
+    probe.call(
+        4,
+        message!(FindCoordinatorRequest, coordinator_keys: vec![GROUP]),
+    );
+    probe.call(
+        5,
+        message!(JoinGroupRequest, group_id: OTHER_GROUP, member_id: "unknown".into()),
+    );
     probe.call(3, message!(SyncGroupRequest, group_id: OTHER_GROUP));
     probe.call(3, message!(HeartbeatRequest, group_id: OTHER_GROUP));
     probe.call(2, message!(LeaveGroupRequest, group_id: OTHER_GROUP));
     probe.call(5, message!(DescribeGroupsRequest, groups: vec![GROUP]));
-    probe.call(2, message!(DeleteGroupsRequest, groups_names: vec![OTHER_GROUP]));
+    probe.call(
+        2,
+        message!(DeleteGroupsRequest, groups_names: vec![OTHER_GROUP]),
+    );
     probe.list(4, ListGroupsRequest::default(), &GROUP);
-    let topic = message!(OffsetCommitRequestTopic, name: TOPIC, partitions: vec![Default::default()]);
-    probe.call(8, message!(OffsetCommitRequest, group_id: GROUP, topics: vec![topic]));
+    let topic =
+        message!(OffsetCommitRequestTopic, name: TOPIC, partitions: vec![Default::default()]);
+    probe.call(
+        8,
+        message!(OffsetCommitRequest, group_id: GROUP, topics: vec![topic]),
+    );
     let topic = message!(OffsetFetchRequestTopic, name: TOPIC, partition_indexes: vec![0]);
-    probe.call(7, message!(OffsetFetchRequest, group_id: GROUP, topics: Some(vec![topic])));
+    probe.call(
+        7,
+        message!(OffsetFetchRequest, group_id: GROUP, topics: Some(vec![topic])),
+    );
     probe.list(7, message!(OffsetFetchRequest, group_id: GROUP), &TOPIC);
     let topic = message!(OffsetDeleteRequestTopic, name: DELETED_TOPIC, partitions: vec![Default::default()]);
-    probe.call(0, message!(OffsetDeleteRequest, group_id: GROUP, topics: vec![topic]));
+    probe.call(
+        0,
+        message!(OffsetDeleteRequest, group_id: GROUP, topics: vec![topic]),
+    );
 }
 
 fn cluster_apis(probe: &mut Probe) {
@@ -181,10 +255,19 @@ fn cluster_apis(probe: &mut Probe) {
     let topic = message!(DescribeQuorumRequestTopic, topic_name: "__cluster_metadata".into(), partitions: vec![Default::default()]);
     probe.call(1, message!(DescribeQuorumRequest, topics: vec![topic]));
     let topic = message!(ElectLeadersTopic, topic: TOPIC, partitions: vec![0]);
-    probe.call(2, message!(ElectLeadersRequest, topic_partitions: Some(vec![topic])));
+    probe.call(
+        2,
+        message!(ElectLeadersRequest, topic_partitions: Some(vec![topic])),
+    );
     let topic = message!(ReassignableTopic, name: TOPIC, partitions: vec![Default::default()]);
-    probe.call(0, message!(AlterPartitionReassignmentsRequest, topics: vec![topic]));
+    probe.call(
+        0,
+        message!(AlterPartitionReassignmentsRequest, topics: vec![topic]),
+    );
     let topic = message!(DescribableLogDirTopic, topic: TOPIC, partitions: vec![0]);
     let directory = message!(AlterReplicaLogDir, path: "/missing".into(), topics: vec![topic]);
-    probe.call(2, message!(AlterReplicaLogDirsRequest, dirs: vec![directory]));
+    probe.call(
+        2,
+        message!(AlterReplicaLogDirsRequest, dirs: vec![directory]),
+    );
 }
