@@ -30,11 +30,11 @@ const REJECTED_MS: u64 = 1_250;
 const ANNOUNCE_MS: u64 = 500;
 
 /// The error is compensated over this many seconds.
-const COMPENSATION_S: f64 = 2.0;
+const COMPENSATION_S: f64 = 1.5;
 
 /// The largest overshoot and shortfall that are compensated, in seconds at the limit.
-const OVERSHOOT_S_MAX: f64 = 1.5;
-const SHORTFALL_S_MAX: f64 = 0.7;
+const OVERSHOOT_S_MAX: f64 = 1.2;
+const SHORTFALL_S_MAX: f64 = 1.0;
 
 /// The part of the error that is kept at each tick, so that the estimates of the brokers converge.
 const ERROR_DECAY: f64 = 0.95;
@@ -45,9 +45,10 @@ const IDLE_MS: u64 = 10_000;
 /// A broker's recent demand for a rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Demand {
-    /// The rate at which the bucket accepted tokens, in millionths of the limit.
+    /// The rate at which the bucket accepted tokens, in millionths of the limit. It is negative if the
+    /// bucket discarded tokens because its share shrank.
     #[n(0)]
-    pub refill_ppm: u32,
+    pub refill_ppm: i32,
     /// Whether the broker needs more.
     #[n(1)]
     pub is_backlogged: bool,
@@ -78,7 +79,11 @@ pub(super) struct BrokerBucket {
     error_s: f64,
     /// Tokens added since the last tick.
     refilled: f64,
-    refill_ppm: u32,
+    refill_ppm: i32,
+    /// Tokens granted since the last tick.
+    granted: f64,
+    /// The rate of grants before the last tick, as a fraction of the limit.
+    grant_rate: f64,
     /// The start and end of the latest backlog.
     backlog: Option<(Monotonic, Monotonic)>,
     contended_until: Monotonic,
@@ -98,6 +103,8 @@ impl BrokerBucket {
             error_s: 0.0,
             refilled: 0.0,
             refill_ppm: 0,
+            granted: 0.0,
+            grant_rate: 0.0,
             backlog: None,
             contended_until: now,
             requested_at: now,
@@ -117,7 +124,8 @@ impl BrokerBucket {
     ) -> TokenGrant {
         self.advance(now);
         (self.limit, self.requested_at) = (request.limit, now);
-        self.balance = (self.balance + request.returned as f64).min(self.capacity());
+        self.balance += request.returned as f64;
+        self.refill(0.0);
         self.waiting.retain(|it| now < it.expires);
         let ahead = self.waiting.iter().take_while(|it| it.core != core);
         let available = self.balance - ahead.map(|it| it.tokens).sum::<f64>();
@@ -143,6 +151,7 @@ impl BrokerBucket {
             grant.tokens = wanted;
         }
         self.balance -= grant.tokens as f64;
+        self.granted += grant.tokens as f64 - request.returned as f64;
         if deficit > 0.0 || grant.is_denied {
             self.extend_backlog(WAITING_MS, now);
             // The share may grow, so only the whole limit gives a lower bound.
@@ -176,12 +185,13 @@ impl BrokerBucket {
         self.advance(now);
         let (total, brokers) = (self.compensation(), peers.len() as f64 + 1.0);
         peers.sort_unstable_by_key(|it| (it.is_backlogged, it.refill_ppm));
-        let own = self.demand(now).refill() / total;
+        // A bucket that only restores its burst must not grow its share.
+        let own = self.demand(now).refill().min(self.grant_rate).max(0.0) / total;
         let (mut fair, mut unused) = (1.0, 1.0 - own);
         for (served, peer) in peers.iter().enumerate() {
             let demand = match peer.is_backlogged {
                 true => 1.0,
-                false => peer.refill() / total,
+                false => peer.refill().max(0.0) / total,
             };
             fair -= demand.min(fair / (brokers - served as f64));
             unused -= demand;
@@ -200,7 +210,9 @@ impl BrokerBucket {
     pub fn tick(&mut self, peers: &[Demand], elapsed_s: f64, now: Monotonic) {
         self.advance(now);
         let refilled_s = core::mem::take(&mut self.refilled) / self.limit.tokens_per_s as f64;
-        self.refill_ppm = (refilled_s / elapsed_s * 1e6) as u32;
+        self.refill_ppm = ((refilled_s / elapsed_s).max(-1.0) * 1e6) as i32;
+        let granted_s = core::mem::take(&mut self.granted) / self.limit.tokens_per_s as f64;
+        self.grant_rate = granted_s / elapsed_s;
         let own = self.demand(now);
         let all = || peers.iter().chain([&own]);
         let unused = 1.0 - all().map(|it| it.refill()).sum::<f64>();
@@ -223,7 +235,7 @@ impl BrokerBucket {
     pub fn demand(&self, now: Monotonic) -> Demand {
         Demand {
             refill_ppm: self.refill_ppm,
-            is_backlogged: self.balance < 0.0 || self.was_backlogged_within(0, now),
+            is_backlogged: now < self.repaid_at() || self.was_backlogged_within(0, now),
         }
     }
 
@@ -236,13 +248,27 @@ impl BrokerBucket {
     }
 
     fn advance(&mut self, now: Monotonic) {
+        let in_debt_until = self.repaid_at().min(now);
         if let Some((_, end)) = self.backlog.as_mut().filter(|_| self.balance < 0.0) {
-            *end = now.plus_ms(WAITING_MS).max(*end);
+            *end = in_debt_until.plus_ms(WAITING_MS).max(*end);
         }
         let elapsed_s = now.0.saturating_sub(self.updated.0) as f64 / 1e6;
-        let balance = (self.balance + self.tokens_per_s() * elapsed_s).min(self.capacity());
+        self.refill(self.tokens_per_s() * elapsed_s);
+        self.updated = now;
+    }
+
+    /// Adds `tokens` and discards those above the capacity.
+    fn refill(&mut self, tokens: f64) {
+        let balance = (self.balance + tokens).min(self.capacity());
         self.refilled += balance - self.balance;
-        (self.balance, self.updated) = (balance, now);
+        self.balance = balance;
+    }
+
+    /// When the debt, if any, is repaid at the current share.
+    fn repaid_at(&self) -> Monotonic {
+        let debt = (-self.balance).max(0.0);
+        self.updated
+            .plus_ms((debt / self.tokens_per_s() * 1e3) as u64)
     }
 
     fn extend_backlog(&mut self, ms: u64, now: Monotonic) {

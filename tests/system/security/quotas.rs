@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Instant;
 
 use bytes::Bytes;
+use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::access::Access;
 use corelog_tests::{http, kafka, wait};
 use corelog_wire::{
@@ -87,6 +88,17 @@ fn produce_request(acks: i16, partition: i32, batch: Bytes) -> ProduceRequest {
     }
 }
 
+fn idempotent_batch((producer_id, producer_epoch): (i64, i16), base_sequence: i32) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        ..BatchOptions::default()
+    });
+    builder.append(0, None, Some(&[0; 1_000]), &[]).unwrap();
+    builder.build().unwrap().freeze()
+}
+
 /// Publishes a batch and returns the throttle time.
 #[track_caller]
 fn produce(kafka: &mut kafka::Connection, partition: i32, batch: Bytes) -> i32 {
@@ -140,6 +152,7 @@ fn rates_hold_on_one_broker() {
         oversized_batch_passes_without_expiring_a_group_session,
         fetches_are_clamped_and_throttled,
         producer_ids_are_throttled,
+        pipelined_requests_wait_for_the_in_flight_quota,
         cpu_time_is_throttled_except_for_heartbeats,
     ];
     in_parallel(cases, |case| case(&secured));
@@ -172,6 +185,19 @@ fn pipelined_publishes_without_acks_share_the_message_rate(secured: &Secured) {
     });
 }
 
+fn pipelined_requests_wait_for_the_in_flight_quota(secured: &Secured) {
+    let tenant = Tenant::new(secured, "pipeline", json!({"in_flight_requests": 1}));
+    let mut kafka = tenant.kafka(0);
+    for _ in 0..100 {
+        kafka.send(&produce_request(0, 0, batch(1, 10)), 9).unwrap();
+    }
+    assert_eq!(
+        kafka.produce(TOPIC, 0, batch(1, 10)).unwrap().base_offset,
+        100
+    );
+    tenant.wait_for_usage("in_flight_requests", "throttled_ms", |it| it > 0);
+}
+
 fn heartbeat(kafka: &mut kafka::Connection) {
     let request = HeartbeatRequest {
         group_id: "readers".into(),
@@ -196,8 +222,11 @@ fn oversized_batch_passes_without_expiring_a_group_session(secured: &Secured) {
     );
 
     // A publish that would block the next heartbeat fails with a retriable error.
+    let producer = kafka.init_producer().unwrap();
     heartbeat(&mut kafka);
-    let result = kafka.produce(TOPIC, 0, batch(1, 1_000)).unwrap();
+    let result = kafka
+        .produce(TOPIC, 0, idempotent_batch(producer, 0))
+        .unwrap();
     assert_eq!(result.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
     assert!(
         result
@@ -210,7 +239,19 @@ fn oversized_batch_passes_without_expiring_a_group_session(secured: &Secured) {
     tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |it| it < 15_000);
 
     secured.set_quotas("debt", &json!({"ingress_bytes_per_s": null}));
-    assert_eq!(produce(&mut kafka, 0, batch(1, 1_000)), 0);
+    let overtaking = kafka
+        .produce(TOPIC, 0, idempotent_batch(producer, 1))
+        .unwrap();
+    assert_eq!(
+        overtaking.error_code,
+        ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+    );
+    for sequence in 0..2 {
+        assert_eq!(
+            produce(&mut kafka, 0, idempotent_batch(producer, sequence)),
+            0
+        );
+    }
 }
 
 fn fetches_are_clamped_and_throttled(secured: &Secured) {
@@ -435,7 +476,7 @@ fn in_flight_requests_are_limited(secured: &Secured) {
 #[test]
 fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
     let mut secured = Setup::standalone().start();
-    let quotas = json!({"ingress_bytes_per_s": 1_000, "burst_ms": 600_000});
+    let quotas = json!({"ingress_bytes_per_s": 4_000, "burst_ms": 60_000});
     for name in ["low", "normal"] {
         Tenant::new(&secured, name, quotas.clone());
     }
@@ -458,8 +499,9 @@ fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
         normal.post(0, "/v1/topics", json!({"name": "new"})).status,
         507
     );
+    // One connection can use the whole burst, although the broker has two cores.
     assert_eq!(produce(&mut normal.kafka(0), 0, batch(1, 200_000)), 0);
-    assert!(produce(&mut low.kafka(0), 0, batch(1, 200_000)) > 0);
+    assert!(produce(&mut low.kafka(0), 0, batch(1, 230_000)) > 0);
     wait::until("the over-quota tenant is rejected", || {
         low.publish(0, 1_000).status == 507
     });
