@@ -25,7 +25,7 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::access::Access;
 use corelog_tests::broker::{Broker, Options, binary};
-use corelog_tests::certificates::{Authority, Identity};
+use corelog_tests::certificates::Authority;
 use corelog_tests::scratch::Scratch;
 use corelog_tests::zones::{BrokerSpec, TestCluster};
 use corelog_tests::{http, kafka, wait};
@@ -163,7 +163,6 @@ impl Setup {
         let secured = Secured {
             cluster,
             authority,
-            identity,
             anonymous,
             directory,
         };
@@ -181,8 +180,6 @@ pub struct Secured {
     pub cluster: TestCluster,
     /// The CA of brokers and clients.
     pub authority: Authority,
-    /// The certificate that all brokers use.
-    pub identity: Identity,
     anonymous: Access,
     directory: Scratch,
 }
