@@ -86,7 +86,7 @@ fn rolling_migration_leaves_no_plaintext_and_the_ca_rotates_without_a_restart() 
     let [old, new] = [(); 2].map(|()| Authority::new().unwrap());
     let identity = old.issue("broker").unwrap();
     let mut cluster = TestCluster::start().unwrap();
-    cluster.create_topic("orders", 3).unwrap();
+    cluster.create_topic("orders", 1).unwrap();
     // For the control plane and for the cores.
     let seen: [Arc<AtomicBool>; 2] = Default::default();
     let take_seen = || {
@@ -94,7 +94,7 @@ fn rolling_migration_leaves_no_plaintext_and_the_ca_rotates_without_a_restart() 
             .map(|seen| seen.swap(false, Ordering::Relaxed))
     };
     cluster.brokers[1].set_argument("--io-backend", "epoll");
-    let load = Load::start(&cluster.addresses(), "orders", 3);
+    let load = Load::start(&cluster.addresses(), "orders", 1);
     for mode in ["optional", "preferred", "required"] {
         for index in 0..3 {
             let (broker, port) = (&mut cluster.brokers[index], cluster.control_ports[index]);

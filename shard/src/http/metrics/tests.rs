@@ -72,7 +72,15 @@ fn snapshot() -> Snapshot {
             view: usage.into(),
             tenants: [(TenantId(1), ("shop".into(), [(Quota::Groups, 5)].into()))].into(),
         },
-        tls_files: ["client", "peer"].map(|listener| (listener, FileStatus::default())),
+        tls_files: ["client", "peer"].map(|listener| {
+            (
+                listener,
+                FileStatus {
+                    expiries: vec![("tls_certificate_file", 1)],
+                    ..FileStatus::default()
+                },
+            )
+        }),
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
         cores_expected: 2,
