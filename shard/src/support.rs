@@ -12,6 +12,7 @@ mod registry;
 mod disk_monitor;
 mod quotas;
 pub(crate) mod startup;
+pub(crate) mod token_keys;
 
 use std::io;
 use std::net::SocketAddr;

@@ -11,7 +11,6 @@
 //! 3. A connection closes within two sweep intervals after its login expires or the core learns of a revocation.
 
 mod hashing;
-mod key_loader;
 mod options;
 mod session;
 mod verifier;

@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::sync::mpsc::SyncSender;
 
 use serde::{Deserialize, Serialize};
 
-use super::key_loader;
 use crate::mesh::CoreSenders;
+use crate::support::token_keys::{self, KeyReloader};
 
 /// Whether clients must authenticate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +70,7 @@ pub struct OauthOptions {
 pub struct AuthenticationSettings {
     pub(super) allow_plaintext_credentials: bool,
     /// Requests a reload of the key set. `None` if tokens are disabled.
-    pub(super) reload_keys: Option<SyncSender<()>>,
+    pub(super) reload_keys: Option<KeyReloader>,
     /// Host names that anonymous HTTP clients may use.
     pub(crate) allowed_hosts: Vec<String>,
     /// Whether `allowed_hosts` also applies to clients on other machines.
@@ -86,7 +85,7 @@ impl AuthenticationSettings {
         cores: &CoreSenders,
     ) -> Result<Self, String> {
         let reload_keys = options.oauth.as_ref().map(|oauth| {
-            key_loader::start(oauth, cores.clone())
+            token_keys::start(oauth, cores.clone())
                 .map_err(|error| format!("failed to load oauth_jwks = {}: {error}", oauth.jwks))
         });
         let mut allowed_hosts = options.http_allowed_hosts.clone();

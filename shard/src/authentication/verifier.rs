@@ -168,7 +168,7 @@ impl Verifier {
             // The issuer may have rotated its keys, and Kafka clients do not retry a rejected login.
             Err(AuthError::UnknownKey | NO_KEYS) => {
                 let reloaded = self.reloaded.borrow().wait();
-                let _ = reload.try_send(());
+                reload.request();
                 timeout(RELOAD_TIMEOUT, reloaded).await;
                 self.validate(WorkerPermit::acquire(Some(client)).await, token)
                     .await?

@@ -84,6 +84,7 @@ fn tokens_are_validated_and_sessions_end_unless_they_are_renewed() {
 }
 
 /// Serves `document` over HTTPS and returns its URL.
+#[allow(deprecated, reason = "the broker uses the same provider")]
 fn serve_https(authority: &Authority, document: Arc<Mutex<String>>) -> String {
     let identity = authority.issue("issuer").unwrap();
     let chain = vec![CertificateDer::from_pem_file(identity.certificate_file).unwrap()];

@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use super::OauthOptions;
+use crate::authentication::OauthOptions;
 use crate::mesh::{CoreSenders, ToCore};
 
 /// Minimum time between loads. Any client can request one by sending a token with an unknown key id.
@@ -27,18 +27,28 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A handle to the thread, which exits when the last handle is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyReloader(SyncSender<()>);
+
+impl KeyReloader {
+    /// Requests a reload, unless one is already pending.
+    pub fn request(&self) {
+        let _ = self.0.try_send(());
+    }
+}
+
 struct KeyLoader {
     options: OauthOptions,
     /// `None` if the key set is a file.
     https: Option<Agent>,
 }
 
-/// Starts the thread. The returned sender requests a reload, and the thread exits when it is dropped.
-/// An unusable file is an error, but an unreachable URL is not.
-pub(super) fn start(
+/// Starts the thread. An unusable file is an error, but an unreachable URL is not.
+pub(crate) fn start(
     options: &OauthOptions,
     cores: CoreSenders,
-) -> Result<SyncSender<()>, Box<dyn Error>> {
+) -> Result<KeyReloader, Box<dyn Error>> {
     let is_url = options.jwks.starts_with("https://");
     let loader = KeyLoader {
         options: options.clone(),
@@ -51,7 +61,7 @@ pub(super) fn start(
     thread::Builder::new()
         .name("jwks".into())
         .spawn(move || loader.run(&requests, &cores))?;
-    Ok(sender)
+    Ok(KeyReloader(sender))
 }
 
 impl KeyLoader {
