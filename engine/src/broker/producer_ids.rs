@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::controller::{RandomId, bump_producer_epoch, grant_producer_ids};
-use crate::ids::{BrokerId, Producer, ProducerEpoch, ProducerId};
+use crate::ids::{TenantId, BrokerId, Producer, ProducerEpoch, ProducerId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use crate::metadata::{DetailedRejection, Image, MetadataRecord};
 
@@ -28,15 +28,17 @@ pub struct ProducerIdAllocator {
 
 impl ProducerIdAllocator {
     /// Returns the next epoch of `previous` and the records that issue it. Returns `None` if the
-    /// producer needs a new id: its epochs are exhausted or no longer tracked, or an earlier
-    /// cluster at the same address issued its id.
+    /// producer needs a new id: its epochs are exhausted or no longer tracked, or its id was
+    /// issued to another tenant or by an earlier cluster at the same address.
     pub fn plan_epoch_bump(
         image: &Image,
+tenant: TenantId,
         previous: Producer,
     ) -> (Vec<MetadataRecord>, Option<Producer>) {
-        let bumped = bump_producer_epoch(image, previous).unwrap_or(None);
+        let bumped = bump_producer_epoch(image, tenant, previous).unwrap_or(None);
+let record = |bumped| match tenant { TenantId::ZERO => MetadataRecord::ProducerEpochBumped(bumped), _ => MetadataRecord::TenantProducerEpochBumped(tenant, bumped) };
         (
-            Vec::from_iter(bumped.map(MetadataRecord::ProducerEpochBumped)),
+            Vec::from_iter(bumped.map(record)),
             bumped,
         )
     }
@@ -68,7 +70,7 @@ impl ProducerIdAllocator {
     }
 
     /// Issues a new id, picked at random from the next [`PRODUCER_ID_SPREAD`] ids. Returns `None`
-    /// if the allocator needs a block.
+    /// if the allocator needs a block. [`Image::tag_producer_id`] assigns the id to a tenant.
     pub fn allocate(&mut self, random_id: RandomId<'_>) -> Option<Producer> {
         if self.unused.is_empty() {
             return None;

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::TopicDefaults;
-use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch};
+use crate::ids::{TenantId, BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch};
 use crate::metadata::record::{Address, BrokerRegistered, MetadataRecord};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
@@ -219,12 +219,13 @@ pub fn grant_producer_ids(
 /// epoch is never issued, because repeated requests with the preceding epoch would share it.
 ///
 /// # Errors
-/// [`Rejection::UnknownProducer`] if the id was never granted.
+/// [`Rejection::UnknownProducer`] if the id was never granted to `tenant`.
 pub fn bump_producer_epoch(
     image: &Image,
+tenant: TenantId,
     producer: Producer,
 ) -> Result<Option<Producer>, DetailedRejection> {
-    let Some(newest) = image.newest_producer(producer.id) else {
+    let Some(newest) = image.newest_producer(tenant, producer.id) else {
         return Err(DetailedRejection::new(
             Rejection::UnknownProducer,
             format!("producer id {} was never issued", producer.id),
@@ -234,7 +235,7 @@ pub fn bump_producer_epoch(
     let predates_recovery =
         recovery.is_some_and(|recovery| producer.id < recovery.first_producer_id);
     // If two instances got the same epoch, the records of one would be dropped as duplicates of the other's.
-    if predates_recovery || image.is_producer_epoch_evicted(producer.id) {
+    if predates_recovery || image.is_producer_epoch_evicted(tenant, producer.id) {
         return Ok(None);
     }
     let epoch = newest.epoch.max(producer.epoch).get().saturating_add(1);

@@ -2,7 +2,7 @@
 
 use crate::admission::{RequestClass, admit};
 use crate::context::Context;
-use crate::ids::PartitionId;
+use crate::ids::{PartitionId, ProducerId};
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::producer::{BatchStart, ProducerBudget, ProducerLimits, RejectedBatches};
@@ -75,19 +75,28 @@ impl ProducerAdmission {
                 self.rejected.remove(id, start.producer.id);
             }
             if is_new {
-                self.admit_new_producer(replica, replica_count, cx)?;
+                self.admit_new_producer(start.producer.id, replica, replica_count, cx)?;
             }
         }
         Ok(replica)
     }
 
-    /// Throttles a producer that is new to the partition if its state does not fit.
+    /// Rejects a producer that is new to the partition if another tenant owns its id, and throttles it
+    /// if its state does not fit.
     fn admit_new_producer(
         &mut self,
+producer: ProducerId,
         replica: &mut Replica,
         replica_count: usize,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
+let image = &cx.env.image;
+let topic = image.topic(replica.partition().topic);
+if let Some(tenant) = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant)) {
+if !image.owns_producer_id(tenant.id, producer) { return Err(Rejection::UnknownProducer); }
+let is_shared = image.registry().tenants().nth(1).is_some();
+if is_shared && !self.budget.admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id)) { return Err(Rejection::TooManyProducers); }
+}
         let table = replica.store.producers_mut();
         if table.len() >= PRODUCERS_PER_PARTITION_MAX
             && table.evict_idle(self.idle_before_ms(cx.env.now))

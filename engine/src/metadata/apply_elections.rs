@@ -20,10 +20,9 @@ use alloc::vec::Vec;
 use super::image::{Image, Partition, Replica};
 use super::record::{ElectionStarted, LeaderAssigned, LossAccepted, ReplicaAssignment};
 use super::votes::{Leadership, VoterSet, Votes};
-use super::{Applied, ApplyError, PRODUCER_EPOCHS_MAX, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
-use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, Producer};
+use super::{Applied, ApplyError, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::partition::protocol::mutations::{Rule, holds};
-use crate::rejection::StaleEpoch;
 
 impl Image {
     pub(super) fn start_elections(&mut self, elections: &[ElectionStarted]) -> Applied {
@@ -391,27 +390,6 @@ impl Image {
             }
         }
         Ok(Applied::Elections(alloc::vec![id]))
-    }
-
-    /// Producer epochs are tracked in the image, so that two brokers never issue the same one.
-    pub(super) fn bump_producer_epoch(&mut self, bumped: Producer) -> Result<Applied, ApplyError> {
-        if bumped.id >= self.next_producer_id {
-            return Err(ApplyError::UnknownProducer(bumped.id));
-        }
-        if let Some(&current) = self.producer_epochs.get(&bumped.id)
-            && current >= bumped.epoch
-        {
-            return Err(ApplyError::StaleProducerEpoch(StaleEpoch {
-                producer: bumped,
-                current,
-            }));
-        }
-        self.producer_epochs.insert(bumped.id, bumped.epoch);
-        // Ids are issued in increasing order, so this evicts the oldest producer.
-        while self.producer_epochs.len() > PRODUCER_EPOCHS_MAX {
-            self.producer_epochs.pop_first();
-        }
-        Ok(Applied::ProducerEpochBumped(bumped))
     }
 
     fn partition_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {

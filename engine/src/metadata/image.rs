@@ -8,6 +8,7 @@ use core::ops::Bound;
 
 use minicbor::{Decode, Encode};
 
+use super::producers::ProducerEpochs;
 use super::record::{Address, PARTITIONS_MAX};
 use super::recovery::Recovery;
 use super::settings::{Partitioner, TopicSettings};
@@ -16,12 +17,11 @@ use super::topic_name::normalized_name;
 use super::votes::{Leadership, Votes};
 use super::{
     BROKER_ADDRESSES_MAX, BROKERS_MAX, DEFAULT_TENANT, FeatureLevel, FeatureRange, OFFSETS_TOPIC,
-    PRODUCER_EPOCHS_MAX, REPLICAS_TOTAL_MAX, STRING_BYTES_MAX,
+    REPLICAS_TOTAL_MAX, STRING_BYTES_MAX,
 };
 use crate::encoding::{self, bounded, bounded_map};
 use crate::ids::{
-    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
-    ProducerEpoch, ProducerId, TopicId,
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProducerId, TenantId, TopicId,
 };
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
 use crate::tenant::Registry;
@@ -34,9 +34,9 @@ pub struct Image {
     pub(super) feature_level: FeatureLevel,
     #[n(0)]
     pub(super) next_producer_id: ProducerId,
-    /// The latest epoch of each producer whose epoch was bumped.
-    #[cbor(n(1), decode_with = "bounded_map::<PRODUCER_EPOCHS_MAX, _, _, _>")]
-    pub(super) producer_epochs: BTreeMap<ProducerId, ProducerEpoch>,
+    /// The epochs of the tenant `default`.
+    #[n(1)]
+    pub(super) producer_epochs: ProducerEpochs,
     #[cbor(n(2), decode_with = "bounded_map::<BROKERS_MAX, _, _, _>")]
     pub(super) brokers: BTreeMap<BrokerId, Broker>,
     #[cbor(n(3), decode_with = "bounded_map::<{ usize::MAX }, _, _, _>")]
@@ -48,6 +48,8 @@ pub struct Image {
     pub(super) recoveries: Vec<Recovery>,
     #[cbor(n(5), skip_if = "Registry::is_initial")]
     pub(super) registry: Registry,
+    #[cbor(n(6), skip_if = "BTreeMap::is_empty")]
+    pub(super) tenant_producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
 }
 
 /// A tenant's topics by name.
@@ -348,18 +350,6 @@ impl Image {
     /// The first producer id not granted yet.
     pub fn next_producer_id(&self) -> ProducerId {
         self.next_producer_id
-    }
-
-    /// The producer with its latest issued epoch, or `None` if the id was never granted.
-    pub fn newest_producer(&self, id: ProducerId) -> Option<Producer> {
-        let epoch = self.producer_epochs.get(&id).copied().unwrap_or_default();
-        (id < self.next_producer_id).then_some(Producer { id, epoch })
-    }
-
-    /// Whether the newest epoch of a producer may have been evicted from the bounded table of epochs.
-    pub fn is_producer_epoch_evicted(&self, id: ProducerId) -> bool {
-        let oldest = self.producer_epochs.keys().next();
-        self.producer_epochs.len() >= PRODUCER_EPOCHS_MAX && Some(&id) < oldest
     }
 
     /// All brokers, ordered by id.

@@ -25,6 +25,7 @@ mod features;
 mod frame;
 pub mod identity_file;
 pub mod image;
+mod producers;
 pub mod record;
 pub mod recovery;
 mod rejection;
@@ -71,6 +72,9 @@ pub const REPLICAS_TOTAL_MAX: usize = 2 * REPLICAS_MAX;
 
 /// Maximum producers whose bumped epoch is tracked. Beyond this, the oldest producer id is evicted.
 pub const PRODUCER_EPOCHS_MAX: usize = 10_000;
+
+/// Like [`PRODUCER_EPOCHS_MAX`], for each tenant other than `default`.
+pub const TENANT_PRODUCER_EPOCHS_MAX: usize = 1_000;
 
 /// Maximum cores per broker.
 pub const CORES_MAX: u16 = 1_024;

@@ -243,6 +243,9 @@ pub enum MetadataRecord {
         #[n(1)]
         change: RegistryChange,
     },
+    /// Like [`Self::ProducerEpochBumped`], for a tenant other than `default`.
+    #[n(50)]
+    TenantProducerEpochBumped(#[n(0)] TenantId, #[n(1)] Producer),
 }
 
 /// A broker's registration.

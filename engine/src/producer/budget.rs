@@ -8,16 +8,21 @@
 //! 1. An entry that was active within the horizon is never chosen for eviction.
 //! 2. No producer is admitted at or above the capacity. A follower cannot reject the producers that its leader
 //!    admitted, so replication can exceed it (`docs/limits.md`).
+//! 3. In a cluster with several tenants, a tenant admits no producer once it holds [`TENANT_FREE_RATIO`] times the free
+//!    capacity, however many partitions it has.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::ProducerTable;
-use crate::ids::PartitionId;
+use crate::ids::{PartitionId, TopicId};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::time::{Monotonic, Now};
 
 /// Estimated memory of one entry, in bytes: five batches, and slots in two half-full B-trees.
 pub const ENTRY_BYTES: usize = 320;
+
+/// Limits one tenant to seven eighths of the capacity, the next to seven eighths of the remainder, and so on.
+const TENANT_FREE_RATIO: usize = 7;
 
 /// Limits on the producer state of one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +51,8 @@ pub struct ProducerBudget {
     /// For each non-empty table: its length, and a lower bound of [`ProducerTable::oldest_ms`].
     tables: BTreeMap<PartitionId, (usize, u64)>,
     by_age: BTreeSet<(u64, PartitionId)>,
+    /// The number of entries of each topic that has any.
+    by_topic: BTreeMap<TopicId, usize>,
     /// Smallest difference between the wall clock and the monotonic clock, in the previous and the current window.
     clock_offsets_ms: [i128; 2],
     window_end: Monotonic,
@@ -60,6 +67,7 @@ impl ProducerBudget {
             used: 0,
             tables: BTreeMap::new(),
             by_age: BTreeSet::new(),
+by_topic: BTreeMap::new(),
             clock_offsets_ms: [i128::MAX; 2],
             window_end: Monotonic::default(),
         }
@@ -83,6 +91,7 @@ impl ProducerBudget {
         self.tables.insert(partition, (table.len(), oldest_ms));
         self.by_age.insert((oldest_ms, partition));
         self.used += table.len();
+*self.by_topic.entry(partition.topic).or_default() += table.len();
     }
 
     /// Stops accounting for a table.
@@ -90,6 +99,9 @@ impl ProducerBudget {
         if let Some((len, oldest_ms)) = self.tables.remove(&partition) {
             self.by_age.remove(&(oldest_ms, partition));
             self.used -= len;
+let entries = self.by_topic.entry(partition.topic).or_default();
+*entries -= len;
+if *entries == 0 { self.by_topic.remove(&partition.topic); }
         }
     }
 
@@ -121,6 +133,12 @@ impl ProducerBudget {
         self.used < self.capacity
             && table.len() < PRODUCERS_PER_PARTITION_MAX
             && (!self.is_under_pressure() || table.len() < share)
+    }
+
+    /// Whether the tenant that owns `topics` may add a producer (invariant 3).
+    pub fn admits_tenant(&self, topics: impl Iterator<Item = TopicId>) -> bool {
+        let limit = self.capacity.saturating_sub(self.used) * TENANT_FREE_RATIO;
+        self.used < limit || topics.filter_map(|id| self.by_topic.get(&id)).sum::<usize>() < limit
     }
 
     fn is_under_pressure(&self) -> bool {

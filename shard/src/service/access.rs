@@ -40,6 +40,15 @@ impl Service {
             .inspect_err(|rejection| self.record_denial(action, *rejection))
     }
 
+    /// Fails once the control lease has ended, except for operators. Adapters check this for each
+    /// request, because a filtered list would otherwise be empty without an error.
+    pub fn check_control_lease(&self) -> Result<(), Rejection> {
+        match self.is_revocable() && self.shard.has_stale_credentials() {
+            true => self.authorize(Action::DescribeBrokers),
+            false => Ok(()),
+        }
+    }
+
     /// Reads the metadata that the principal can see. `read` must not send requests, because the
     /// core's state is borrowed while it runs.
     pub fn catalog<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> T {

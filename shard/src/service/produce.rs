@@ -180,7 +180,7 @@ impl Service {
         if previous.is_none() {
             self.meter.charge_producer_id().await?;
         }
-        let message = |reply| ToSupport::InitProducer(previous, reply);
+        let message = |reply| ToSupport::InitProducer(self.principal.tenant_id, previous, reply);
         let producer = self.shard.call_support(message).await?;
         // An unknown or exhausted producer receives a new id instead of a new epoch.
         if previous.is_some_and(|it| it.id != producer.id) {

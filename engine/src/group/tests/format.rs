@@ -6,7 +6,6 @@ use super::super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::*;
 use crate::group::id::GroupId;
 use crate::ids::LeaderEpoch;
-use crate::ids::TenantId;
 
 fn sample() -> RecordedGroup {
     RecordedGroup {

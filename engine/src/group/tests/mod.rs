@@ -9,6 +9,7 @@ mod membership;
 mod properties;
 mod snapshots;
 mod static_members;
+mod tenants;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -19,7 +20,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::*;
-use crate::ids::{Generation, Offset, PartitionId, PartitionIndex};
+use crate::ids::{TenantId, Generation, Offset, PartitionId, PartitionIndex};
 use crate::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     OffsetToCommit, Sync,
@@ -44,6 +45,8 @@ struct Harness {
     /// Whether appends are committed immediately.
     auto_commit: bool,
     request_count: u64,
+    /// The tenant of the next requests.
+tenant: Option<TenantId>,
 }
 
 impl Harness {
@@ -70,6 +73,7 @@ impl Harness {
             response_order: Vec::new(),
             auto_commit: true,
             request_count: 0,
+tenant: None,
         };
         harness.load();
         harness
@@ -161,7 +165,7 @@ impl Harness {
         self.request_count += 1;
         let id = RequestId(self.request_count);
         let request = GroupRequest {
-            tenant: None,
+            tenant: self.tenant,
             coordinator: partition(0, 0),
             group: group.to_string(),
             action,

@@ -4,7 +4,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::group::id::GroupId;
-use crate::ids::TenantId;
 
 /// A random operation. Indexes are reduced modulo the number of candidates.
 #[derive(Clone, Debug)]

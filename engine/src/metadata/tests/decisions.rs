@@ -597,6 +597,7 @@ fn topic_creation_without_brokers_is_rejected() {
 #[test]
 fn evicted_producer_epoch_is_not_granted_twice() {
     use crate::controller::bump_producer_epoch;
+use crate::ids::TenantId;
     use crate::ids::{Producer, ProducerEpoch};
     use crate::metadata::PRODUCER_EPOCHS_MAX;
 
@@ -604,7 +605,7 @@ fn evicted_producer_epoch_is_not_granted_twice() {
     image.next_producer_id = ProducerId(u64::MAX);
     let bump = |image: &Image, id| {
         let (id, epoch) = (ProducerId(id), ProducerEpoch::ZERO);
-        bump_producer_epoch(image, Producer { id, epoch }).unwrap()
+        bump_producer_epoch(image, TenantId::ZERO, Producer { id, epoch }).unwrap()
     };
     for id in 0..=PRODUCER_EPOCHS_MAX as u64 {
         let record = MetadataRecord::ProducerEpochBumped(bump(&image, id).unwrap());

@@ -181,7 +181,10 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         1 => (broker(), id(), any::<bool>()).prop_map(|(broker, incarnation, fenced)| {
             MetadataRecord::BrokerFenced { broker, incarnation: IncarnationId(incarnation), fenced }
         }),
-        1 => bumped.prop_map(MetadataRecord::ProducerEpochBumped),
+        1 => (0_u32..3, bumped).prop_map(|(tenant, bumped)| match tenant {
+            0 => MetadataRecord::ProducerEpochBumped(bumped),
+            _ => MetadataRecord::TenantProducerEpochBumped(TenantId(tenant), bumped),
+        }),
     ]
 }
 

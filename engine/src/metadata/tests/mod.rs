@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod apply;
+mod authorization;
 mod decisions;
 mod elections;
 mod encoding;

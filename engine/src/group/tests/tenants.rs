@@ -1,0 +1,45 @@
+//! Tests of the separation of tenants.
+
+use super::*;
+
+#[test]
+fn equal_names_in_different_tenants_survive_restarts_and_snapshots() {
+    let mut harness = Harness::new();
+    let tenants = [(None, 5), (Some(TenantId(1)), 6), (Some(TenantId(300)), 7)];
+    for (tenant, offset) in tenants {
+        harness.tenant = tenant;
+        assert_eq!(harness.state("g"), GroupState::Dead);
+        let fences = harness.stable_group("g", &["a"]);
+        harness.commit("g", Some(&fences[0]), offset).unwrap();
+    }
+    for _ in 0..2 {
+        harness.restart();
+        for (tenant, offset) in tenants {
+            harness.tenant = tenant;
+            assert_eq!(harness.offset("g"), Some(offset));
+            let listed = harness.call("", GroupAction::List);
+            assert!(matches!(listed, Ok(GroupResponse::Listed(groups)) if groups.len() == 1));
+        }
+        let mut out = Vec::new();
+        harness.coordinator.begin_snapshot(harness.now, &mut out);
+        harness.apply_effects(out);
+    }
+}
+
+/// A tenant is deleted after its topics, and then sends no more heartbeats.
+#[test]
+fn groups_of_a_deleted_tenant_expire_without_the_offset_retention() {
+    let mut harness = Harness::new();
+    harness.tenant = Some(TenantId(1));
+    let fences = harness.stable_group("g", &["a"]);
+    harness.commit("g", Some(&fences[0]), 5).unwrap();
+    harness.commit("standalone", None, 5).unwrap();
+    let mut out = Vec::new();
+    for topic in harness.coordinator.topics() {
+        harness.coordinator.purge_topic(topic, harness.now, &mut out);
+    }
+    harness.apply_effects(out);
+    harness.advance_ms(3_600_000);
+    harness.restart();
+    assert_eq!(harness.coordinator.size(), (0, 0));
+}
