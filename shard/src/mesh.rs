@@ -198,7 +198,11 @@ pub enum ToSupport {
         Reply<Result<(), DetailedRejection>>,
     ),
     /// Allocates a producer ID, or bumps the epoch of the given producer.
-    InitProducer(Option<Producer>, Reply<Result<Producer, DetailedRejection>>),
+    InitProducer(
+        TenantId,
+        Option<Producer>,
+        Reply<Result<Producer, DetailedRejection>>,
+    ),
     /// A quota request from a core.
     Quota(CoreIndex, QuotaRequest),
     /// Shuts down the thread.

@@ -33,7 +33,9 @@ use corelog_engine::controller::{
     self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
 };
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::{TenantId, BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer};
+use corelog_engine::ids::{
+    BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, TenantId,
+};
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
@@ -442,7 +444,11 @@ impl Support {
                 self.delete_topic(topic, (expected, reply)).await;
             }
             ToSupport::InitProducer(tenant, previous, reply) => {
-                let _ = reply.send(self.init_producer(tenant, previous).await.map_err(to_rejection));
+                let _ = reply.send(
+                    self.init_producer(tenant, previous)
+                        .await
+                        .map_err(to_rejection),
+                );
             }
             ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
             ToSupport::Stop => {}
@@ -531,11 +537,18 @@ impl Support {
 
     /// Allocates a producer ID, or bumps the epoch of `previous`. A producer that has exhausted its
     /// epochs gets a new ID.
-    async fn init_producer(&self, tenant: TenantId, previous: Option<Producer>) -> Result<Producer, ControlError> {
+    async fn init_producer(
+        &self,
+        tenant: TenantId,
+        previous: Option<Producer>,
+    ) -> Result<Producer, ControlError> {
         let (broker, timeout) = (self.options.start.broker, Some(PROPOSAL_TIMEOUT));
         if let Some(previous) = previous {
-            let plan =
-                move |image: &Image| Ok(ProducerIdAllocator::plan_epoch_bump(image, tenant, previous));
+            let plan = move |image: &Image| {
+                Ok(ProducerIdAllocator::plan_epoch_bump(
+                    image, tenant, previous,
+                ))
+            };
             if let (_, Some(bumped)) = decide_with_retry(&self.control, timeout, plan).await? {
                 return Ok(bumped);
             }
@@ -543,8 +556,10 @@ impl Support {
         let mut allocator = self.producer_ids.lock().await;
         loop {
             if let Some(producer) = allocator.allocate(&mut random_id) {
-                let id = self.control.read(|image| image.tag_producer_id(producer.id, tenant));
-return Ok(Producer { id, ..producer });
+                let id = self
+                    .control
+                    .read(|image| image.tag_producer_id(producer.id, tenant));
+                return Ok(Producer { id, ..producer });
             }
             let plan = move |image: &Image| ProducerIdAllocator::plan_block(image, broker);
             let (_, block) = decide_with_retry(&self.control, timeout, plan).await?;

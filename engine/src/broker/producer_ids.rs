@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::controller::{RandomId, bump_producer_epoch, grant_producer_ids};
-use crate::ids::{TenantId, BrokerId, Producer, ProducerEpoch, ProducerId};
+use crate::ids::{BrokerId, Producer, ProducerEpoch, ProducerId, TenantId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use crate::metadata::{DetailedRejection, Image, MetadataRecord};
 
@@ -32,15 +32,15 @@ impl ProducerIdAllocator {
     /// issued to another tenant or by an earlier cluster at the same address.
     pub fn plan_epoch_bump(
         image: &Image,
-tenant: TenantId,
+        tenant: TenantId,
         previous: Producer,
     ) -> (Vec<MetadataRecord>, Option<Producer>) {
         let bumped = bump_producer_epoch(image, tenant, previous).unwrap_or(None);
-let record = |bumped| match tenant { TenantId::ZERO => MetadataRecord::ProducerEpochBumped(bumped), _ => MetadataRecord::TenantProducerEpochBumped(tenant, bumped) };
-        (
-            Vec::from_iter(bumped.map(record)),
-            bumped,
-        )
+        let record = |bumped| match tenant {
+            TenantId::ZERO => MetadataRecord::ProducerEpochBumped(bumped),
+            _ => MetadataRecord::TenantProducerEpochBumped(tenant, bumped),
+        };
+        (Vec::from_iter(bumped.map(record)), bumped)
     }
 
     /// Returns the next free block and the records that reserve it for `broker`.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::DeletionStep::{AwaitRelease, Propose, RemoveDirectory, RemoveMarker, WriteMarker};
 use super::StepOutcome::{Finished, Rejected};
 use super::*;
-use crate::ids::{TenantId, Producer, ProducerEpoch, ProducerId, TopicId};
+use crate::ids::{Producer, ProducerEpoch, ProducerId, TenantId, TopicId};
 use crate::limits::PRODUCER_ID_BLOCK;
 use crate::metadata::ApplyError;
 use crate::metadata::tests::{
@@ -36,7 +36,8 @@ fn producer_ids_and_epochs_are_issued_once() {
     assert_eq!(issued.len() as u64, 2 * PRODUCER_ID_BLOCK);
     assert!(issued.is_sorted_by(|a, b| a.id < b.id));
     for epoch in [1, 2].map(ProducerEpoch) {
-        let (records, bumped) = ProducerIdAllocator::plan_epoch_bump(&image, TenantId::ZERO, issued[0]);
+        let (records, bumped) =
+            ProducerIdAllocator::plan_epoch_bump(&image, TenantId::ZERO, issued[0]);
         assert_eq!(bumped, Some(Producer { epoch, ..issued[0] }));
         apply_all(&mut image, &records);
         let conflict = image.apply(&records[0]);

@@ -5,7 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::TopicDefaults;
-use crate::ids::{TenantId, BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch};
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch, TenantId,
+};
 use crate::metadata::record::{Address, BrokerRegistered, MetadataRecord};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
@@ -222,7 +224,7 @@ pub fn grant_producer_ids(
 /// [`Rejection::UnknownProducer`] if the id was never granted to `tenant`.
 pub fn bump_producer_epoch(
     image: &Image,
-tenant: TenantId,
+    tenant: TenantId,
     producer: Producer,
 ) -> Result<Option<Producer>, DetailedRejection> {
     let Some(newest) = image.newest_producer(tenant, producer.id) else {

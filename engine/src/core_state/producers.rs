@@ -85,18 +85,26 @@ impl ProducerAdmission {
     /// if its state does not fit.
     fn admit_new_producer(
         &mut self,
-producer: ProducerId,
+        producer: ProducerId,
         replica: &mut Replica,
         replica_count: usize,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
-let image = &cx.env.image;
-let topic = image.topic(replica.partition().topic);
-if let Some(tenant) = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant)) {
-if !image.owns_producer_id(tenant.id, producer) { return Err(Rejection::UnknownProducer); }
-let is_shared = image.registry().tenants().nth(1).is_some();
-if is_shared && !self.budget.admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id)) { return Err(Rejection::TooManyProducers); }
-}
+        let image = &cx.env.image;
+        let topic = image.topic(replica.partition().topic);
+        if let Some(tenant) = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant)) {
+            if !image.owns_producer_id(tenant.id, producer) {
+                return Err(Rejection::UnknownProducer);
+            }
+            let is_shared = image.registry().tenants().nth(1).is_some();
+            if is_shared
+                && !self
+                    .budget
+                    .admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id))
+            {
+                return Err(Rejection::TooManyProducers);
+            }
+        }
         let table = replica.store.producers_mut();
         if table.len() >= PRODUCERS_PER_PARTITION_MAX
             && table.evict_idle(self.idle_before_ms(cx.env.now))

@@ -108,8 +108,12 @@ impl Image {
                 first,
                 count,
             } => self.grant_producer_ids(*broker, *first, *count),
-            MetadataRecord::ProducerEpochBumped(bumped) => self.bump_producer_epoch(TenantId::ZERO, *bumped),
-MetadataRecord::TenantProducerEpochBumped(tenant, bumped) => self.bump_producer_epoch(*tenant, *bumped),
+            MetadataRecord::ProducerEpochBumped(bumped) => {
+                self.bump_producer_epoch(TenantId::ZERO, *bumped)
+            }
+            MetadataRecord::TenantProducerEpochBumped(tenant, bumped) => {
+                self.bump_producer_epoch(*tenant, *bumped)
+            }
             MetadataRecord::ElectionsStarted(elections) => Ok(self.start_elections(elections)),
             MetadataRecord::LeadersAssigned(leaders) => Ok(self.assign_leaders(leaders)),
             MetadataRecord::EpochsEstablished(epochs) => Ok(self.establish_epochs(epochs)),

@@ -99,7 +99,9 @@ impl Image {
     ) -> Result<Applied, ApplyError> {
         self.check_registry_change(author, change)
             .map_err(ApplyError::Tenant)?;
-if let RegistryChange::DeleteTenant { tenant } = change { self.tenant_producer_epochs.remove(tenant); }
+        if let RegistryChange::DeleteTenant { tenant } = change {
+            self.tenant_producer_epochs.remove(tenant);
+        }
         Ok(self
             .registry
             .apply(change)

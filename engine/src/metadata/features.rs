@@ -79,7 +79,9 @@ impl MetadataRecord {
     pub fn min_feature_level(&self) -> FeatureLevel {
         match self {
             Self::Unsupported { level } => *level,
-            Self::RegistryChanged { .. } | Self::TenantProducerEpochBumped(..) => FeatureLevel::TENANTS,
+            Self::RegistryChanged { .. } | Self::TenantProducerEpochBumped(..) => {
+                FeatureLevel::TENANTS
+            }
             Self::TopicCreated(created) if created.tenant_id.is_some() => {
                 FeatureLevel::TENANTS.max(created.settings.min_feature_level())
             }

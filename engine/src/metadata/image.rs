@@ -21,7 +21,8 @@ use super::{
 };
 use crate::encoding::{self, bounded, bounded_map};
 use crate::ids::{
-    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProducerId, TenantId, TopicId,
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex,
+    ProducerId, TenantId, TopicId,
 };
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
 use crate::tenant::Registry;

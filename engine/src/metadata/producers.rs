@@ -47,27 +47,38 @@ impl Image {
     pub fn owns_producer_id(&self, tenant: TenantId, id: ProducerId) -> bool {
         let tag = id.get().wrapping_sub(self.tag_rotation(id)) % PRODUCER_ID_SPREAD;
         match tenant {
-            TenantId::ZERO => !(1..TENANT_TAGS).contains(&tag) || self.registry.tenant(TenantId(tag as u32)).is_none(),
+            TenantId::ZERO => {
+                !(1..TENANT_TAGS).contains(&tag)
+                    || self.registry.tenant(TenantId(tag as u32)).is_none()
+            }
             _ => tag == u64::from(tenant.get()) % TENANT_TAGS,
         }
     }
 
     /// The random id of the offsets topic makes the ids differ from those of any other cluster.
     fn tag_rotation(&self, id: ProducerId) -> u64 {
-        let salt = self.offsets_topic().map_or(0, |topic| crc32c::crc32c(topic.id.bytes()));
+        let salt = self
+            .offsets_topic()
+            .map_or(0, |topic| crc32c::crc32c(topic.id.bytes()));
         let range = id.get() / PRODUCER_ID_SPREAD;
         u64::from(crc32c::crc32c_append(salt, &range.to_le_bytes())) % PRODUCER_ID_SPREAD
     }
 
     /// The producer with its latest issued epoch, or `None` if the id was never granted to `tenant`.
     pub fn newest_producer(&self, tenant: TenantId, id: ProducerId) -> Option<Producer> {
-        let epoch = self.epochs(tenant).and_then(|epochs| epochs.get(&id).copied()).unwrap_or_default();
-        (id < self.next_producer_id && self.owns_producer_id(tenant, id)).then_some(Producer { id, epoch })
+        let epoch = self
+            .epochs(tenant)
+            .and_then(|epochs| epochs.get(&id).copied())
+            .unwrap_or_default();
+        (id < self.next_producer_id && self.owns_producer_id(tenant, id))
+            .then_some(Producer { id, epoch })
     }
 
     /// Whether the newest epoch of a producer may have been evicted from the bounded table of epochs.
     pub fn is_producer_epoch_evicted(&self, tenant: TenantId, id: ProducerId) -> bool {
-        self.epochs(tenant).is_some_and(|epochs| epochs.len() >= epochs_max(tenant) && Some(&id) < epochs.keys().next())
+        self.epochs(tenant).is_some_and(|epochs| {
+            epochs.len() >= epochs_max(tenant) && Some(&id) < epochs.keys().next()
+        })
     }
 
     fn epochs(&self, tenant: TenantId) -> Option<&BTreeMap<ProducerId, ProducerEpoch>> {
@@ -78,7 +89,11 @@ impl Image {
     }
 
     /// Producer epochs are tracked in the image, so that two brokers never issue the same one.
-    pub(super) fn bump_producer_epoch(&mut self, tenant: TenantId, bumped: Producer) -> Result<Applied, ApplyError> {
+    pub(super) fn bump_producer_epoch(
+        &mut self,
+        tenant: TenantId,
+        bumped: Producer,
+    ) -> Result<Applied, ApplyError> {
         if bumped.id >= self.next_producer_id || self.registry.tenant(tenant).is_none() {
             return Err(ApplyError::UnknownProducer(bumped.id));
         }
@@ -86,8 +101,13 @@ impl Image {
             TenantId::ZERO => &mut self.producer_epochs,
             _ => self.tenant_producer_epochs.entry(tenant).or_default(),
         };
-        if let Some(&current) = epochs.get(&bumped.id) && current >= bumped.epoch {
-            return Err(ApplyError::StaleProducerEpoch(StaleEpoch { producer: bumped, current }));
+        if let Some(&current) = epochs.get(&bumped.id)
+            && current >= bumped.epoch
+        {
+            return Err(ApplyError::StaleProducerEpoch(StaleEpoch {
+                producer: bumped,
+                current,
+            }));
         }
         epochs.insert(bumped.id, bumped.epoch);
         // Ids are issued in increasing order, so this evicts the oldest producer.

@@ -114,7 +114,7 @@ impl Image {
             .map_err(|detail| DetailedRejection::new(Rejection::InvalidRequest, detail))?;
         self.next_producer_id.0 += PRODUCER_ID_GAP;
         self.producer_epochs = Default::default();
-self.tenant_producer_epochs.clear();
+        self.tenant_producer_epochs.clear();
         if self.feature_level >= super::FeatureLevel::TENANTS {
             self.registry.skip_lost_ids();
         }

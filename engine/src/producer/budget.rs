@@ -67,7 +67,7 @@ impl ProducerBudget {
             used: 0,
             tables: BTreeMap::new(),
             by_age: BTreeSet::new(),
-by_topic: BTreeMap::new(),
+            by_topic: BTreeMap::new(),
             clock_offsets_ms: [i128::MAX; 2],
             window_end: Monotonic::default(),
         }
@@ -91,7 +91,7 @@ by_topic: BTreeMap::new(),
         self.tables.insert(partition, (table.len(), oldest_ms));
         self.by_age.insert((oldest_ms, partition));
         self.used += table.len();
-*self.by_topic.entry(partition.topic).or_default() += table.len();
+        *self.by_topic.entry(partition.topic).or_default() += table.len();
     }
 
     /// Stops accounting for a table.
@@ -99,9 +99,11 @@ by_topic: BTreeMap::new(),
         if let Some((len, oldest_ms)) = self.tables.remove(&partition) {
             self.by_age.remove(&(oldest_ms, partition));
             self.used -= len;
-let entries = self.by_topic.entry(partition.topic).or_default();
-*entries -= len;
-if *entries == 0 { self.by_topic.remove(&partition.topic); }
+            let entries = self.by_topic.entry(partition.topic).or_default();
+            *entries -= len;
+            if *entries == 0 {
+                self.by_topic.remove(&partition.topic);
+            }
         }
     }
 
@@ -138,7 +140,11 @@ if *entries == 0 { self.by_topic.remove(&partition.topic); }
     /// Whether the tenant that owns `topics` may add a producer (invariant 3).
     pub fn admits_tenant(&self, topics: impl Iterator<Item = TopicId>) -> bool {
         let limit = self.capacity.saturating_sub(self.used) * TENANT_FREE_RATIO;
-        self.used < limit || topics.filter_map(|id| self.by_topic.get(&id)).sum::<usize>() < limit
+        self.used < limit
+            || topics
+                .filter_map(|id| self.by_topic.get(&id))
+                .sum::<usize>()
+                < limit
     }
 
     fn is_under_pressure(&self) -> bool {

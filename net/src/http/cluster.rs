@@ -173,7 +173,7 @@ pub enum ClusterChange {
     /// Transfers the leadership of a partition to another broker.
     MoveLeader {
         /// The partition's topic.
-        #[cfg_attr(test, schema(value_type = schema::TopicName))]
+        #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -183,7 +183,7 @@ pub enum ClusterChange {
     /// Moves a replica to another broker.
     MoveReplica {
         /// The partition's topic.
-        #[cfg_attr(test, schema(value_type = schema::TopicName))]
+        #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -195,7 +195,7 @@ pub enum ClusterChange {
     /// Adds a replica to a partition.
     AddReplica {
         /// The partition's topic.
-        #[cfg_attr(test, schema(value_type = schema::TopicName))]
+        #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -205,7 +205,7 @@ pub enum ClusterChange {
     /// Adds, moves, removes and reorders replicas until the partition has exactly these.
     Reassign {
         /// The partition's topic.
-        #[cfg_attr(test, schema(value_type = schema::TopicName))]
+        #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -216,7 +216,7 @@ pub enum ClusterChange {
     /// Cancels pending moves whose new replicas are not voters yet.
     CancelMoves {
         /// The partition's topic.
-        #[cfg_attr(test, schema(value_type = schema::TopicName))]
+        #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -246,7 +246,7 @@ pub enum ClusterChange {
     /// Recovers a partition from its surviving replicas. Records may be lost.
     UnsafeRecover {
         /// The partition's topic.
-        #[cfg_attr(test, schema(value_type = schema::TopicName))]
+        #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The partition number.
         partition: u32,

@@ -174,7 +174,7 @@ pub struct ReplicaState {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topic))]
 pub(super) struct TopicView<'a> {
-    #[cfg_attr(test, schema(value_type = schema::TopicName))]
+    #[cfg_attr(test, schema(value_type = schema::QualifiedTopicName))]
     name: &'a str,
     #[cfg_attr(test, schema(pattern = "^[0-9a-f]{32}$"))]
     id: String,

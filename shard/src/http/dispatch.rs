@@ -163,7 +163,9 @@ fn parse_head(
 }
 
 async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-if *route != Route::Live { context.service.check_control_lease()?; }
+    if *route != Route::Live {
+        context.service.check_control_lease()?;
+    }
     match route {
         Route::CreateTopic => topics::create(context).await,
         Route::ListTopics(page) => topics::list(context, page),

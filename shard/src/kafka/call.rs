@@ -126,7 +126,7 @@ impl Disconnect {
             | Self::Idle
             | Self::Io(_)
             | Self::Encode(_)
-| Self::StaleCredentials
+            | Self::StaleCredentials
             | Self::Stopping => {
                 return None;
             }
@@ -174,7 +174,7 @@ impl fmt::Display for Disconnect {
             Self::Acks0Rejected(rejection) => {
                 write!(f, "produce request with acks=0 rejected: {rejection}")
             }
-Self::StaleCredentials => f.write_str("the control lease has ended"),
+            Self::StaleCredentials => f.write_str("the control lease has ended"),
             Self::Encode(error) => write!(f, "failed to encode response: {error}"),
             Self::Stopping => f.write_str("the broker is shutting down"),
         }

@@ -45,7 +45,9 @@ pub(super) async fn handle_request(
     client_id: Option<WireString>,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
-call.service.check_control_lease().map_err(|_| Disconnect::StaleCredentials)?;
+    call.service
+        .check_control_lease()
+        .map_err(|_| Disconnect::StaleCredentials)?;
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {

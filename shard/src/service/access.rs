@@ -193,17 +193,6 @@ impl Service {
         self.shard.audit.denial(&self.principal, action);
     }
 
-    /// Audits an authorized change that has completed. `resource` must not contain secrets.
-    pub fn audit<T>(
-        &self,
-        operation: &'static str,
-        resource: impl Display,
-        result: &Result<T, DetailedRejection>,
-    ) {
-        self.begin_audit(operation, resource)
-            .finish(result.as_ref().err().map(|error| error.rejection));
-    }
-
     /// Waits for an authorized change and audits it. `resource` must not contain secrets.
     pub async fn audited<T>(
         &self,

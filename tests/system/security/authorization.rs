@@ -5,7 +5,8 @@ use std::{fs, thread};
 
 use corelog_tests::wait;
 use corelog_wire::{
-    DeleteTopicState, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, WireString,
+    DeleteTopicState, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition,
+    FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, WireString,
 };
 use serde_json::Value::{self, Null};
 use serde_json::json;
@@ -23,20 +24,48 @@ macro_rules! message {
 pub(super) use message;
 
 pub(super) fn fetch_request(topic: &str, offset: i64, wait_ms: i32) -> FetchRequest {
-    let partition = message!(FetchPartition { fetch_offset: offset, partition_max_bytes: 65_536 });
-    let topic = message!(FetchTopic { topic: topic, partitions: [partition] });
-    message!(FetchRequest { max_wait_ms: wait_ms, min_bytes: 1, topics: [topic] })
+    let partition = message!(FetchPartition {
+        fetch_offset: offset,
+        partition_max_bytes: 65_536
+    });
+    let topic = message!(FetchTopic {
+        topic: topic,
+        partitions: [partition]
+    });
+    message!(FetchRequest {
+        max_wait_ms: wait_ms,
+        min_bytes: 1,
+        topics: [topic]
+    })
 }
 
 /// Waits until the audit logs have an entry with the fields of each of `expected`.
 pub(super) fn assert_audited(secured: &Secured, expected: &[Value]) {
     let missing = || {
-        let directories = secured.cluster.brokers.iter().map(|it| it.data_directory().join("audit"));
+        let directories = secured
+            .cluster
+            .brokers
+            .iter()
+            .map(|it| it.data_directory().join("audit"));
         let files = directories.flat_map(|it| [it.join("admin.log"), it.join("denied.log")]);
         let text: String = files.flat_map(fs::read_to_string).collect();
-        assert!(!text.contains(&password("")), "the audit log contains a password");
-        let entries: Vec<Value> = text.lines().flat_map(serde_json::from_str::<Value>).collect();
-        let is_logged = |fields: &Value| entries.iter().any(|entry| fields.as_object().unwrap().iter().all(|(name, value)| entry[name] == *value));
+        assert!(
+            !text.contains(&password("")),
+            "the audit log contains a password"
+        );
+        let entries: Vec<Value> = text
+            .lines()
+            .flat_map(serde_json::from_str::<Value>)
+            .collect();
+        let is_logged = |fields: &Value| {
+            entries.iter().any(|entry| {
+                fields
+                    .as_object()
+                    .unwrap()
+                    .iter()
+                    .all(|(name, value)| entry[name] == *value)
+            })
+        };
         Vec::from_iter(expected.iter().filter(|fields| !is_logged(fields)))
     };
     wait::for_state(missing, Vec::is_empty);
@@ -54,11 +83,21 @@ fn two_tenants(setup: Setup) -> Secured {
 }
 
 /// Publishes as an idempotent producer, and returns the type of the error or null.
-fn publish_as(secured: &Secured, user: &str, producer: &Value, partition: usize, topic: &str) -> Value {
+fn publish_as(
+    secured: &Secured,
+    user: &str,
+    producer: &Value,
+    partition: usize,
+    topic: &str,
+) -> Value {
     let mut body = producer.clone();
     body["messages"] = json!([{ "partition": partition, "sequence": 0, "payload": user }]);
     let path = format!("/v1/topics/{topic}/messages:publish");
-    secured.request(0, &secured.user(user), "POST", &path, &body).json().unwrap()["type"].take()
+    secured
+        .request(0, &secured.user(user), "POST", &path, &body)
+        .json()
+        .unwrap()["type"]
+        .take()
 }
 
 #[test]
@@ -70,12 +109,21 @@ fn names_and_ids_are_scoped_by_tenant() {
     for (owner, offset) in users.into_iter().zip(0..) {
         let producer = init(owner, &json!({}));
         for other in users.into_iter().filter(|other| *other != owner) {
-            assert_ne!(init(other, &producer)["producer_id"], producer["producer_id"]);
-            assert_eq!(publish_as(&secured, other, &producer, 0, "orders"), "unknown_producer_id");
+            assert_ne!(
+                init(other, &producer)["producer_id"],
+                producer["producer_id"]
+            );
+            assert_eq!(
+                publish_as(&secured, other, &producer, 0, "orders"),
+                "unknown_producer_id"
+            );
         }
         assert_eq!(publish_as(&secured, owner, &producer, 0, "orders"), Null);
         assert_eq!(init(owner, &producer)["producer_epoch"], 1);
-        secured.kafka(0, &secured.user(owner)).commit("billing", "orders", 0, offset).unwrap();
+        secured
+            .kafka(0, &secured.user(owner))
+            .commit("billing", "orders", 0, offset)
+            .unwrap();
     }
     let metrics = secured.metrics(0);
     for series in [
@@ -88,29 +136,67 @@ fn names_and_ids_are_scoped_by_tenant() {
 
     secured.cluster.brokers[0].kill9().unwrap();
     secured.cluster.brokers[0].restart().unwrap();
-    let [mut shop, mut bank, mut operator] = users.map(|user| secured.kafka(0, &secured.user(user)));
-    let offsets = [&mut shop, &mut bank, &mut operator].map(|it| it.committed("billing", "orders", 0).unwrap());
+    let [mut shop, mut bank, mut operator] =
+        users.map(|user| secured.kafka(0, &secured.user(user)));
+    let offsets = [&mut shop, &mut bank, &mut operator]
+        .map(|it| it.committed("billing", "orders", 0).unwrap());
     assert_eq!(offsets, [0, 1, 2]);
 
-    let topics = shop.request(&message!(MetadataRequest { topics: None }), 12).unwrap().topics;
+    let topics = shop
+        .request(&message!(MetadataRequest { topics: None }), 12)
+        .unwrap()
+        .topics;
     assert_eq!(topics.len(), 1);
     let mut fetch = fetch_request("", 0, 0);
     (fetch.topics[0].topic_id, fetch.session_epoch) = (topics[0].topic_id, 0);
     for other in [&mut bank, &mut operator] {
-        assert_eq!(other.request(&fetch, 13).unwrap().responses[0].partitions[0].error_code, ErrorCode::UNKNOWN_TOPIC_ID);
-        assert_eq!(other.fetch("shop/orders", 0, 0).unwrap().error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        assert_eq!(
+            other.request(&fetch, 13).unwrap().responses[0].partitions[0].error_code,
+            ErrorCode::UNKNOWN_TOPIC_ID
+        );
+        assert_eq!(
+            other.fetch("shop/orders", 0, 0).unwrap().error_code,
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+        );
     }
-    let by_id = message!(DeleteTopicState { name: None, topic_id: topics[0].topic_id });
-    let deleted = bank.request(&message!(DeleteTopicsRequest { topics: [by_id] }), 6).unwrap();
+    let by_id = message!(DeleteTopicState {
+        name: None,
+        topic_id: topics[0].topic_id
+    });
+    let deleted = bank
+        .request(&message!(DeleteTopicsRequest { topics: [by_id] }), 6)
+        .unwrap();
     assert_eq!(deleted.responses[0].error_code, ErrorCode::UNKNOWN_TOPIC_ID);
-    let session = message!(FetchRequest { session_id: shop.request(&fetch, 13).unwrap().session_id, session_epoch: 1 });
-    assert_eq!(bank.request(&session, 13).unwrap().error_code, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
-    assert_eq!(shop.request(&session, 13).unwrap().error_code, ErrorCode::NONE);
+    let session = message!(FetchRequest {
+        session_id: shop.request(&fetch, 13).unwrap().session_id,
+        session_epoch: 1
+    });
+    assert_eq!(
+        bank.request(&session, 13).unwrap().error_code,
+        ErrorCode::FETCH_SESSION_ID_NOT_FOUND
+    );
+    assert_eq!(
+        shop.request(&session, 13).unwrap().error_code,
+        ErrorCode::NONE
+    );
 
     let path = "/v1/topics/shop%2Forders";
-    assert_eq!(secured.request(0, &secured.user("bank"), "GET", path, &Null).status, 404);
-    assert_eq!(secured.get(OPERATOR, path)["partition_states"][0]["high_watermark"], 1);
-    secured.call("shop", "POST", "/v1/groups/billing/members:join", &json!({ "topics": ["orders"] }));
+    assert_eq!(
+        secured
+            .request(0, &secured.user("bank"), "GET", path, &Null)
+            .status,
+        404
+    );
+    assert_eq!(
+        secured.get(OPERATOR, path)["partition_states"][0]["high_watermark"],
+        1
+    );
+    secured.call(
+        "shop",
+        "POST",
+        "/v1/groups/billing/members:join",
+        &json!({ "topics": ["orders"] }),
+    );
     secured.change("DELETE", path, &Null);
     secured.change("DELETE", "/v1/tenants/shop", &Null);
     secured.create_tenant("shop");
@@ -120,13 +206,21 @@ fn names_and_ids_are_scoped_by_tenant() {
 
 #[test]
 fn producer_flood_on_many_partitions_leaves_memory_for_other_tenants() {
-    let secured = two_tenants(Setup::standalone().cores(1).flag("--producer-state-bytes-per-core", 32 * corelog_engine::producer::ENTRY_BYTES));
+    let secured = two_tenants(Setup::standalone().cores(1).flag(
+        "--producer-state-bytes-per-core",
+        32 * corelog_engine::producer::ENTRY_BYTES,
+    ));
     secured.create_topic("shop", "flood", 40);
     let init = |user| secured.call(user, "POST", "/v1/producers", &json!({}));
     let producer = init("shop");
-    let errors = Vec::from_iter((0..40).map(|partition| publish_as(&secured, "shop", &producer, partition, "flood")));
+    let errors = Vec::from_iter(
+        (0..40).map(|partition| publish_as(&secured, "shop", &producer, partition, "flood")),
+    );
     assert_eq!(errors[39], "too_many_producers");
-    assert_eq!(publish_as(&secured, "bank", &init("bank"), 0, "orders"), Null);
+    assert_eq!(
+        publish_as(&secured, "bank", &init("bank"), 0, "orders"),
+        Null
+    );
 }
 
 #[test]
@@ -138,29 +232,66 @@ fn write_permission_allows_neither_auto_creation_nor_unsafe_recovery() {
     let mut connection = secured.kafka(0, &bob);
     connection.init_producer().unwrap();
     let recover = json!({ "change": "unsafe_recover", "topic": "orders", "partition": 0, "survivors": [1], "accept_loss_from": 0 });
-    assert_eq!(secured.request(0, &bob, "POST", "/v1/cluster/changes", &recover).status, 403);
+    assert_eq!(
+        secured
+            .request(0, &bob, "POST", "/v1/cluster/changes", &recover)
+            .status,
+        403
+    );
 
-    let topic = message!(MetadataRequestTopic { name: WireString::from("new") });
-    let metadata = message!(MetadataRequest { topics: vec![topic], allow_auto_topic_creation: true, include_topic_authorized_operations: true });
-    assert_eq!(connection.request(&metadata, 12).unwrap().topics[0].error_code, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-    assert_eq!(secured.request(0, &bob, "GET", "/v1/topics/new", &Null).status, 404);
+    let topic = message!(MetadataRequestTopic {
+        name: WireString::from("new")
+    });
+    let metadata = message!(MetadataRequest {
+        topics: vec![topic],
+        allow_auto_topic_creation: true,
+        include_topic_authorized_operations: true
+    });
+    assert_eq!(
+        connection.request(&metadata, 12).unwrap().topics[0].error_code,
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED
+    );
+    assert_eq!(
+        secured
+            .request(0, &bob, "GET", "/v1/topics/new", &Null)
+            .status,
+        404
+    );
     secured.allow("shop", "bob", "create", "topic", "new");
     let [read, write, create, describe] = [3, 4, 5, 8].map(|code| 1_i32 << code);
-    assert_eq!(connection.request(&metadata, 12).unwrap().topics[0].topic_authorized_operations, write | create | describe);
-    let group = message!(DescribeGroupsRequest { groups: [WireString::from("billing")], include_authorized_operations: true });
-    assert_eq!(connection.request(&group, 5).unwrap().groups[0].authorized_operations, read | describe);
+    assert_eq!(
+        connection.request(&metadata, 12).unwrap().topics[0].topic_authorized_operations,
+        write | create | describe
+    );
+    let group = message!(DescribeGroupsRequest {
+        groups: [WireString::from("billing")],
+        include_authorized_operations: true
+    });
+    assert_eq!(
+        connection.request(&group, 5).unwrap().groups[0].authorized_operations,
+        read | describe
+    );
 
     secured.request(0, &bob, "POST", "/v1/topics", &json!({ "name": "new" }));
     secured.request(0, &bob, "GET", "/v1/groups/a%22%0Ab", &Null);
-    secured.request(0, &bob.with_password("bob", &password("wrong")), "GET", "/v1/topics", &Null);
-    assert_audited(&secured, &[
-        json!({ "event": "denial", "user": "bob", "tenant": "shop", "host": "127.0.0.1", "operation": "alter_cluster" }),
-        json!({ "event": "denial", "operation": "create", "resource_type": "topic", "resource": "new" }),
-        json!({ "event": "denial", "resource": "a\"\nb" }),
-        json!({ "event": "action", "user": "bob", "resource": "topic shop/new", "outcome": "success" }),
-        json!({ "event": "action", "user": "bob", "outcome": "topic_already_exists" }),
-        json!({ "event": "authentication_failure", "user": "bob" }),
-    ]);
+    secured.request(
+        0,
+        &bob.with_password("bob", &password("wrong")),
+        "GET",
+        "/v1/topics",
+        &Null,
+    );
+    assert_audited(
+        &secured,
+        &[
+            json!({ "event": "denial", "user": "bob", "tenant": "shop", "host": "127.0.0.1", "operation": "alter_cluster" }),
+            json!({ "event": "denial", "operation": "create", "resource_type": "topic", "resource": "new" }),
+            json!({ "event": "denial", "resource": "a\"\nb" }),
+            json!({ "event": "action", "user": "bob", "resource": "topic shop/new", "outcome": "success" }),
+            json!({ "event": "action", "user": "bob", "outcome": "topic_already_exists" }),
+            json!({ "event": "authentication_failure", "user": "bob" }),
+        ],
+    );
 }
 
 /// Revokes an ACL while a Kafka fetch and a forwarded long poll wait for longer than the clients' timeouts.
@@ -168,21 +299,43 @@ fn revoke_during_fetches(secured: &Secured, publishes: bool) {
     let (bob, leader) = (&secured.user("bob"), secured.leader("shop", "orders", 0));
     secured.allow("shop", "bob", "read", "topic", "orders");
     let mut producer = secured.kafka(leader, &secured.user("shop"));
-    let (mut kafka, mut http) = (secured.kafka(leader, bob), secured.http((leader + 1) % 3, bob));
+    let (mut kafka, mut http) = (
+        secured.kafka(leader, bob),
+        secured.http((leader + 1) % 3, bob),
+    );
     thread::scope(|scope| {
-        let fetch = scope.spawn(|| kafka.request(&fetch_request("orders", 0, 300_000), 12).unwrap());
+        let fetch = scope.spawn(|| {
+            kafka
+                .request(&fetch_request("orders", 0, 300_000), 12)
+                .unwrap()
+        });
         let poll = scope.spawn(|| {
             let body = json!({ "topic": "orders", "max_wait_ms": 300_000, "positions": [{ "partition": 0, "offset": 0 }] });
             http.request("POST", "/v1/groups/g/messages:fetch", body.to_string().as_bytes()).unwrap()
         });
         // No metric shows a waiting fetch. One that arrives after the revocation gets the same error.
-thread::sleep(Duration::from_millis(500));
-        secured.change("POST", "/v1/tenants/shop/acls:delete", &json!({ "filters": [{ "user": "bob" }] }));
-        secured.wait_everywhere(OPERATOR, "/v1/tenants/shop/acls", |list| list["acls"] == json!([]));
+        thread::sleep(Duration::from_millis(500));
+        secured.change(
+            "POST",
+            "/v1/tenants/shop/acls:delete",
+            &json!({ "filters": [{ "user": "bob" }] }),
+        );
+        secured.wait_everywhere(OPERATOR, "/v1/tenants/shop/acls", |list| {
+            list["acls"] == json!([])
+        });
         if publishes {
-            assert_eq!(producer.produce("orders", 0, batch(1, 1)).unwrap().error_code, ErrorCode::NONE);
+            assert_eq!(
+                producer
+                    .produce("orders", 0, batch(1, 1))
+                    .unwrap()
+                    .error_code,
+                ErrorCode::NONE
+            );
         }
-        assert_eq!(fetch.join().unwrap().responses[0].partitions[0].error_code, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        assert_eq!(
+            fetch.join().unwrap().responses[0].partitions[0].error_code,
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED
+        );
         assert_eq!(poll.join().unwrap().status, 403);
     });
 }
@@ -201,15 +354,24 @@ fn revocation_ends_waiting_fetches_and_the_control_lease_ends_sessions() {
     }
     wait::until("the control lease ends", || {
         let response = secured.http(0, &shop).request("GET", "/v1/topics", b"");
-        response.is_ok_and(|it| it.status == 503 && it.json().unwrap()["type"] == "credentials_stale")
+        response
+            .is_ok_and(|it| it.status == 503 && it.json().unwrap()["type"] == "credentials_stale")
     });
     assert!(connection.request(&MetadataRequest::default(), 12).is_err());
-    let health = secured.request(0, &secured.user(OPERATOR), "GET", "/v1/cluster/health", &Null);
+    let health = secured.request(
+        0,
+        &secured.user(OPERATOR),
+        "GET",
+        "/v1/cluster/health",
+        &Null,
+    );
     assert_eq!(health.json().unwrap()["status"], "unavailable");
     let ready = secured.request(0, &secured.anonymous(), "GET", "/health/ready", &Null);
     assert!(ready.status == 503 && !ready.json().unwrap().to_string().contains("quorum"));
     secured.cluster.start_stopped().unwrap();
-    secured.wait_everywhere("shop", "/v1/topics", |list| list["topics"][0]["name"] == "orders");
+    secured.wait_everywhere("shop", "/v1/topics", |list| {
+        list["topics"][0]["name"] == "orders"
+    });
 }
 
 #[test]
@@ -222,8 +384,22 @@ fn receiving_broker_authorizes_forwarded_requests() {
     broker.set_argument("--authentication", "optional");
     broker.restart().unwrap();
     let body = json!({ "messages": [{ "payload": "x" }] });
-    let publish = |access| secured.request(open, &access, "POST", "/v1/topics/orders/messages:publish", &body).json().unwrap();
+    let publish = |access| {
+        secured
+            .request(
+                open,
+                &access,
+                "POST",
+                "/v1/topics/orders/messages:publish",
+                &body,
+            )
+            .json()
+            .unwrap()
+    };
     assert_eq!(publish(secured.anonymous())["type"], "credentials_stale");
     assert_eq!(publish(secured.user(OPERATOR))["messages"][0]["offset"], 0);
-    assert_audited(&secured, &[json!({ "event": "denial", "user": "anonymous", "operation": "write" })]);
+    assert_audited(
+        &secured,
+        &[json!({ "event": "denial", "user": "anonymous", "operation": "write" })],
+    );
 }

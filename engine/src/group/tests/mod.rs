@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::*;
-use crate::ids::{TenantId, Generation, Offset, PartitionId, PartitionIndex};
+use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
 use crate::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     OffsetToCommit, Sync,
@@ -46,7 +46,7 @@ struct Harness {
     auto_commit: bool,
     request_count: u64,
     /// The tenant of the next requests.
-tenant: Option<TenantId>,
+    tenant: Option<TenantId>,
 }
 
 impl Harness {
@@ -73,7 +73,7 @@ impl Harness {
             response_order: Vec::new(),
             auto_commit: true,
             request_count: 0,
-tenant: None,
+            tenant: None,
         };
         harness.load();
         harness

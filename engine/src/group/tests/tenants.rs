@@ -36,7 +36,9 @@ fn groups_of_a_deleted_tenant_expire_without_the_offset_retention() {
     harness.commit("standalone", None, 5).unwrap();
     let mut out = Vec::new();
     for topic in harness.coordinator.topics() {
-        harness.coordinator.purge_topic(topic, harness.now, &mut out);
+        harness
+            .coordinator
+            .purge_topic(topic, harness.now, &mut out);
     }
     harness.apply_effects(out);
     harness.advance_ms(3_600_000);

@@ -2,14 +2,19 @@
 
 use alloc::vec::Vec;
 
-use super::tenants::{SHOP, acl, create_acls, create_tenant, create_user, delete_user, set_password};
+use super::tenants::{
+    SHOP, acl, create_acls, create_tenant, create_user, delete_user, set_password,
+};
 use super::{apply_all, image_with_broker};
 use crate::broker::ProducerIdAllocator;
 use crate::ids::{Producer, ProducerEpoch, ProducerId, TenantId};
 use crate::limits::PRODUCER_ID_SPREAD;
 use crate::metadata::{Image, OFFSETS_TOPIC, PRODUCER_EPOCHS_MAX};
 use crate::rejection::Rejection;
-use crate::tenant::{AccessPolicy, Acl, AclOperation, Action, Authorizer, PatternType, Permission, Principal, RegistryChange, ResourceType, Role, TenantAccess, TopicAccess};
+use crate::tenant::{
+    AccessPolicy, Acl, AclOperation, Action, Authorizer, PatternType, Permission, Principal,
+    RegistryChange, ResourceType, Role, TenantAccess, TopicAccess,
+};
 
 const BANK: TenantId = TenantId(2);
 const READ_ORDERS: Action<'_> = Action::Topic(TopicAccess::Read, "orders");
@@ -35,24 +40,42 @@ fn login(image: &Image, user: &str) -> Principal {
 }
 
 fn allows(image: &Image, user: &str, action: Action<'_>) -> bool {
-    Authorizer::new(image.registry(), &login(image, user), AccessPolicy::default()).check(action).is_ok()
+    Authorizer::new(
+        image.registry(),
+        &login(image, user),
+        AccessPolicy::default(),
+    )
+    .check(action)
+    .is_ok()
 }
 
 fn deny(acl: Acl) -> Acl {
-    Acl { permission: Permission::Deny, ..acl }
+    Acl {
+        permission: Permission::Deny,
+        ..acl
+    }
 }
 
 fn prefixed(prefix: &str) -> Acl {
-    Acl { pattern_type: PatternType::Prefixed, ..acl("bob", prefix) }
+    Acl {
+        pattern_type: PatternType::Prefixed,
+        ..acl("bob", prefix)
+    }
 }
 
 fn only(operation: AclOperation) -> Acl {
-    Acl { operation, ..acl("bob", "orders") }
+    Acl {
+        operation,
+        ..acl("bob", "orders")
+    }
 }
 
 #[test]
 fn acls_match_by_user_pattern_and_host_and_deny_wins() {
-    let from = |host: &str| Acl { host: host.into(), ..acl("bob", "orders") };
+    let from = |host: &str| Acl {
+        host: host.into(),
+        ..acl("bob", "orders")
+    };
     // The ACLs, whether bob may read orders, and whether bob may write to any topic.
     let cases: [(&[Acl], bool, bool); 15] = [
         (&[], false, false),
@@ -68,13 +91,21 @@ fn acls_match_by_user_pattern_and_host_and_deny_wins() {
         (&[acl("bob", "orders"), deny(acl("*", "*"))], false, false),
         (&[acl("bob", "orders"), deny(prefixed("o"))], false, false),
         (&[prefixed("or"), deny(prefixed("o"))], false, false),
-        (&[prefixed("orders"), deny(acl("bob", "orders"))], false, true),
+        (
+            &[prefixed("orders"), deny(acl("bob", "orders"))],
+            false,
+            true,
+        ),
         (&[acl("bob", "*"), deny(prefixed("o"))], false, true),
     ];
     for (acls, reads, writes) in cases {
         let image = image_with(acls);
         assert_eq!(allows(&image, "bob", READ_ORDERS), reads, "{acls:?}");
-        assert_eq!(allows(&image, "bob", Action::InitProducer), writes, "{acls:?}");
+        assert_eq!(
+            allows(&image, "bob", Action::InitProducer),
+            writes,
+            "{acls:?}"
+        );
         assert!(allows(&image, "alice", READ_ORDERS) && !allows(&image, "carol", READ_ORDERS));
     }
 }
@@ -87,8 +118,14 @@ fn describe_is_implied_by_allow_but_not_by_deny() {
         let denying = image_with(&[acl("bob", "*"), deny(only(listed.operation()))]);
         for access in TopicAccess::ALL {
             let action = Action::Topic(access, "orders");
-            let is_implied = matches!((listed, access), (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs));
-            assert_eq!(allows(&allowing, "bob", action), access == listed || is_implied);
+            let is_implied = matches!(
+                (listed, access),
+                (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs)
+            );
+            assert_eq!(
+                allows(&allowing, "bob", action),
+                access == listed || is_implied
+            );
             assert_eq!(allows(&denying, "bob", action), access != listed);
         }
     }
@@ -96,13 +133,30 @@ fn describe_is_implied_by_allow_but_not_by_deny() {
 
 #[test]
 fn no_acl_or_admin_role_grants_operator_actions() {
-    let cluster = Acl { resource_type: ResourceType::Cluster, ..acl("bob", "kafka-cluster") };
+    let cluster = Acl {
+        resource_type: ResourceType::Cluster,
+        ..acl("bob", "kafka-cluster")
+    };
     let image = image_with(&[cluster]);
-    let allowed = |action| Vec::from_iter(["root", "dave", "alice", "bob"].into_iter().filter(|user| allows(&image, user, action)));
-    for action in [Action::AlterCluster, Action::DescribeCluster, Action::AlterTenants, Action::Tenant(TenantAccess::Describe, "bank")] {
+    let allowed = |action| {
+        Vec::from_iter(
+            ["root", "dave", "alice", "bob"]
+                .into_iter()
+                .filter(|user| allows(&image, user, action)),
+        )
+    };
+    for action in [
+        Action::AlterCluster,
+        Action::DescribeCluster,
+        Action::AlterTenants,
+        Action::Tenant(TenantAccess::Describe, "bank"),
+    ] {
         assert_eq!(allowed(action), ["root"], "{action:?}");
     }
-    assert_eq!(allowed(Action::Tenant(TenantAccess::AlterUsers, "shop")), ["root", "alice"]);
+    assert_eq!(
+        allowed(Action::Tenant(TenantAccess::AlterUsers, "shop")),
+        ["root", "alice"]
+    );
     assert_eq!(allowed(Action::InitProducer).len(), 4);
     assert_eq!(allowed(Action::Topic(TopicAccess::Create, "new")).len(), 4);
     assert!(allowed(Action::Topic(TopicAccess::Write, OFFSETS_TOPIC)).is_empty());
@@ -113,14 +167,30 @@ fn no_acl_or_admin_role_grants_operator_actions() {
 #[test]
 fn revoked_forged_and_anonymous_principals_are_denied() {
     let mut image = image_with(&[acl("*", "*")]);
-    let forged = Principal { tenant: "shop".into(), tenant_id: SHOP, ..login(&image, "carol") };
-    let principals = [login(&image, "alice"), login(&image, "bob"), forged, Principal::anonymous()];
-    let changes = [set_password(SHOP, "alice"), delete_user(SHOP, "bob"), create_user(SHOP, "bob", Role::Admin)];
+    let forged = Principal {
+        tenant: "shop".into(),
+        tenant_id: SHOP,
+        ..login(&image, "carol")
+    };
+    let principals = [
+        login(&image, "alice"),
+        login(&image, "bob"),
+        forged,
+        Principal::anonymous(),
+    ];
+    let changes = [
+        set_password(SHOP, "alice"),
+        delete_user(SHOP, "bob"),
+        create_user(SHOP, "bob", Role::Admin),
+    ];
     apply_all(&mut image, &changes.map(Into::into));
     for principal in &principals {
         let authorizer = Authorizer::new(image.registry(), principal, AccessPolicy::default());
         for action in [READ_ORDERS, Action::InitProducer, Action::DescribeBrokers] {
-            assert!(authorizer.check(action).is_err(), "{principal:?} {action:?}");
+            assert!(
+                authorizer.check(action).is_err(),
+                "{principal:?} {action:?}"
+            );
         }
     }
 }
@@ -128,10 +198,20 @@ fn revoked_forged_and_anonymous_principals_are_denied() {
 #[test]
 fn stale_broker_serves_only_anonymous_clients_and_recovery() {
     let image = image_with(&[]);
-    let policy = AccessPolicy { trusts_anonymous: true, is_stale: true };
-    let check = |principal, action| Authorizer::new(image.registry(), &principal, policy).check(action);
-    assert_eq!(check(login(&image, "alice"), Action::DescribeBrokers), Err(Rejection::CredentialsStale));
-    assert_eq!(check(login(&image, "root"), READ_ORDERS), Err(Rejection::CredentialsStale));
+    let policy = AccessPolicy {
+        trusts_anonymous: true,
+        is_stale: true,
+    };
+    let check =
+        |principal, action| Authorizer::new(image.registry(), &principal, policy).check(action);
+    assert_eq!(
+        check(login(&image, "alice"), Action::DescribeBrokers),
+        Err(Rejection::CredentialsStale)
+    );
+    assert_eq!(
+        check(login(&image, "root"), READ_ORDERS),
+        Err(Rejection::CredentialsStale)
+    );
     assert_eq!(check(login(&image, "root"), Action::AlterCluster), Ok(()));
     assert_eq!(check(Principal::anonymous(), READ_ORDERS), Ok(()));
 }
@@ -144,7 +224,8 @@ fn tenant_can_neither_bump_nor_evict_the_epochs_of_another() {
         let id = image.tag_producer_id(ProducerId(range * PRODUCER_ID_SPREAD + 7), owner);
         assert_eq!(id.get() / PRODUCER_ID_SPREAD, range);
         let epoch = ProducerEpoch::ZERO;
-        let (records, bumped) = ProducerIdAllocator::plan_epoch_bump(&image, caller, Producer { id, epoch });
+        let (records, bumped) =
+            ProducerIdAllocator::plan_epoch_bump(&image, caller, Producer { id, epoch });
         apply_all(&mut image, &records);
         bumped.map(|it| it.epoch.get())
     };
@@ -157,8 +238,14 @@ fn tenant_can_neither_bump_nor_evict_the_epochs_of_another() {
     for range in (3..).take(PRODUCER_EPOCHS_MAX) {
         assert_eq!(bump(BANK, BANK, range), Some(1));
     }
-    assert_eq!(tenants.map(|it| bump(it, it, it.get().into())), [Some(2), Some(2), None]);
-    apply_all(&mut image, &[RegistryChange::DeleteTenant { tenant: BANK }.into()]);
+    assert_eq!(
+        tenants.map(|it| bump(it, it, it.get().into())),
+        [Some(2), Some(2), None]
+    );
+    apply_all(
+        &mut image,
+        &[RegistryChange::DeleteTenant { tenant: BANK }.into()],
+    );
     assert!(image.tenant_producer_epochs.keys().eq([&SHOP]));
     assert_eq!(Image::decode_snapshot(&image.encode_snapshot()), Ok(image));
 }

@@ -597,7 +597,7 @@ fn topic_creation_without_brokers_is_rejected() {
 #[test]
 fn evicted_producer_epoch_is_not_granted_twice() {
     use crate::controller::bump_producer_epoch;
-use crate::ids::TenantId;
+    use crate::ids::TenantId;
     use crate::ids::{Producer, ProducerEpoch};
     use crate::metadata::PRODUCER_EPOCHS_MAX;
 

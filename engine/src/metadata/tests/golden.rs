@@ -204,7 +204,13 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
         broker: BrokerId(1),
         pool: Some("pool".into()),
     });
-records.push(MetadataRecord::TenantProducerEpochBumped(tenant, Producer { id: ProducerId(4), epoch: ProducerEpoch(5) }));
+    records.push(MetadataRecord::TenantProducerEpochBumped(
+        tenant,
+        Producer {
+            id: ProducerId(4),
+            epoch: ProducerEpoch(5),
+        },
+    ));
     (records, image)
 }
 

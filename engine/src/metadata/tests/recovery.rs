@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::elections::{PARTITION, assignment, image, log};
 use super::{BROKER, apply_all, sequential_ids};
 use crate::controller::{bump_producer_epoch, grant_producer_ids};
-use crate::ids::{TenantId, BrokerId, ClusterId, Producer, ProducerEpoch};
+use crate::ids::{BrokerId, ClusterId, Producer, ProducerEpoch, TenantId};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, RecoveryRequest};
 use crate::metadata::{Image, MetadataRecord};
 use crate::time::Wall;
@@ -75,7 +75,10 @@ fn producer_ids_and_epochs_missed_by_the_survivor_are_not_reissued() {
     let missed = grant(&mut majority);
     let new = grant(&mut recovered);
     assert!(new.id >= majority.next_producer_id());
-    let bumped =
-        [known, missed, new].map(|it| bump_producer_epoch(&recovered, TenantId::ZERO, it).unwrap().is_some());
+    let bumped = [known, missed, new].map(|it| {
+        bump_producer_epoch(&recovered, TenantId::ZERO, it)
+            .unwrap()
+            .is_some()
+    });
     assert_eq!(bumped, [false, false, true]);
 }

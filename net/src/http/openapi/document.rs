@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use utoipa::openapi::path::ParameterIn;
 use utoipa::{IntoParams, ToSchema};
 
-use super::schema::{TopicName, normalize, reference, take_components};
+use super::schema::{QualifiedTopicName, normalize, reference, take_components};
 use crate::http::head::JSON;
 use crate::http::problem::{PROBLEM_CONTENT_TYPE, Problem};
 use crate::http::route::{ROUTES, RouteSpec};
@@ -135,7 +135,7 @@ impl Operation {
 
 fn path_parameter(name: &str) -> Value {
     let schema = match name {
-        "topic" => reference::<TopicName>(),
+        "topic" => reference::<QualifiedTopicName>(),
         "partition" => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
         "offset" => json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }),
         _ => json!({ "type": "string", "minLength": 1 }),

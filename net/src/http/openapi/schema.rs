@@ -46,6 +46,7 @@ named_schemas! {
     Weight = integer(*WEIGHTS.start(), *WEIGHTS.end());
     Quotas = quotas(|limit| limit);
     QuotaChanges = quotas(nullable);
+    QualifiedTopicName = pattern(&format!(r"^([a-zA-Z0-9._-]+/)?(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}$"));
     HeaderName = pattern(r"^(?!corelog\.)");
     MessageId = json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX });
     Base64 = json!({

@@ -5,7 +5,7 @@ use corelog_engine::broker::{
     DeletionRecovery, DeletionStep, ProducerIdAllocator, StepOutcome, TopicDeletions,
 };
 use corelog_engine::controller::delete_topic;
-use corelog_engine::ids::{TenantId, BrokerId, PartitionId, Producer, TopicId};
+use corelog_engine::ids::{BrokerId, PartitionId, Producer, TenantId, TopicId};
 use corelog_engine::metadata::{Image, MetadataRecord};
 use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::rejection::Rejection;
@@ -71,7 +71,13 @@ impl World {
         let Some(id) = self.random_proposer() else {
             return Ok(None);
         };
-        let bump = |image: &Image| Some(ProducerIdAllocator::plan_epoch_bump(image, TenantId::ZERO, previous?));
+        let bump = |image: &Image| {
+            Some(ProducerIdAllocator::plan_epoch_bump(
+                image,
+                TenantId::ZERO,
+                previous?,
+            ))
+        };
         let issued = self
             .decide(id, bump)
             .flatten()

@@ -9,54 +9,94 @@ use super::{Call, Case, Target, password};
 
 pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     let offsets = json!([{ "partition": 0, "offset": 2 }]);
-    let acl = json!({ "user": "target", "resource_type": "topic", "resource": "*", "operation": "all" });
-    let (member, consumer) = (Acls(&[("group", "read")]), Acls(&[("group", "read"), ("topic", "read")]));
+    let acl =
+        json!({ "user": "target", "resource_type": "topic", "resource": "*", "operation": "all" });
+    let (member, consumer) = (
+        Acls(&[("group", "read")]),
+        Acls(&[("group", "read"), ("topic", "read")]),
+    );
     let (needs, body) = match route.label {
         "live" | "ready" => (Nothing, Null),
         "get_openapi" | "whoami" => (Login, Null),
         "list_topics" => (Listing(("topic", "describe")), Null),
-        "create_topic" => (Acls(&[("topic", "create")]), json!({ "name": "created-by-http" })),
+        "create_topic" => (
+            Acls(&[("topic", "create")]),
+            json!({ "name": "created-by-http" }),
+        ),
         "describe_topic" => (Acls(&[("topic", "describe")]), Null),
-        "change_topic" => (Acls(&[("topic", "alter_configs")]), json!({ "settings": { "retention.ms": null } })),
+        "change_topic" => (
+            Acls(&[("topic", "alter_configs")]),
+            json!({ "settings": { "retention.ms": null } }),
+        ),
         "delete_topic" => (Acls(&[("topic", "delete")]), Null),
-        "publish" => (Acls(&[("topic", "write")]), json!({ "messages": [{ "payload": "x" }] })),
-        "delete_messages" => (Acls(&[("topic", "delete")]), json!({ "offsets": [{ "partition": 0, "offset": 1 }] })),
+        "publish" => (
+            Acls(&[("topic", "write")]),
+            json!({ "messages": [{ "payload": "x" }] }),
+        ),
+        "delete_messages" => (
+            Acls(&[("topic", "delete")]),
+            json!({ "offsets": [{ "partition": 0, "offset": 1 }] }),
+        ),
         "read_message" => (Acls(&[("topic", "read")]), Null),
         "init_producer" => (Acls(&[("topic", "write")]), json!({})),
         "list_groups" => (Listing(("group", "describe")), Null),
         "describe_group" => (Acls(&[("group", "describe")]), Null),
         "delete_group" => (Acls(&[("group", "delete")]), Null),
-        "fetch" => (Acls(&[("topic", "read"), ("group", "describe")]), json!({ "topic": "orders" })),
+        "fetch" => (
+            Acls(&[("topic", "read"), ("group", "describe")]),
+            json!({ "topic": "orders" }),
+        ),
         "commit_offsets" => (consumer, json!({ "topic": "orders", "offsets": offsets })),
         "reset_offsets" => (consumer, json!({ "topic": "orders", "to": "latest" })),
-        "join_group" => (member, json!({ "topics": ["orders"], "instance_id": "one" })),
-        "heartbeat" => (member, json!({ "member_id": target.member_id, "generation": target.generation })),
+        "join_group" => (
+            member,
+            json!({ "topics": ["orders"], "instance_id": "one" }),
+        ),
+        "heartbeat" => (
+            member,
+            json!({ "member_id": target.member_id, "generation": target.generation }),
+        ),
         "leave_group" => (member, json!({ "member_id": target.member_id })),
         "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),
-        "list_tenants" | "describe_tenant" | "describe_quotas" => (Acls(&[("cluster", "describe_configs")]), Null),
+        "list_tenants" | "describe_tenant" | "describe_quotas" => {
+            (Acls(&[("cluster", "describe_configs")]), Null)
+        }
         "create_tenant" => (Operator, json!({ "name": "created" })),
         "change_tenant" => (Operator, json!({ "weight": 9 })),
         "change_quotas" => (Operator, json!({ "ingress_bytes_per_s": null })),
         "list_acls" | "list_users" | "describe_user" => (Acls(&[("cluster", "describe")]), Null),
         "create_acls" => (Acls(&[("cluster", "alter")]), json!({ "acls": [acl] })),
-        "delete_acls" => (Acls(&[("cluster", "alter")]), json!({ "filters": [{ "user": "target" }] })),
-        "create_user" => (Admin, json!({ "name": "created", "tenant": "shop", "role": "admin" })),
+        "delete_acls" => (
+            Acls(&[("cluster", "alter")]),
+            json!({ "filters": [{ "user": "target" }] }),
+        ),
+        "create_user" => (
+            Admin,
+            json!({ "name": "created", "tenant": "shop", "role": "admin" }),
+        ),
         "change_user" => (Admin, json!({ "password": password("another") })),
         "delete_user" => (Admin, Null),
         label => panic!("the route {label} has no case in the access matrix"),
     };
-    let segments = route.path.split('/').map(|segment| match (segment, route.label) {
-        ("{topic}", _) => "orders",
-        ("{partition}", _) => "0",
-        ("{offset}", _) => "2",
-        ("{group}", "join_group") => "joined-by-http",
-        ("{group}", "heartbeat" | "leave_group") => "members",
-        ("{group}", _) => "billing",
-        ("{tenant}", "delete_tenant") => "spare",
-        ("{tenant}", _) => "shop",
-        ("{user}", _) => "target",
-        _ => segment,
-    });
-    Case { name: route.label, needs, call: Call::Http(route.method, Vec::from_iter(segments).join("/"), body) }
+    let segments = route
+        .path
+        .split('/')
+        .map(|segment| match (segment, route.label) {
+            ("{topic}", _) => "orders",
+            ("{partition}", _) => "0",
+            ("{offset}", _) => "2",
+            ("{group}", "join_group") => "joined-by-http",
+            ("{group}", "heartbeat" | "leave_group") => "members",
+            ("{group}", _) => "billing",
+            ("{tenant}", "delete_tenant") => "spare",
+            ("{tenant}", _) => "shop",
+            ("{user}", _) => "target",
+            _ => segment,
+        });
+    Case {
+        name: route.label,
+        needs,
+        call: Call::Http(route.method, Vec::from_iter(segments).join("/"), body),
+    }
 }

@@ -8,9 +8,18 @@ use super::{Call, Case, KafkaCall, Target, password};
 use crate::security::authorization::{fetch_request, message};
 use crate::security::batch;
 
-fn send<R: Request<Response: std::fmt::Debug> + 'static>(needs: Needs, version: i16, request: R) -> Case {
-    let call: KafkaCall = Box::new(move |connection| Ok(format!("{:?}", connection.request(&request, version)?)));
-    Case { name: R::API.name(), needs, call: Call::Kafka(R::API, call) }
+fn send<R: Request<Response: std::fmt::Debug> + 'static>(
+    needs: Needs,
+    version: i16,
+    request: R,
+) -> Case {
+    let call: KafkaCall =
+        Box::new(move |connection| Ok(format!("{:?}", connection.request(&request, version)?)));
+    Case {
+        name: R::API.name(),
+        needs,
+        call: Call::Kafka(R::API, call),
+    }
 }
 
 /// The match is exhaustive, so a new API does not compile without a case.
@@ -21,139 +30,482 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
     let mut cases = Vec::new();
     let case = match api {
         ApiKey::ApiVersions => send(Nothing, 0, ApiVersionsRequest::default()),
-        ApiKey::SaslHandshake => send(Nothing, 1, message!(SaslHandshakeRequest { mechanism: "PLAIN" })),
+        ApiKey::SaslHandshake => send(
+            Nothing,
+            1,
+            message!(SaslHandshakeRequest { mechanism: "PLAIN" }),
+        ),
         ApiKey::SaslAuthenticate => {
-            let login = Credentials::Password { user: "probe".into(), password: password("probe") };
-            let call: KafkaCall = Box::new(move |connection| Ok(format!("{:?}", connection.authenticate(&login)?)));
-            Case { name: api.name(), needs: Nothing, call: Call::Kafka(api, call) }
+            let login = Credentials::Password {
+                user: "probe".into(),
+                password: password("probe"),
+            };
+            let call: KafkaCall =
+                Box::new(move |connection| Ok(format!("{:?}", connection.authenticate(&login)?)));
+            Case {
+                name: api.name(),
+                needs: Nothing,
+                call: Call::Kafka(api, call),
+            }
         }
         ApiKey::Produce => {
-            let partition = message!(PartitionProduceData { records: batch(1, 1) });
-            let topic = message!(TopicProduceData { name: "orders", partition_data: [partition] });
-            send(Acls(&[("topic", "write")]), 9, message!(ProduceRequest { acks: -1_i16, timeout_ms: 30_000, topic_data: [topic] }))
+            let partition = message!(PartitionProduceData {
+                records: batch(1, 1)
+            });
+            let topic = message!(TopicProduceData {
+                name: "orders",
+                partition_data: [partition]
+            });
+            send(
+                Acls(&[("topic", "write")]),
+                9,
+                message!(ProduceRequest {
+                    acks: -1_i16,
+                    timeout_ms: 30_000,
+                    topic_data: [topic]
+                }),
+            )
         }
-        ApiKey::Fetch => send(Acls(&[("topic", "read")]), 12, fetch_request("orders", 2, 0)),
+        ApiKey::Fetch => send(
+            Acls(&[("topic", "read")]),
+            12,
+            fetch_request("orders", 2, 0),
+        ),
         ApiKey::ListOffsets => {
-            let topic = message!(ListOffsetsTopic { name: "orders", partitions: [message!(ListOffsetsPartition { timestamp: -1 })] });
-            send(describe, 7, message!(ListOffsetsRequest { topics: [topic] }))
+            let topic = message!(ListOffsetsTopic {
+                name: "orders",
+                partitions: [message!(ListOffsetsPartition { timestamp: -1 })]
+            });
+            send(
+                describe,
+                7,
+                message!(ListOffsetsRequest { topics: [topic] }),
+            )
         }
         ApiKey::OffsetForLeaderEpoch => {
-            let topic = message!(OffsetForLeaderTopic { topic: "orders", partitions: [OffsetForLeaderPartition::default()] });
-            send(describe, 4, message!(OffsetForLeaderEpochRequest { topics: [topic] }))
+            let topic = message!(OffsetForLeaderTopic {
+                topic: "orders",
+                partitions: [OffsetForLeaderPartition::default()]
+            });
+            send(
+                describe,
+                4,
+                message!(OffsetForLeaderEpochRequest { topics: [topic] }),
+            )
         }
         ApiKey::Metadata => {
-            cases.push(send(Listing(("topic", "describe")), 12, message!(MetadataRequest { topics: None })));
-            let topic = message!(MetadataRequestTopic { name: WireString::from("orders") });
-            send(describe, 12, message!(MetadataRequest { topics: vec![topic], allow_auto_topic_creation: false }))
+            cases.push(send(
+                Listing(("topic", "describe")),
+                12,
+                message!(MetadataRequest { topics: None }),
+            ));
+            let topic = message!(MetadataRequestTopic {
+                name: WireString::from("orders")
+            });
+            send(
+                describe,
+                12,
+                message!(MetadataRequest {
+                    topics: vec![topic],
+                    allow_auto_topic_creation: false
+                }),
+            )
         }
         ApiKey::DescribeTopicPartitions => {
-            cases.push(send(Listing(("topic", "describe")), 0, DescribeTopicPartitionsRequest::default()));
+            cases.push(send(
+                Listing(("topic", "describe")),
+                0,
+                DescribeTopicPartitionsRequest::default(),
+            ));
             let topic = message!(DescribeTopicPartitionsRequestTopic { name: "orders" });
-            send(describe, 0, message!(DescribeTopicPartitionsRequest { topics: [topic] }))
+            send(
+                describe,
+                0,
+                message!(DescribeTopicPartitionsRequest { topics: [topic] }),
+            )
         }
         ApiKey::DescribeProducers => {
-            let topic = message!(DescribeProducersRequestTopic { name: "orders", partition_indexes: [0] });
-            send(Acls(&[("topic", "read")]), 0, message!(DescribeProducersRequest { topics: [topic] }))
+            let topic = message!(DescribeProducersRequestTopic {
+                name: "orders",
+                partition_indexes: [0]
+            });
+            send(
+                Acls(&[("topic", "read")]),
+                0,
+                message!(DescribeProducersRequest { topics: [topic] }),
+            )
         }
-        ApiKey::InitProducerId => send(Acls(&[("topic", "write")]), 4, InitProducerIdRequest::default()),
+        ApiKey::InitProducerId => send(
+            Acls(&[("topic", "write")]),
+            4,
+            InitProducerIdRequest::default(),
+        ),
         ApiKey::OffsetCommit => {
-            let topic = message!(OffsetCommitRequestTopic { name: "orders", partitions: [OffsetCommitRequestPartition::default()] });
-            send(Acls(&[("group", "read"), ("topic", "read")]), 8, message!(OffsetCommitRequest { group_id: "billing", topics: [topic] }))
+            let topic = message!(OffsetCommitRequestTopic {
+                name: "orders",
+                partitions: [OffsetCommitRequestPartition::default()]
+            });
+            send(
+                Acls(&[("group", "read"), ("topic", "read")]),
+                8,
+                message!(OffsetCommitRequest {
+                    group_id: "billing",
+                    topics: [topic]
+                }),
+            )
         }
         ApiKey::OffsetFetch => {
-            let topic = message!(OffsetFetchRequestTopic { name: "orders", partition_indexes: [0] });
-            cases.push(send(Acls(&[("group", "describe")]), 7, message!(OffsetFetchRequest { group_id: "billing", topics: None })));
-            send(Acls(&[("group", "describe"), ("topic", "describe")]), 7, message!(OffsetFetchRequest { group_id: "billing", topics: vec![topic] }))
+            let topic = message!(OffsetFetchRequestTopic {
+                name: "orders",
+                partition_indexes: [0]
+            });
+            cases.push(send(
+                Acls(&[("group", "describe")]),
+                7,
+                message!(OffsetFetchRequest {
+                    group_id: "billing",
+                    topics: None
+                }),
+            ));
+            send(
+                Acls(&[("group", "describe"), ("topic", "describe")]),
+                7,
+                message!(OffsetFetchRequest {
+                    group_id: "billing",
+                    topics: vec![topic]
+                }),
+            )
         }
         ApiKey::OffsetDelete => {
-            let topic = message!(OffsetDeleteRequestTopic { name: "orders", partitions: [OffsetDeleteRequestPartition::default()] });
-            send(Acls(&[("group", "delete"), ("topic", "read")]), 0, message!(OffsetDeleteRequest { group_id: "billing", topics: [topic] }))
+            let topic = message!(OffsetDeleteRequestTopic {
+                name: "orders",
+                partitions: [OffsetDeleteRequestPartition::default()]
+            });
+            send(
+                Acls(&[("group", "delete"), ("topic", "read")]),
+                0,
+                message!(OffsetDeleteRequest {
+                    group_id: "billing",
+                    topics: [topic]
+                }),
+            )
         }
-        ApiKey::FindCoordinator => send(Acls(&[("group", "describe")]), 3, message!(FindCoordinatorRequest { key: "billing" })),
+        ApiKey::FindCoordinator => send(
+            Acls(&[("group", "describe")]),
+            3,
+            message!(FindCoordinatorRequest { key: "billing" }),
+        ),
         ApiKey::JoinGroup => {
             let protocol = message!(JoinGroupRequestProtocol { name: "range" });
-            send(member, 0, message!(JoinGroupRequest { group_id: "joined", session_timeout_ms: 9_000, protocol_type: "consumer", protocols: [protocol] }))
+            send(
+                member,
+                0,
+                message!(JoinGroupRequest {
+                    group_id: "joined",
+                    session_timeout_ms: 9_000,
+                    protocol_type: "consumer",
+                    protocols: [protocol]
+                }),
+            )
         }
-        ApiKey::SyncGroup => send(member, 2, message!(SyncGroupRequest { group_id: "members", member_id: member_id, generation_id: generation })),
-        ApiKey::Heartbeat => send(member, 2, message!(HeartbeatRequest { group_id: "members", member_id: member_id, generation_id: generation })),
-        ApiKey::LeaveGroup => send(member, 2, message!(LeaveGroupRequest { group_id: "members", member_id: member_id })),
-        ApiKey::DescribeGroups => send(Acls(&[("group", "describe")]), 6, message!(DescribeGroupsRequest { groups: [WireString::from("members")] })),
+        ApiKey::SyncGroup => send(
+            member,
+            2,
+            message!(SyncGroupRequest {
+                group_id: "members",
+                member_id: member_id,
+                generation_id: generation
+            }),
+        ),
+        ApiKey::Heartbeat => send(
+            member,
+            2,
+            message!(HeartbeatRequest {
+                group_id: "members",
+                member_id: member_id,
+                generation_id: generation
+            }),
+        ),
+        ApiKey::LeaveGroup => send(
+            member,
+            2,
+            message!(LeaveGroupRequest {
+                group_id: "members",
+                member_id: member_id
+            }),
+        ),
+        ApiKey::DescribeGroups => send(
+            Acls(&[("group", "describe")]),
+            6,
+            message!(DescribeGroupsRequest {
+                groups: [WireString::from("members")]
+            }),
+        ),
         ApiKey::ListGroups => {
-            cases.push(send(Listing(("cluster", "describe")), 4, ListGroupsRequest::default()));
-            send(Listing(("group", "describe")), 4, ListGroupsRequest::default())
+            cases.push(send(
+                Listing(("cluster", "describe")),
+                4,
+                ListGroupsRequest::default(),
+            ));
+            send(
+                Listing(("group", "describe")),
+                4,
+                ListGroupsRequest::default(),
+            )
         }
-        ApiKey::DeleteGroups => send(Acls(&[("group", "delete")]), 2, message!(DeleteGroupsRequest { groups_names: [WireString::from("billing")] })),
+        ApiKey::DeleteGroups => send(
+            Acls(&[("group", "delete")]),
+            2,
+            message!(DeleteGroupsRequest {
+                groups_names: [WireString::from("billing")]
+            }),
+        ),
         ApiKey::CreateTopics => {
-            let topic = message!(CreatableTopic { name: "created", num_partitions: 1, replication_factor: -1_i16 });
-            send(Acls(&[("topic", "create")]), 7, message!(CreateTopicsRequest { topics: [topic] }))
+            let topic = message!(CreatableTopic {
+                name: "created",
+                num_partitions: 1,
+                replication_factor: -1_i16
+            });
+            send(
+                Acls(&[("topic", "create")]),
+                7,
+                message!(CreateTopicsRequest { topics: [topic] }),
+            )
         }
-        ApiKey::DeleteTopics => send(Acls(&[("topic", "delete")]), 5, message!(DeleteTopicsRequest { topic_names: [WireString::from("orders")] })),
+        ApiKey::DeleteTopics => send(
+            Acls(&[("topic", "delete")]),
+            5,
+            message!(DeleteTopicsRequest {
+                topic_names: [WireString::from("orders")]
+            }),
+        ),
         ApiKey::DeleteRecords => {
-            let topic = message!(DeleteRecordsTopic { name: "orders", partitions: [message!(DeleteRecordsPartition { offset: 1 })] });
-            send(Acls(&[("topic", "delete")]), 2, message!(DeleteRecordsRequest { topics: [topic] }))
+            let topic = message!(DeleteRecordsTopic {
+                name: "orders",
+                partitions: [message!(DeleteRecordsPartition { offset: 1 })]
+            });
+            send(
+                Acls(&[("topic", "delete")]),
+                2,
+                message!(DeleteRecordsRequest { topics: [topic] }),
+            )
         }
         ApiKey::CreatePartitions => {
-            let topic = message!(CreatePartitionsTopic { name: "orders", count: 2, assignments: None });
-            send(Acls(&[("topic", "alter")]), 2, message!(CreatePartitionsRequest { topics: [topic] }))
+            let topic = message!(CreatePartitionsTopic {
+                name: "orders",
+                count: 2,
+                assignments: None
+            });
+            send(
+                Acls(&[("topic", "alter")]),
+                2,
+                message!(CreatePartitionsRequest { topics: [topic] }),
+            )
         }
         ApiKey::DescribeConfigs => {
             let request = |kind: i8, name: &str| {
-                let resource = message!(DescribeConfigsResource { resource_type: kind, resource_name: name, configuration_keys: None });
-                message!(DescribeConfigsRequest { resources: [resource] })
+                let resource = message!(DescribeConfigsResource {
+                    resource_type: kind,
+                    resource_name: name,
+                    configuration_keys: None
+                });
+                message!(DescribeConfigsRequest {
+                    resources: [resource]
+                })
             };
-            cases.push(send(Acls(&[("cluster", "describe_configs")]), 4, request(4, "1")));
-            send(Acls(&[("topic", "describe_configs")]), 4, request(2, "orders"))
+            cases.push(send(
+                Acls(&[("cluster", "describe_configs")]),
+                4,
+                request(4, "1"),
+            ));
+            send(
+                Acls(&[("topic", "describe_configs")]),
+                4,
+                request(2, "orders"),
+            )
         }
         ApiKey::AlterConfigs => {
-            let resource = message!(AlterConfigsResource { resource_type: 2_i8, resource_name: "orders" });
-            send(Acls(&[("topic", "alter_configs")]), 2, message!(AlterConfigsRequest { resources: [resource] }))
+            let resource = message!(AlterConfigsResource {
+                resource_type: 2_i8,
+                resource_name: "orders"
+            });
+            send(
+                Acls(&[("topic", "alter_configs")]),
+                2,
+                message!(AlterConfigsRequest {
+                    resources: [resource]
+                }),
+            )
         }
         ApiKey::IncrementalAlterConfigs => {
-            let config = message!(IncrementalAlterableConfig { name: "retention.ms", value: WireString::from("-1") });
-            let resource = message!(IncrementalAlterConfigsResource { resource_type: 2_i8, resource_name: "orders", configs: [config] });
-            send(Acls(&[("topic", "alter_configs")]), 1, message!(IncrementalAlterConfigsRequest { resources: [resource] }))
+            let config = message!(IncrementalAlterableConfig {
+                name: "retention.ms",
+                value: WireString::from("-1")
+            });
+            let resource = message!(IncrementalAlterConfigsResource {
+                resource_type: 2_i8,
+                resource_name: "orders",
+                configs: [config]
+            });
+            send(
+                Acls(&[("topic", "alter_configs")]),
+                1,
+                message!(IncrementalAlterConfigsRequest {
+                    resources: [resource]
+                }),
+            )
         }
-        ApiKey::ListConfigResources => send(Acls(&[("cluster", "describe_configs")]), 1, ListConfigResourcesRequest::default()),
+        ApiKey::ListConfigResources => send(
+            Acls(&[("cluster", "describe_configs")]),
+            1,
+            ListConfigResourcesRequest::default(),
+        ),
         ApiKey::DescribeCluster => send(Login, 1, DescribeClusterRequest::default()),
-        ApiKey::DescribeLogDirs => send(Acls(&[("cluster", "describe")]), 4, message!(DescribeLogDirsRequest { topics: None })),
-        ApiKey::ListPartitionReassignments => send(Acls(&[("cluster", "describe")]), 0, message!(ListPartitionReassignmentsRequest { topics: None })),
+        ApiKey::DescribeLogDirs => send(
+            Acls(&[("cluster", "describe")]),
+            4,
+            message!(DescribeLogDirsRequest { topics: None }),
+        ),
+        ApiKey::ListPartitionReassignments => send(
+            Acls(&[("cluster", "describe")]),
+            0,
+            message!(ListPartitionReassignmentsRequest { topics: None }),
+        ),
         ApiKey::AlterReplicaLogDirs => {
-            let topic = message!(DescribableLogDirTopic { topic: "shop/orders", partitions: [0] });
-            let directory = message!(AlterReplicaLogDir { path: target.log_dir.as_str(), topics: [topic] });
-            send(Operator, 2, message!(AlterReplicaLogDirsRequest { dirs: [directory] }))
+            let topic = message!(DescribableLogDirTopic {
+                topic: "shop/orders",
+                partitions: [0]
+            });
+            let directory = message!(AlterReplicaLogDir {
+                path: target.log_dir.as_str(),
+                topics: [topic]
+            });
+            send(
+                Operator,
+                2,
+                message!(AlterReplicaLogDirsRequest { dirs: [directory] }),
+            )
         }
-        ApiKey::ElectLeaders => send(Operator, 2, message!(ElectLeadersRequest { topic_partitions: None })),
+        ApiKey::ElectLeaders => send(
+            Operator,
+            2,
+            message!(ElectLeadersRequest {
+                topic_partitions: None
+            }),
+        ),
         ApiKey::AlterPartitionReassignments => {
-            let topic = message!(ReassignableTopic { name: "shop/orders", partitions: [message!(ReassignablePartition { replicas: vec![3, 2, 1] })] });
-            send(Operator, 0, message!(AlterPartitionReassignmentsRequest { topics: [topic] }))
+            let topic = message!(ReassignableTopic {
+                name: "shop/orders",
+                partitions: [message!(ReassignablePartition {
+                    replicas: vec![3, 2, 1]
+                })]
+            });
+            send(
+                Operator,
+                0,
+                message!(AlterPartitionReassignmentsRequest { topics: [topic] }),
+            )
         }
         ApiKey::DescribeQuorum => {
-            let topic = message!(DescribeQuorumRequestTopic { topic_name: "__cluster_metadata", partitions: [DescribeQuorumRequestPartition::default()] });
-            send(Operator, 2, message!(DescribeQuorumRequest { topics: [topic] }))
+            let topic = message!(DescribeQuorumRequestTopic {
+                topic_name: "__cluster_metadata",
+                partitions: [DescribeQuorumRequestPartition::default()]
+            });
+            send(
+                Operator,
+                2,
+                message!(DescribeQuorumRequest { topics: [topic] }),
+            )
         }
         // In an ACL filter, 1 matches any value.
-        ApiKey::DescribeAcls => send(Acls(&[("cluster", "describe")]), 2, DescribeAclsRequest {
-            resource_type_filter: 1, resource_name_filter: None, pattern_type_filter: 1, principal_filter: principal(), host_filter: None, operation: 1, permission_type: 1,
-        }),
+        ApiKey::DescribeAcls => send(
+            Acls(&[("cluster", "describe")]),
+            2,
+            DescribeAclsRequest {
+                resource_type_filter: 1,
+                resource_name_filter: None,
+                pattern_type_filter: 1,
+                principal_filter: principal(),
+                host_filter: None,
+                operation: 1,
+                permission_type: 1,
+            },
+        ),
         ApiKey::DeleteAcls => {
-            let filter = DeleteAclsFilter { resource_type_filter: 1, resource_name_filter: None, pattern_type_filter: 1, principal_filter: principal(), host_filter: None, operation: 1, permission_type: 1 };
-            send(Acls(&[("cluster", "alter")]), 2, message!(DeleteAclsRequest { filters: [filter] }))
+            let filter = DeleteAclsFilter {
+                resource_type_filter: 1,
+                resource_name_filter: None,
+                pattern_type_filter: 1,
+                principal_filter: principal(),
+                host_filter: None,
+                operation: 1,
+                permission_type: 1,
+            };
+            send(
+                Acls(&[("cluster", "alter")]),
+                2,
+                message!(DeleteAclsRequest { filters: [filter] }),
+            )
         }
         ApiKey::CreateAcls => {
-            let acl = message!(AclCreation { resource_type: 2_i8, resource_name: "unused", principal: "User:*", host: "*", operation: 2_i8, permission_type: 3_i8 });
-            send(Acls(&[("cluster", "alter")]), 2, message!(CreateAclsRequest { creations: [acl] }))
+            let acl = message!(AclCreation {
+                resource_type: 2_i8,
+                resource_name: "unused",
+                principal: "User:*",
+                host: "*",
+                operation: 2_i8,
+                permission_type: 3_i8
+            });
+            send(
+                Acls(&[("cluster", "alter")]),
+                2,
+                message!(CreateAclsRequest { creations: [acl] }),
+            )
         }
-        ApiKey::DescribeClientQuotas => send(Acls(&[("cluster", "describe_configs")]), 1, DescribeClientQuotasRequest::default()),
+        ApiKey::DescribeClientQuotas => send(
+            Acls(&[("cluster", "describe_configs")]),
+            1,
+            DescribeClientQuotasRequest::default(),
+        ),
         ApiKey::AlterClientQuotas => {
-            let entity = message!(QuotaEntity { entity_type: "user", entity_name: WireString::from("shop") });
-            let removal = message!(QuotaOperation { key: "producer_byte_rate", remove: true });
-            let entry = message!(QuotaAlteration { entity: [entity], ops: [removal] });
-            send(Operator, 1, message!(AlterClientQuotasRequest { entries: [entry] }))
+            let entity = message!(QuotaEntity {
+                entity_type: "user",
+                entity_name: WireString::from("shop")
+            });
+            let removal = message!(QuotaOperation {
+                key: "producer_byte_rate",
+                remove: true
+            });
+            let entry = message!(QuotaAlteration {
+                entity: [entity],
+                ops: [removal]
+            });
+            send(
+                Operator,
+                1,
+                message!(AlterClientQuotasRequest { entries: [entry] }),
+            )
         }
-        ApiKey::DescribeUserScramCredentials => send(Acls(&[("cluster", "describe")]), 0, DescribeUserScramCredentialsRequest::default()),
+        ApiKey::DescribeUserScramCredentials => send(
+            Acls(&[("cluster", "describe")]),
+            0,
+            DescribeUserScramCredentialsRequest::default(),
+        ),
         ApiKey::AlterUserScramCredentials => {
-            let credential = message!(ScramCredentialUpsertion { name: "target", mechanism: 1_i8, iterations: 4_096, salt: vec![1_u8; 16], salted_password: vec![2_u8; 32] });
-            send(Admin, 0, message!(AlterUserScramCredentialsRequest { upsertions: [credential] }))
+            let credential = message!(ScramCredentialUpsertion {
+                name: "target",
+                mechanism: 1_i8,
+                iterations: 4_096,
+                salt: vec![1_u8; 16],
+                salted_password: vec![2_u8; 32]
+            });
+            send(
+                Admin,
+                0,
+                message!(AlterUserScramCredentialsRequest {
+                    upsertions: [credential]
+                }),
+            )
         }
     };
     assert_eq!(case.name, api.name());

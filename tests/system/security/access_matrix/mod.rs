@@ -71,8 +71,12 @@ impl Case {
         match (&self.call, self.needs) {
             (Call::Kafka(ApiKey::InitProducerId | ApiKey::OffsetFetch, _), _) => false,
             (Call::Http(_, path, _), _) if path == "/v1/producers" => false,
-            (Call::Http(_, path, _), _) if path.contains("/shop") || path.contains("/target") => true,
-            (_, Needs::Acls(grants)) => grants.iter().any(|(kind, operation)| *kind == "topic" && *operation != "create"),
+            (Call::Http(_, path, _), _) if path.contains("/shop") || path.contains("/target") => {
+                true
+            }
+            (_, Needs::Acls(grants)) => grants
+                .iter()
+                .any(|(kind, operation)| *kind == "topic" && *operation != "create"),
             (_, needs) => matches!(needs, Needs::Admin | Needs::Operator),
         }
     }
@@ -94,7 +98,11 @@ struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     fn new(secured: &'a Secured, access: Access) -> Self {
-        Self { secured, access, connections: Default::default() }
+        Self {
+            secured,
+            access,
+            connections: Default::default(),
+        }
     }
 
     /// Returns `None` if the broker closed the connection.
@@ -102,20 +110,36 @@ impl<'a> Caller<'a> {
         match &case.call {
             Call::Kafka(api, call) => {
                 let kept = self.connections[broker].take();
-                let mut connection = kept.unwrap_or_else(|| self.secured.kafka(broker, &self.access));
+                let mut connection =
+                    kept.unwrap_or_else(|| self.secured.kafka(broker, &self.access));
                 let text = call(&mut connection).ok()?;
-                if self.access.login.is_some() && !matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
+                if self.access.login.is_some()
+                    && !matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+                {
                     self.connections[broker] = Some(connection);
                 }
                 let fields = text.split(" error_code: ").skip(1);
-                let mut codes = fields.map(|field| field.split(['(', ')']).nth(1).unwrap().parse::<i32>().unwrap());
+                let mut codes = fields.map(|field| {
+                    field
+                        .split(['(', ')'])
+                        .nth(1)
+                        .unwrap()
+                        .parse::<i32>()
+                        .unwrap()
+                });
                 let error = codes.find(|code| *code != 0).unwrap_or(0);
                 Some(Response { error, text })
             }
             Call::Http(method, path, body) => {
-                let response = self.secured.request(broker, &self.access, method, path, body);
+                let response = self
+                    .secured
+                    .request(broker, &self.access, method, path, body);
                 Some(Response {
-                    error: if response.status < 300 { 0 } else { response.status.into() },
+                    error: if response.status < 300 {
+                        0
+                    } else {
+                        response.status.into()
+                    },
                     text: String::from_utf8(response.body).unwrap(),
                 })
             }
@@ -139,42 +163,84 @@ impl Target {
     /// Creates the state that the cases refer to, or restores it after a deletion.
     fn seed(secured: &Secured) -> Self {
         let post = |path: &str, body| secured.call(OWNER, "POST", path, &body);
-        let is_missing = |path: &str| (0..3).any(|broker| secured.request(broker, &secured.user(OWNER), "GET", path, &Value::Null).status == 404);
+        let is_missing = |path: &str| {
+            (0..3).any(|broker| {
+                secured
+                    .request(broker, &secured.user(OWNER), "GET", path, &Value::Null)
+                    .status
+                    == 404
+            })
+        };
         for topic in ["orders", "hidden-topic"] {
             let path = format!("/v1/topics/{topic}");
             if is_missing(&path) {
-                secured.wait_everywhere(OWNER, "/v1/topics", |list| !list.to_string().contains(topic));
+                secured.wait_everywhere(OWNER, "/v1/topics", |list| {
+                    !list.to_string().contains(topic)
+                });
                 secured.create_topic(OWNER, topic, 1);
-                secured.call(OWNER, "PATCH", &path, &json!({ "settings": { "retention.ms": HIDDEN_NUMBER } }));
-                post(&format!("{path}/messages:publish"), json!({ "messages": vec![json!({ "payload": "hidden" }); 3] }));
+                secured.call(
+                    OWNER,
+                    "PATCH",
+                    &path,
+                    &json!({ "settings": { "retention.ms": HIDDEN_NUMBER } }),
+                );
+                post(
+                    &format!("{path}/messages:publish"),
+                    json!({ "messages": vec![json!({ "payload": "hidden" }); 3] }),
+                );
             }
         }
         for (group, topic) in [("billing", "orders"), ("hidden-group", "hidden-topic")] {
             let offset = json!({ "partition": 0, "offset": 1, "metadata": "hidden" });
-            post(&format!("/v1/groups/{group}/offsets:commit"), json!({ "topic": topic, "offsets": [offset] }));
+            post(
+                &format!("/v1/groups/{group}/offsets:commit"),
+                json!({ "topic": topic, "offsets": [offset] }),
+            );
         }
         let join = json!({ "topics": ["hidden-topic"], "instance_id": "hidden", "session_timeout_ms": 900_000 });
         let member = post("/v1/groups/members/members:join", join);
-        let find = FindCoordinatorRequest { key: "billing".into(), ..Default::default() };
-        let coordinator = secured.kafka(0, &secured.user(OWNER)).request(&find, 3).unwrap().node_id;
+        let find = FindCoordinatorRequest {
+            key: "billing".into(),
+            ..Default::default()
+        };
+        let coordinator = secured
+            .kafka(0, &secured.user(OWNER))
+            .request(&find, 3)
+            .unwrap()
+            .node_id;
         let leader = secured.leader(OWNER, "orders", 0);
         Self {
-            topic_id: secured.get(OWNER, "/v1/topics/orders")["id"].as_str().unwrap().into(),
+            topic_id: secured.get(OWNER, "/v1/topics/orders")["id"]
+                .as_str()
+                .unwrap()
+                .into(),
             member_id: member["member_id"].as_str().unwrap().into(),
             generation: member["generation"].as_i64().unwrap() as i32,
             log_dir: secured.broker(0).data_directory().display().to_string(),
-            forwarder: (0..3).find(|index| *index != leader && *index as i32 + 1 != coordinator).unwrap(),
+            forwarder: (0..3)
+                .find(|index| *index != leader && *index as i32 + 1 != coordinator)
+                .unwrap(),
         }
     }
 
     fn cases(&self) -> Vec<Case> {
-        let kafka = API_VERSIONS.iter().flat_map(|row| kafka_cases::cases(row.api, self));
-        kafka.chain(ROUTES.iter().map(|route| http_cases::case(route, self))).collect()
+        let kafka = API_VERSIONS
+            .iter()
+            .flat_map(|row| kafka_cases::cases(row.api, self));
+        kafka
+            .chain(ROUTES.iter().map(|route| http_cases::case(route, self)))
+            .collect()
     }
 
     fn is_revealed_by(&self, response: &Response) -> bool {
         let quota_bits = HIDDEN_NUMBER.parse::<f64>().unwrap().to_bits().to_string();
-        let secrets = ["hidden", "__consumer_offsets", HIDDEN_NUMBER, &quota_bits, &self.topic_id];
+        let secrets = [
+            "hidden",
+            "__consumer_offsets",
+            HIDDEN_NUMBER,
+            &quota_bits,
+            &self.topic_id,
+        ];
         secrets.iter().any(|secret| response.text.contains(secret))
     }
 }
@@ -185,16 +251,25 @@ fn state(secured: &Secured) -> Value {
         match value {
             Value::Array(items) => items.iter_mut().for_each(remove_volatile),
             Value::Object(fields) => {
-                fields.retain(|name, _| !["lag_ms", "replicas", "leader_epoch", "leader_count"].contains(&name.as_str()));
+                fields.retain(|name, _| {
+                    !["lag_ms", "replicas", "leader_epoch", "leader_count"].contains(&name.as_str())
+                });
                 fields.values_mut().for_each(remove_volatile);
             }
             _ => {}
         }
     }
-    let owned = ["topics", "topics/orders", "groups", "groups/billing", "groups/members"];
+    let owned = [
+        "topics",
+        "topics/orders",
+        "groups",
+        "groups/billing",
+        "groups/members",
+    ];
+    let registry = ["/v1/tenants", "/v1/users", ACLS];
     let mut state = json!([
         owned.map(|path| secured.get(OWNER, &format!("/v1/{path}"))),
-        ["/v1/tenants", "/v1/users", ACLS].map(|path| secured.get(OPERATOR, path)),
+        registry.map(|path| secured.get(OPERATOR, path)),
         secured.get(OPERATOR, "/v1/cluster")["brokers"],
         secured.get("target", "/v1/whoami"),
     ]);
@@ -205,14 +280,26 @@ fn state(secured: &Secured) -> Value {
 /// Replaces the ACLs of the user `probe`.
 fn set_acls(secured: &Secured, allowed: &[Grant], denied: &[Grant]) {
     let acl = |(kind, operation): &Grant, permission: &str| {
-        let resource = if *kind == "cluster" { "kafka-cluster" } else { "*" };
+        let resource = if *kind == "cluster" {
+            "kafka-cluster"
+        } else {
+            "*"
+        };
         json!({
             "user": "probe", "resource_type": kind, "resource": resource, "operation": operation,
             "permission": permission, "pattern_type": "literal", "host": "*",
         })
     };
-    let acls: Vec<Value> = allowed.iter().map(|it| acl(it, "allow")).chain(denied.iter().map(|it| acl(it, "deny"))).collect();
-    secured.change("POST", &format!("{ACLS}:delete"), &json!({ "filters": [{ "user": "probe" }] }));
+    let acls: Vec<Value> = allowed
+        .iter()
+        .map(|it| acl(it, "allow"))
+        .chain(denied.iter().map(|it| acl(it, "deny")))
+        .collect();
+    secured.change(
+        "POST",
+        &format!("{ACLS}:delete"),
+        &json!({ "filters": [{ "user": "probe" }] }),
+    );
     if !acls.is_empty() {
         secured.change("POST", ACLS, &json!({ "acls": acls }));
     }
@@ -222,7 +309,10 @@ fn set_acls(secured: &Secured, allowed: &[Grant], denied: &[Grant]) {
 
 /// Returns a description of each response that is wrong for a caller without any permission in `shop`.
 fn call_without_permission(secured: &Secured, target: &Target, user: Option<&str>) -> Vec<String> {
-    let mut caller = Caller::new(secured, user.map_or(secured.anonymous(), |user| secured.user(user)));
+    let mut caller = Caller::new(
+        secured,
+        user.map_or(secured.anonymous(), |user| secured.user(user)),
+    );
     let mut failures = Vec::new();
     for case in target.cases() {
         for broker in 0..3 {
@@ -231,12 +321,21 @@ fn call_without_permission(secured: &Secured, target: &Target, user: Option<&str
             let is_expected = match (user, case.needs) {
                 (_, Needs::Nothing) => true,
                 (None, _) => matches!(error, None | Some(401)),
-                (_, Needs::Operator) | (Some("probe"), Needs::Admin) => error == Some(case.denial("cluster")),
+                (_, Needs::Operator) | (Some("probe"), Needs::Admin) => {
+                    error == Some(case.denial("cluster"))
+                }
                 (Some("probe"), Needs::Acls(grants)) => error == Some(case.denial(grants[0].0)),
                 _ => error.is_some_and(|error| error != 0 || !case.must_fail_in_other_tenants()),
             };
-            if !is_expected || response.as_ref().is_some_and(|it| target.is_revealed_by(it)) {
-                failures.push(format!("{} as {user:?} on broker {broker}: {response:?}", case.name));
+            if !is_expected
+                || response
+                    .as_ref()
+                    .is_some_and(|it| target.is_revealed_by(it))
+            {
+                failures.push(format!(
+                    "{} as {user:?} on broker {broker}: {response:?}",
+                    case.name
+                ));
             }
         }
     }
@@ -255,7 +354,11 @@ fn call_with_other_permissions(secured: &Secured, target: &Target) -> Vec<String
         };
         for grant in missing {
             // Some permissions on the cluster would replace the one on a topic.
-            set_acls(secured, &[("topic", "all"), ("group", "all"), (grant.0, "all")], &[*grant]);
+            set_acls(
+                secured,
+                &[("topic", "all"), ("group", "all"), (grant.0, "all")],
+                &[*grant],
+            );
             let errors = [0, 1, 2].map(|broker| caller.send(broker, &case).unwrap().error);
             if errors.contains(&0) || !errors.contains(&case.denial(grant.0)) {
                 failures.push(format!("{} without {grant:?}: {errors:?}", case.name));
@@ -267,7 +370,8 @@ fn call_with_other_permissions(secured: &Secured, target: &Target) -> Vec<String
 }
 
 fn call_with_permission(secured: &Secured, mut target: Target) {
-    let [mut probe, mut owner, mut operator] = ["probe", OWNER, OPERATOR].map(|user| Caller::new(secured, secured.user(user)));
+    let [mut probe, mut owner, mut operator] =
+        ["probe", OWNER, OPERATOR].map(|user| Caller::new(secured, secured.user(user)));
     let mut anonymous = Caller::new(secured, secured.anonymous());
     for index in 0..target.cases().len() {
         let case = target.cases().swap_remove(index);
@@ -286,17 +390,26 @@ fn call_with_permission(secured: &Secured, mut target: Target) {
         let mut brokers = match case.call {
             Call::Kafka(..) => 0..3,
             Call::Http(..) => target.forwarder..target.forwarder + 1,
-        }.cycle();
+        }
+        .cycle();
         let mut errors = Vec::new();
-        wait::until(&format!("{} succeeds with {:?}", case.name, case.needs), || {
-            let response = caller.send(brokers.next().unwrap(), &case).unwrap();
-            if response.error != 0 && !errors.contains(&response.error) {
-                errors.push(response.error);
-                eprintln!("{}: {:.400}", case.name, response.text);
-            }
-            response.error == 0 && (!matches!(case.needs, Needs::Listing(_)) || target.is_revealed_by(&response))
-        });
-        if ["delete", "leave"].iter().any(|verb| case.name.to_lowercase().contains(verb)) {
+        wait::until(
+            &format!("{} succeeds with {:?}", case.name, case.needs),
+            || {
+                let response = caller.send(brokers.next().unwrap(), &case).unwrap();
+                if response.error != 0 && !errors.contains(&response.error) {
+                    errors.push(response.error);
+                    eprintln!("{}: {:.400}", case.name, response.text);
+                }
+                response.error == 0
+                    && (!matches!(case.needs, Needs::Listing(_))
+                        || target.is_revealed_by(&response))
+            },
+        );
+        if ["delete", "leave"]
+            .iter()
+            .any(|verb| case.name.to_lowercase().contains(verb))
+        {
             target = Target::seed(secured);
         }
     }
@@ -318,21 +431,50 @@ fn every_api_and_route_enforces_its_permission() {
         secured.create_user(tenant, user, role);
     }
     secured.allow("shop", "target", "read", "topic", "hidden-topic");
-    secured.set_quotas("shop", &json!({ "ingress_bytes_per_s": HIDDEN_NUMBER.parse::<u64>().unwrap() }));
+    secured.set_quotas(
+        "shop",
+        &json!({ "ingress_bytes_per_s": HIDDEN_NUMBER.parse::<u64>().unwrap() }),
+    );
     secured.cluster.wait_fully_replicated().unwrap();
     let target = Target::seed(&secured);
     let before = state(&secured);
 
     let mut failures = call_with_other_permissions(&secured, &target);
-    for user in [None, Some("probe"), Some("bank-admin"), Some("default-admin")] {
+    for user in [
+        None,
+        Some("probe"),
+        Some("bank-admin"),
+        Some("default-admin"),
+    ] {
         failures.extend(call_without_permission(&secured, &target, user));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert_eq!(state(&secured), before);
 
     call_with_permission(&secured, target);
-    super::authorization::assert_audited(&secured, &[
-        "create_topic", "alter_topic", "delete_topic", "delete_records", "delete_group", "delete_offsets", "reset_offsets", "reassign", "cordon",
-        "create_tenant", "alter_tenant", "delete_tenant", "create_user", "alter_user", "delete_user", "create_acl", "delete_acls",
-    ].map(|operation| json!({ "event": "action", "operation": operation, "outcome": "success" })));
+    super::authorization::assert_audited(
+        &secured,
+        &[
+            "create_topic",
+            "alter_topic",
+            "delete_topic",
+            "delete_records",
+            "delete_group",
+            "delete_offsets",
+            "reset_offsets",
+            "reassign",
+            "cordon",
+            "create_tenant",
+            "alter_tenant",
+            "delete_tenant",
+            "create_user",
+            "alter_user",
+            "delete_user",
+            "create_acl",
+            "delete_acls",
+        ]
+        .map(
+            |operation| json!({ "event": "action", "operation": operation, "outcome": "success" }),
+        ),
+    );
 }
