@@ -52,9 +52,23 @@ pub(super) struct Demand {
     /// Whether the broker needs more.
     #[n(1)]
     pub is_backlogged: bool,
+    /// Whether the cores have stopped requesting tokens. It changes sooner than the measured rate.
+    #[n(2)]
+    pub has_stopped: bool,
 }
 
 impl Demand {
+    /// The fraction of the limit that the broker is expected to use.
+    fn expected(self) -> f64 {
+        if self.is_backlogged {
+            f64::INFINITY
+        } else if self.has_stopped {
+            0.0
+        } else {
+            self.refill().max(0.0)
+        }
+    }
+
     fn refill(self) -> f64 {
         f64::from(self.refill_ppm) / 1e6
     }
@@ -184,15 +198,12 @@ impl BrokerBucket {
     pub fn rebalance(&mut self, peers: &mut [Demand], now: Monotonic) {
         self.advance(now);
         let (total, brokers) = (self.compensation(), peers.len() as f64 + 1.0);
-        peers.sort_unstable_by_key(|it| (it.is_backlogged, it.refill_ppm));
+        peers.sort_unstable_by(|a, b| a.expected().total_cmp(&b.expected()));
         // A bucket that only restores its burst must not grow its share.
         let own = self.demand(now).refill().min(self.grant_rate).max(0.0) / total;
         let (mut fair, mut unused) = (1.0, 1.0 - own);
         for (served, peer) in peers.iter().enumerate() {
-            let demand = match peer.is_backlogged {
-                true => 1.0,
-                false => peer.refill().max(0.0) / total,
-            };
+            let demand = peer.expected() / total;
             fair -= demand.min(fair / (brokers - served as f64));
             unused -= demand;
         }
@@ -235,6 +246,7 @@ impl BrokerBucket {
     pub fn demand(&self, now: Monotonic) -> Demand {
         Demand {
             refill_ppm: self.refill_ppm,
+            has_stopped: now.ms_since(self.requested_at) >= WAITING_MS,
             is_backlogged: now < self.repaid_at() || self.was_backlogged_within(0, now),
         }
     }
