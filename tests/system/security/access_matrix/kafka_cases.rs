@@ -453,7 +453,7 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 resource_name: "unused",
                 principal: "User:*",
                 host: "*",
-                operation: 2_i8,
+                operation: 8_i8,
                 permission_type: 3_i8
             });
             send(

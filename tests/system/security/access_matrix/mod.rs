@@ -6,6 +6,7 @@
 mod http_cases;
 mod kafka_cases;
 
+use std::collections::BTreeMap;
 use std::io;
 
 use corelog_net::http::ROUTES;
@@ -28,7 +29,7 @@ const ACLS: &str = "/v1/tenants/shop/acls";
 type Grant = (&'static str, &'static str);
 
 /// The permission that a request needs.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Needs {
     Nothing,
     /// Any valid credentials.
@@ -346,20 +347,28 @@ fn call_without_permission(secured: &Secured, target: &Target, user: Option<&str
 fn call_with_other_permissions(secured: &Secured, target: &Target) -> Vec<String> {
     let mut caller = Caller::new(secured, secured.user("probe"));
     let mut failures = Vec::new();
-    for case in target.cases() {
+    let cases = target.cases();
+    let mut by_grant: BTreeMap<Grant, Vec<&Case>> = BTreeMap::new();
+    for case in &cases {
         let missing: &[Grant] = match case.needs {
             Needs::Acls(grants) => grants,
+            // No request needs this operation, so the user has every ACL and lacks only the role.
             Needs::Admin | Needs::Operator => &[("cluster", "cluster_action")],
             _ => &[],
         };
         for grant in missing {
-            // Some permissions on the cluster would replace the one on a topic.
-            set_acls(
-                secured,
-                &[("topic", "all"), ("group", "all"), (grant.0, "all")],
-                &[*grant],
-            );
-            let errors = [0, 1, 2].map(|broker| caller.send(broker, &case).unwrap().error);
+            by_grant.entry(*grant).or_default().push(case);
+        }
+    }
+    for (grant, cases) in by_grant {
+        // Some permissions on the cluster would replace the one on a topic.
+        set_acls(
+            secured,
+            &[("topic", "all"), ("group", "all"), (grant.0, "all")],
+            &[grant],
+        );
+        for case in cases {
+            let errors = [0, 1, 2].map(|broker| caller.send(broker, case).unwrap().error);
             if errors.contains(&0) || !errors.contains(&case.denial(grant.0)) {
                 failures.push(format!("{} without {grant:?}: {errors:?}", case.name));
             }
@@ -373,9 +382,19 @@ fn call_with_permission(secured: &Secured, mut target: Target) {
     let [mut probe, mut owner, mut operator] =
         ["probe", OWNER, OPERATOR].map(|user| Caller::new(secured, secured.user(user)));
     let mut anonymous = Caller::new(secured, secured.anonymous());
-    for index in 0..target.cases().len() {
+    // Cases with the same permission share one change of the ACLs.
+    let mut order: Vec<(Needs, usize)> = target
+        .cases()
+        .iter()
+        .map(|case| case.needs)
+        .zip(0..)
+        .collect();
+    order.sort_unstable();
+    let mut previous = None;
+    for (needs, index) in order {
         let case = target.cases().swap_remove(index);
-        match case.needs {
+        match needs {
+            _ if previous.replace(needs) == Some(needs) => {}
             Needs::Acls(grants) => set_acls(secured, grants, &[]),
             Needs::Listing(grant) => set_acls(secured, &[grant], &[]),
             Needs::Login => set_acls(secured, &[], &[]),
