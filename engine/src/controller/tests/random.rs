@@ -5,7 +5,7 @@
 use super::world::{Faults, World};
 use crate::controller::{AdminCommand, ControllerSettings};
 use crate::ids::BrokerId;
-use crate::metadata::VoterSet;
+use crate::metadata::{Partition, VoterSet};
 
 const BROKERS: u64 = 5;
 const SEEDS: u64 = 40;
@@ -138,6 +138,12 @@ fn run_seed(seed: u64) {
         if round % 20 == 19 {
             heal(&mut world, &mut fault);
             world.run(30_000);
+            // A leader that must leave does not hand over to a replica that was stuck in the last minute.
+            world.run_until(45_000, |world| {
+                let is_leaving = |it: &Partition| it.replica_on(it.leader).is_some_and(|leader| it.is_leaving(leader));
+                !world.image.partitions().any(|(_, it)| is_leaving(it))
+            });
+            world.run(1_000);
             check_settled(&world, seed);
             let broker = 1 + world.random(BROKERS) as u32;
             let has_small_voter_set = world
