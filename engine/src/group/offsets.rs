@@ -95,6 +95,12 @@ impl Group {
         Ok(())
     }
 
+    /// Each record repeats the group's name, so the records of a small request can be very large.
+    /// This check precedes their allocation.
+    fn keys_exceed_append(&self, records: usize, ctx: &Context<'_>) -> bool {
+        records.saturating_mul(self.id.name.len()) > ctx.settings.append_bytes_max
+    }
+
     fn append_offsets(
         &mut self,
         id: RequestId,
@@ -102,6 +108,7 @@ impl Group {
         results: Vec<(PartitionId, Result<(), Rejection>)>,
         ctx: &mut Context<'_>,
     ) {
+if self.keys_exceed_append(offsets.len(), ctx) { return ctx.reject(id, Rejection::RecordListTooLarge); }
         let mut records = Vec::with_capacity(offsets.len() + 1);
         let (mut recorded, mut emptied) = (None, None);
         if self.empty_unrecorded {
@@ -163,6 +170,7 @@ impl Group {
                 if expected == self.generation => {}
             (_, Some(_)) => return ctx.reject(id, Rejection::RebalanceInProgress),
         }
+if self.keys_exceed_append(partitions.len(), ctx) { return ctx.reject(id, Rejection::RecordListTooLarge); }
         let results = partitions
             .iter()
             .map(|partition| (*partition, Ok(())))

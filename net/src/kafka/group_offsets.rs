@@ -15,7 +15,7 @@ use corelog_wire::{
     OffsetFetchResponseTopics, Uuid, WireString,
 };
 
-use super::TopicKey;
+use super::{TopicKey, unique_by};
 use super::groups::{group_error_code, member_fence, result_code};
 
 /// First version of both requests that identifies topics by id.
@@ -165,7 +165,7 @@ pub struct OffsetFetchPlan {
     uses_topic_ids: bool,
 }
 
-/// Returns one plan per requested group. Versions up to 7 have exactly one group.
+/// Returns one plan per distinct group. Versions up to 7 have exactly one group.
 pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<OffsetFetchPlan> {
     let uses_topic_ids = version >= TOPIC_IDS_MIN_VERSION;
     if version < BATCHED_GROUPS_MIN_VERSION {
@@ -194,7 +194,7 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
             .map(|topics| topics.iter().map(topic).collect()),
         uses_topic_ids,
     };
-    request.groups.iter().map(group).collect()
+    unique_by(&request.groups, |it| it.group_id.clone()).map(group).collect()
 }
 
 impl OffsetFetchPlan {
@@ -210,7 +210,9 @@ impl OffsetFetchPlan {
                     .filter_map(|index| resolve_partition(topic, *index).ok()),
             )
         });
-        Some(known.flatten().collect())
+        // The coordinator copies the metadata string for each entry.
+let mut seen = BTreeSet::new();
+Some(known.flatten().filter(|id| seen.insert(*id)).collect())
     }
 
     /// Builds the result for this group in the format of version 8 and later.
@@ -248,9 +250,10 @@ fn requested_offsets(
         .map(|offset| (offset.partition, offset))
         .collect();
     // A repeated partition is reported once, so repetition cannot multiply its metadata string.
-    let mut seen = BTreeSet::new();
+    let mut seen: BTreeMap<TopicKey, BTreeSet<i32>> = BTreeMap::new();
     let topic = |(key, mut indexes): (TopicKey, Vec<i32>)| {
-        indexes.retain(|index| seen.insert((key.clone(), *index)));
+        let seen = seen.entry(key.clone()).or_default();
+indexes.retain(|index| seen.insert(*index));
         let found = catalog.topic(&key);
         let partition = |index: i32| {
             let id = found.and_then(|topic| resolve_partition(topic, index)).ok();

@@ -1,5 +1,7 @@
 //! Cluster discovery: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
+use std::collections::BTreeMap;
+
 use corelog_engine::admission::GroupAccess;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
@@ -33,7 +35,7 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     }
     let listed_topics = request.topics.as_deref().unwrap_or_default();
     let requested: Vec<MetadataRequestTopic> =
-        unique_by(listed_topics, |entry| (entry.name.clone(), entry.topic_id))
+        unique_by(listed_topics, topic_key)
             .cloned()
             .collect();
     let auto_create = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
@@ -50,18 +52,16 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
         return call.ready(&metadata_response(&call, &request, topics));
     }
     Pending::deferred(async move {
-        let mut rejections = Vec::new();
+        let mut rejections = BTreeMap::new();
         for name in missing {
             match create(&call, &name).await {
                 Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
-                Err(rejection) => rejections.push((name, rejection)),
+                Err(rejection) => {rejections.insert(name, rejection);}
             }
         }
         let topic = |requested: &MetadataRequestTopic| {
-            let rejection = rejections
-                .iter()
-                .find(|(name, _)| requested.name.as_ref() == Some(name));
-            match rejection {
+            let rejection = requested.name.as_ref().and_then(|name| rejections.get_key_value(name));
+match rejection {
                 Some((name, rejection)) => {
                     cluster::metadata_topic_error(Some(name.clone()), Uuid::ZERO, *rejection)
                 }

@@ -6,7 +6,7 @@ use std::{fs, thread};
 use corelog_tests::wait;
 use corelog_wire::{
     DeleteTopicState, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition,
-    FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, WireString,
+    FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, OffsetFetchRequest, OffsetFetchRequestGroup, Uuid, WireString,
 };
 use serde_json::Value::{self, Null};
 use serde_json::json;
@@ -221,6 +221,18 @@ fn producer_flood_on_many_partitions_leaves_memory_for_other_tenants() {
         publish_as(&secured, "bank", &init("bank"), 0, "orders"),
         Null
     );
+}
+
+#[test]
+fn repeated_request_entries_do_not_multiply_the_response() {
+    let secured = two_tenants(Setup::standalone());
+    let mut shop = secured.kafka(0, &secured.user("shop"));
+    let topics = [1, 2].map(|id| message!(MetadataRequestTopic { name: WireString::from("orders"), topic_id: Uuid([id; 16]) }));
+    let metadata = message!(MetadataRequest { topics: topics.to_vec() });
+    assert_eq!(shop.request(&metadata, 12).unwrap().topics.len(), 1);
+    let group = message!(OffsetFetchRequestGroup { group_id: "billing" });
+    let offsets = message!(OffsetFetchRequest { groups: vec![group; 2] });
+    assert_eq!(shop.request(&offsets, 8).unwrap().groups.len(), 1);
 }
 
 #[test]
