@@ -1,6 +1,7 @@
 //! Resource accounting for the limits that all coordinators of a core share.
 
 use super::Coordinator;
+use crate::ids::TenantId;
 
 /// The resource usage of one or more coordinators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub struct GroupLoad {
     /// The number of pending requests.
     pub requests: usize,
 }
+
+impl GroupLoad { pub(super) fn add_group(&mut self, bytes: usize) { self.groups += 1; self.bytes += bytes; } }
 
 impl core::iter::Sum for GroupLoad {
     fn sum<I: Iterator<Item = Self>>(loads: I) -> Self {
@@ -28,7 +31,8 @@ impl Coordinator {
     pub fn load(&self) -> GroupLoad {
         GroupLoad {
             groups: self.groups.len(),
-            bytes: self.bytes,
+            // Concurrent commits to different coordinators would otherwise each take the free memory.
+bytes: self.bytes + self.outstanding.append_bytes(),
             requests: self.outstanding.requests_waiting(),
         }
     }
@@ -37,5 +41,21 @@ impl Coordinator {
     /// because the limits apply to the sum. Log replay ignores the limits.
     pub fn set_other_load(&mut self, other_load: GroupLoad) {
         self.other_load = other_load;
+self.discount = GroupLoad::default();
+    }
+
+    /// The groups and bytes of all tenants except `tenant` in this coordinator.
+    pub fn foreign_load(&self, tenant: TenantId) -> GroupLoad {
+        if !self.is_serving() { return GroupLoad::default(); }
+        let own = self.tenant_loads.get(&tenant).copied().unwrap_or_default();
+        GroupLoad { groups: self.groups.len() - own.groups, bytes: self.bytes - own.bytes, requests: 0 }
+    }
+
+    /// Sets the sum of [`Self::foreign_load`] on this core, until the next [`Self::set_other_load`].
+    /// It counts at four fifths, as in [`crate::fairness::SharedLimit`], so that a tenant that fills
+    /// a limit leaves a fifth of it to the others.
+    pub fn set_foreign_load(&mut self, foreign: GroupLoad) {
+        self.discount.groups = foreign.groups / 5;
+        self.discount.bytes = foreign.bytes / 5;
     }
 }

@@ -81,8 +81,8 @@ pub struct Coordinator {
     status: Status,
     clock: ExpiryClock,
     groups: BTreeMap<GroupId, Group>,
-    /// The number of groups of each tenant, once loading has finished.
-    group_counts: BTreeMap<TenantId, usize>,
+    /// The groups and bytes of each tenant that has groups, once loading has finished.
+    tenant_loads: BTreeMap<TenantId, GroupLoad>,
     /// The next timer of each group, ordered by deadline.
     wakes: BTreeSet<(Monotonic, GroupId)>,
     outstanding: PendingOperations,
@@ -96,6 +96,8 @@ pub struct Coordinator {
     bytes: usize,
     /// The resource usage of the other coordinators on this core.
     other_load: GroupLoad,
+    /// The usage on this core that does not count against the tenant of the current request.
+    discount: GroupLoad,
 }
 
 impl Coordinator {
@@ -107,7 +109,7 @@ impl Coordinator {
             status: Status::Loading,
             clock: ExpiryClock::new(now),
             groups: BTreeMap::new(),
-            group_counts: BTreeMap::new(),
+            tenant_loads: BTreeMap::new(),
             wakes: BTreeSet::new(),
             outstanding: PendingOperations::default(),
             modified: ModifiedKeys::default(),
@@ -116,6 +118,7 @@ impl Coordinator {
             purge_retry_at: None,
             bytes: 0,
             other_load: GroupLoad::default(),
+discount: GroupLoad::default(),
         }
     }
 
@@ -147,8 +150,8 @@ impl Coordinator {
         self.modified = ModifiedKeys::default();
         self.groups.retain(|_, group| !group.is_removable());
         self.bytes = self.groups.values().map(|group| group.bytes).sum();
-        for id in self.groups.keys() {
-            *self.group_counts.entry(id.tenant).or_default() += 1;
+        for (id, group) in &self.groups {
+            self.tenant_loads.entry(id.tenant).or_default().add_group(group.bytes);
         }
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
             self.with_group(&name, now, out, |group, ctx| group.finish_loading(ctx));
@@ -183,9 +186,9 @@ impl Coordinator {
                 None => {
                     let group = Group::new(name.clone());
                     self.bytes += group.bytes;
+self.tenant_loads.entry(name.tenant).or_default().add_group(group.bytes);
                     self.groups.insert(name.clone(), group);
-                    *self.group_counts.entry(name.tenant).or_default() += 1;
-                    return self.dispatch(id, &name, request.action, now, out);
+                                        return self.dispatch(id, &name, request.action, now, out);
                 }
             };
             return self.context(now, out).reply(id, response);
@@ -289,7 +292,7 @@ impl Coordinator {
         self.status = Status::Resigned;
         self.outstanding.reject_all(Rejection::NotCoordinator, out);
         self.groups.clear();
-        self.group_counts.clear();
+        self.tenant_loads.clear();
         self.wakes.clear();
         self.bytes = 0;
     }
@@ -334,7 +337,7 @@ impl Coordinator {
 
     /// The number of groups of each tenant that has any.
     pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
-        self.group_counts.iter().map(|(id, count)| (*id, *count))
+        self.tenant_loads.iter().map(|(id, load)| (*id, load.groups))
     }
 
     /// Whether handling `request` would create a group.
@@ -362,7 +365,7 @@ impl Coordinator {
 
     /// Whether the core has reached its group limit.
     fn is_full(&self) -> bool {
-        self.other_load.groups + self.groups.len() >= self.settings.groups_max
+        (self.other_load.groups + self.groups.len()).saturating_sub(self.discount.groups) >= self.settings.groups_max
     }
 
     /// Performs the checks that do not depend on the group's state.
@@ -509,13 +512,14 @@ impl Coordinator {
         let Some(group) = self.groups.get_mut(name) else {
             return;
         };
-        let other_groups_bytes = self.bytes - group.bytes;
+        let previous_bytes = group.bytes;
+let other_groups_bytes = self.bytes - previous_bytes;
         let mut ctx = Context {
             settings: &self.settings,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
             purging_topics: &self.purging_topics,
-            other_bytes: self.other_load.bytes + other_groups_bytes,
+            other_bytes: (self.other_load.bytes + other_groups_bytes).saturating_sub(self.discount.bytes),
             now,
             out,
         };
@@ -524,6 +528,7 @@ impl Coordinator {
             group.update_next_wake(&ctx);
         }
         self.bytes = other_groups_bytes + group.bytes;
+if let Some(load) = self.tenant_loads.get_mut(&name.tenant) { load.bytes = load.bytes - previous_bytes + group.bytes; }
         if group.is_removable() {
             return self.remove_group(name);
         }
@@ -544,9 +549,8 @@ impl Coordinator {
 
     fn remove_group(&mut self, name: &GroupId) {
         if let Some(group) = self.groups.remove(name) {
-            if let Some(count @ 2..) = self.group_counts.remove(&name.tenant) {
-                self.group_counts.insert(name.tenant, count - 1);
-            }
+            if let Some(mut load) = self.tenant_loads.remove(&name.tenant) && load.groups > 1 {
+load.groups -= 1; load.bytes -= group.bytes; self.tenant_loads.insert(name.tenant, load); }
             self.bytes -= group.bytes;
             if let Some(scheduled) = group.scheduled_wake {
                 self.wakes.remove(&(scheduled, name.clone()));

@@ -94,6 +94,9 @@ impl PendingOperations {
         self.requests.len()
     }
 
+    /// The size of the in-flight appends, in bytes.
+    pub(super) fn append_bytes(&self) -> usize { self.append_bytes }
+
     /// Records the group in which a request is waiting.
     pub(super) fn park(&mut self, id: RequestId, group: &GroupId) {
         if let Some(entry) = self.requests.get_mut(&id) {

@@ -236,6 +236,17 @@ fn repeated_request_entries_do_not_multiply_the_response() {
 }
 
 #[test]
+fn group_flood_leaves_groups_for_other_tenants() {
+    let secured = two_tenants(Setup::standalone().cores(1).flag("--groups-per-core-max", 10));
+    let [mut shop, mut bank] = ["shop", "bank"].map(|user| secured.kafka(0, &secured.user(user)));
+    for group in 0..10 {
+        shop.commit(&group.to_string(), "orders", 0, 0).unwrap();
+    }
+    assert!(shop.commit("billing", "orders", 0, 0).is_err());
+    bank.commit("billing", "orders", 0, 0).unwrap();
+}
+
+#[test]
 fn write_permission_allows_neither_auto_creation_nor_unsafe_recovery() {
     let secured = two_tenants(Setup::standalone());
     let bob = secured.create_user("shop", "bob", "user");

@@ -45,3 +45,21 @@ fn groups_of_a_deleted_tenant_expire_without_the_offset_retention() {
     harness.restart();
     assert_eq!(harness.coordinator.size(), (0, 0));
 }
+
+#[test]
+fn one_group_cannot_take_the_memory_of_other_tenants() {
+    let mut harness = Harness::with_settings(Settings { initial_rebalance_delay_ms: 0, bytes_max: 64 << 10, ..Settings::default() });
+    for index in 1..1_000 {
+        harness.call("g", commit(None, partition(1, index), 1)).unwrap();
+    }
+    harness.restart();
+    assert_eq!(harness.commit("g", None, 1), Err(Rejection::Overloaded));
+    assert_eq!(harness.coordinator.foreign_load(TenantId::ZERO).bytes, 0);
+
+    harness.tenant = Some(TenantId(1));
+    let foreign = harness.coordinator.foreign_load(TenantId(1));
+    harness.coordinator.set_foreign_load(foreign);
+    let fences = harness.stable_group("g", &["a"]);
+    harness.commit("g", Some(&fences[0]), 1).unwrap();
+    assert_eq!(harness.coordinator.foreign_load(TenantId(1)), foreign);
+}
