@@ -85,9 +85,13 @@ impl Coordinators {
                 return Err(Rejection::quota_exceeded(Quota::Groups, limit, used));
             }
         }
-let foreign = self.states.values().map(|it| it.coordinator.foreign_load(request.tenant())).sum();
+        let foreign = self
+            .states
+            .values()
+            .map(|it| it.coordinator.foreign_load(request.tenant()))
+            .sum();
         self.run(partition, partitions, cx, |coordinator, effects| {
-coordinator.set_foreign_load(foreign);
+            coordinator.set_foreign_load(foreign);
             coordinator.handle(id, request, env.now, effects);
         });
         Ok(())

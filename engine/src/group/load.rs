@@ -14,7 +14,12 @@ pub struct GroupLoad {
     pub requests: usize,
 }
 
-impl GroupLoad { pub(super) fn add_group(&mut self, bytes: usize) { self.groups += 1; self.bytes += bytes; } }
+impl GroupLoad {
+    pub(super) fn add_group(&mut self, bytes: usize) {
+        self.groups += 1;
+        self.bytes += bytes;
+    }
+}
 
 impl core::iter::Sum for GroupLoad {
     fn sum<I: Iterator<Item = Self>>(loads: I) -> Self {
@@ -32,7 +37,7 @@ impl Coordinator {
         GroupLoad {
             groups: self.groups.len(),
             // Concurrent commits to different coordinators would otherwise each take the free memory.
-bytes: self.bytes + self.outstanding.append_bytes(),
+            bytes: self.bytes + self.outstanding.append_bytes(),
             requests: self.outstanding.requests_waiting(),
         }
     }
@@ -41,14 +46,20 @@ bytes: self.bytes + self.outstanding.append_bytes(),
     /// because the limits apply to the sum. Log replay ignores the limits.
     pub fn set_other_load(&mut self, other_load: GroupLoad) {
         self.other_load = other_load;
-self.discount = GroupLoad::default();
+        self.discount = GroupLoad::default();
     }
 
     /// The groups and bytes of all tenants except `tenant` in this coordinator.
     pub fn foreign_load(&self, tenant: TenantId) -> GroupLoad {
-        if !self.is_serving() { return GroupLoad::default(); }
+        if !self.is_serving() {
+            return GroupLoad::default();
+        }
         let own = self.tenant_loads.get(&tenant).copied().unwrap_or_default();
-        GroupLoad { groups: self.groups.len() - own.groups, bytes: self.bytes - own.bytes, requests: 0 }
+        GroupLoad {
+            groups: self.groups.len() - own.groups,
+            bytes: self.bytes - own.bytes,
+            requests: 0,
+        }
     }
 
     /// Sets the sum of [`Self::foreign_load`] on this core, until the next [`Self::set_other_load`].

@@ -118,7 +118,7 @@ impl Coordinator {
             purge_retry_at: None,
             bytes: 0,
             other_load: GroupLoad::default(),
-discount: GroupLoad::default(),
+            discount: GroupLoad::default(),
         }
     }
 
@@ -151,7 +151,10 @@ discount: GroupLoad::default(),
         self.groups.retain(|_, group| !group.is_removable());
         self.bytes = self.groups.values().map(|group| group.bytes).sum();
         for (id, group) in &self.groups {
-            self.tenant_loads.entry(id.tenant).or_default().add_group(group.bytes);
+            self.tenant_loads
+                .entry(id.tenant)
+                .or_default()
+                .add_group(group.bytes);
         }
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
             self.with_group(&name, now, out, |group, ctx| group.finish_loading(ctx));
@@ -186,9 +189,12 @@ discount: GroupLoad::default(),
                 None => {
                     let group = Group::new(name.clone());
                     self.bytes += group.bytes;
-self.tenant_loads.entry(name.tenant).or_default().add_group(group.bytes);
+                    self.tenant_loads
+                        .entry(name.tenant)
+                        .or_default()
+                        .add_group(group.bytes);
                     self.groups.insert(name.clone(), group);
-                                        return self.dispatch(id, &name, request.action, now, out);
+                    return self.dispatch(id, &name, request.action, now, out);
                 }
             };
             return self.context(now, out).reply(id, response);
@@ -337,7 +343,9 @@ self.tenant_loads.entry(name.tenant).or_default().add_group(group.bytes);
 
     /// The number of groups of each tenant that has any.
     pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
-        self.tenant_loads.iter().map(|(id, load)| (*id, load.groups))
+        self.tenant_loads
+            .iter()
+            .map(|(id, load)| (*id, load.groups))
     }
 
     /// Whether handling `request` would create a group.
@@ -365,7 +373,8 @@ self.tenant_loads.entry(name.tenant).or_default().add_group(group.bytes);
 
     /// Whether the core has reached its group limit.
     fn is_full(&self) -> bool {
-        (self.other_load.groups + self.groups.len()).saturating_sub(self.discount.groups) >= self.settings.groups_max
+        (self.other_load.groups + self.groups.len()).saturating_sub(self.discount.groups)
+            >= self.settings.groups_max
     }
 
     /// Performs the checks that do not depend on the group's state.
@@ -513,13 +522,14 @@ self.tenant_loads.entry(name.tenant).or_default().add_group(group.bytes);
             return;
         };
         let previous_bytes = group.bytes;
-let other_groups_bytes = self.bytes - previous_bytes;
+        let other_groups_bytes = self.bytes - previous_bytes;
         let mut ctx = Context {
             settings: &self.settings,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
             purging_topics: &self.purging_topics,
-            other_bytes: (self.other_load.bytes + other_groups_bytes).saturating_sub(self.discount.bytes),
+            other_bytes: (self.other_load.bytes + other_groups_bytes)
+                .saturating_sub(self.discount.bytes),
             now,
             out,
         };
@@ -528,7 +538,9 @@ let other_groups_bytes = self.bytes - previous_bytes;
             group.update_next_wake(&ctx);
         }
         self.bytes = other_groups_bytes + group.bytes;
-if let Some(load) = self.tenant_loads.get_mut(&name.tenant) { load.bytes = load.bytes - previous_bytes + group.bytes; }
+        if let Some(load) = self.tenant_loads.get_mut(&name.tenant) {
+            load.bytes = load.bytes - previous_bytes + group.bytes;
+        }
         if group.is_removable() {
             return self.remove_group(name);
         }
@@ -549,8 +561,13 @@ if let Some(load) = self.tenant_loads.get_mut(&name.tenant) { load.bytes = load.
 
     fn remove_group(&mut self, name: &GroupId) {
         if let Some(group) = self.groups.remove(name) {
-            if let Some(mut load) = self.tenant_loads.remove(&name.tenant) && load.groups > 1 {
-load.groups -= 1; load.bytes -= group.bytes; self.tenant_loads.insert(name.tenant, load); }
+            if let Some(mut load) = self.tenant_loads.remove(&name.tenant)
+                && load.groups > 1
+            {
+                load.groups -= 1;
+                load.bytes -= group.bytes;
+                self.tenant_loads.insert(name.tenant, load);
+            }
             self.bytes -= group.bytes;
             if let Some(scheduled) = group.scheduled_wake {
                 self.wakes.remove(&(scheduled, name.clone()));

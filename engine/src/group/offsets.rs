@@ -108,7 +108,9 @@ impl Group {
         results: Vec<(PartitionId, Result<(), Rejection>)>,
         ctx: &mut Context<'_>,
     ) {
-if self.keys_exceed_append(offsets.len(), ctx) { return ctx.reject(id, Rejection::RecordListTooLarge); }
+        if self.keys_exceed_append(offsets.len(), ctx) {
+            return ctx.reject(id, Rejection::RecordListTooLarge);
+        }
         let mut records = Vec::with_capacity(offsets.len() + 1);
         let (mut recorded, mut emptied) = (None, None);
         if self.empty_unrecorded {
@@ -170,7 +172,9 @@ if self.keys_exceed_append(offsets.len(), ctx) { return ctx.reject(id, Rejection
                 if expected == self.generation => {}
             (_, Some(_)) => return ctx.reject(id, Rejection::RebalanceInProgress),
         }
-if self.keys_exceed_append(partitions.len(), ctx) { return ctx.reject(id, Rejection::RecordListTooLarge); }
+        if self.keys_exceed_append(partitions.len(), ctx) {
+            return ctx.reject(id, Rejection::RecordListTooLarge);
+        }
         let results = partitions
             .iter()
             .map(|partition| (*partition, Ok(())))

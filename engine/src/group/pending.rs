@@ -95,7 +95,9 @@ impl PendingOperations {
     }
 
     /// The size of the in-flight appends, in bytes.
-    pub(super) fn append_bytes(&self) -> usize { self.append_bytes }
+    pub(super) fn append_bytes(&self) -> usize {
+        self.append_bytes
+    }
 
     /// Records the group in which a request is waiting.
     pub(super) fn park(&mut self, id: RequestId, group: &GroupId) {

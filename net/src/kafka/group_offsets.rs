@@ -15,8 +15,8 @@ use corelog_wire::{
     OffsetFetchResponseTopics, Uuid, WireString,
 };
 
-use super::{TopicKey, unique_by};
 use super::groups::{group_error_code, member_fence, result_code};
+use super::{TopicKey, unique_by};
 
 /// First version of both requests that identifies topics by id.
 const TOPIC_IDS_MIN_VERSION: i16 = 10;
@@ -194,7 +194,9 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
             .map(|topics| topics.iter().map(topic).collect()),
         uses_topic_ids,
     };
-    unique_by(&request.groups, |it| it.group_id.clone()).map(group).collect()
+    unique_by(&request.groups, |it| it.group_id.clone())
+        .map(group)
+        .collect()
 }
 
 impl OffsetFetchPlan {
@@ -211,8 +213,8 @@ impl OffsetFetchPlan {
             )
         });
         // The coordinator copies the metadata string for each entry.
-let mut seen = BTreeSet::new();
-Some(known.flatten().filter(|id| seen.insert(*id)).collect())
+        let mut seen = BTreeSet::new();
+        Some(known.flatten().filter(|id| seen.insert(*id)).collect())
     }
 
     /// Builds the result for this group in the format of version 8 and later.
@@ -253,7 +255,7 @@ fn requested_offsets(
     let mut seen: BTreeMap<TopicKey, BTreeSet<i32>> = BTreeMap::new();
     let topic = |(key, mut indexes): (TopicKey, Vec<i32>)| {
         let seen = seen.entry(key.clone()).or_default();
-indexes.retain(|index| seen.insert(*index));
+        indexes.retain(|index| seen.insert(*index));
         let found = catalog.topic(&key);
         let partition = |index: i32| {
             let id = found.and_then(|topic| resolve_partition(topic, index)).ok();

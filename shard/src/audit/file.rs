@@ -25,7 +25,8 @@ impl RotatingFile {
     }
 
     /// Appends and syncs complete lines. The file is opened each time, so other programs may move it.
-    pub fn append(&self, lines: &str) -> io::Result<()> {
+    /// Returns whether the lines started a new file.
+    pub fn append(&self, lines: &str) -> io::Result<bool> {
         let path = self.path(0);
         match fs::metadata(&path) {
             Ok(current) if current.len() + lines.len() as u64 > self.bytes_max => self.rotate()?,
@@ -39,7 +40,8 @@ impl RotatingFile {
             .mode(0o640)
             .open(path)?;
         let mut last = [b'\n'];
-        match file.metadata()?.len().checked_sub(1) {
+        let length = file.metadata()?.len();
+        match length.checked_sub(1) {
             Some(position) => file.read_exact_at(&mut last, position)?,
             None => File::open(&self.directory)?.sync_all()?,
         }
@@ -48,7 +50,8 @@ impl RotatingFile {
             file.write_all(b"\n")?;
         }
         file.write_all(lines.as_bytes())?;
-        file.sync_data()
+        file.sync_data()?;
+        Ok(length == 0)
     }
 
     fn rotate(&self) -> io::Result<()> {

@@ -6,9 +6,12 @@
 //! 2. Administrative actions have their own queue, thread and files, so denials cannot displace them.
 //! 3. Every value is truncated and escaped, so a client can neither forge an entry nor make one
 //!    arbitrarily large.
+//! 4. One tenant cannot rotate the log of actions: its entries above [`TENANT_BYTES_MAX`] per file are
+//!    written to an overflow log. Operators are exempt, and half of the queue is reserved for them.
 
 mod file;
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
 use std::io;
 use std::path::Path;
@@ -17,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use corelog_engine::ids::BrokerId;
+use corelog_engine::ids::{BrokerId, TenantId};
 use corelog_engine::tenant::{Action, Principal};
 use corelog_runtime::channel::{Receiver, Sender, bounded};
 use corelog_runtime::clock;
@@ -26,6 +29,9 @@ use self::file::RotatingFile;
 
 /// Size at which a file is rotated, in bytes.
 const FILE_BYTES_MAX: u64 = 8 << 20;
+
+/// The share of one tenant in a file of actions, in bytes.
+const TENANT_BYTES_MAX: u64 = FILE_BYTES_MAX / 8;
 
 /// The name and the limits of one of the two logs.
 #[derive(Debug)]
@@ -53,7 +59,8 @@ const DENIED: Kind = Kind {
 
 #[derive(Debug)]
 enum Message {
-    Entry(String),
+    /// A line, and the tenant whose share it counts against.
+    Entry(String, Option<TenantId>),
     Stop,
 }
 
@@ -81,12 +88,13 @@ impl Queue {
         )
     }
 
-    fn push(&self, event: &str, fields: &[(&str, &dyn Display)]) {
+    fn push(&self, tenant: Option<TenantId>, event: &str, fields: &[(&str, &dyn Display)]) {
+        let queued_max = self.kind.queued_entries_max / if tenant.is_some() { 2 } else { 1 };
         // The first check avoids formatting entries during a flood.
-        if self.sender.len() >= self.kind.queued_entries_max
+        if self.sender.len() >= queued_max
             || self
                 .sender
-                .try_send(Message::Entry(self.format(event, fields)))
+                .try_send(Message::Entry(self.format(event, fields), tenant))
                 .is_err()
         {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -111,28 +119,48 @@ impl Queue {
         line + "}\n"
     }
 
+    /// Returns whether the lines started a new file.
+    fn write(&self, file: &RotatingFile, lines: &[String]) -> bool {
+        if lines.is_empty() {
+            return false;
+        }
+        file.append(&lines.concat()).unwrap_or_else(|error| {
+            let (log, entries) = (self.kind.name, lines.len() as u64);
+            self.dropped.fetch_add(entries, Ordering::Relaxed);
+            tracing::warn!(log, entries, %error, "failed to write to the audit log");
+            false
+        })
+    }
+
     /// Writes entries in batches until the log is stopped.
-    fn drain(&self, receiver: &Receiver<Message>, file: &RotatingFile) {
+    fn drain(&self, receiver: &Receiver<Message>, directory: &Path) {
+        let [file, overflow] = [self.kind.name, "overflow"]
+            .map(|name| RotatingFile::new(directory, name, FILE_BYTES_MAX));
+        let mut shares: BTreeMap<TenantId, u64> = BTreeMap::new();
         while let Ok(first) = receiver.recv_blocking() {
             let queued = std::iter::from_fn(|| receiver.try_recv().ok().flatten());
-            let (mut lines, mut is_stopping) = (Vec::new(), false);
+            let (mut lines, mut excess, mut is_stopping) = (Vec::new(), Vec::new(), false);
             for message in [first]
                 .into_iter()
                 .chain(queued)
                 .take(self.kind.queued_entries_max)
             {
                 match message {
-                    Message::Entry(line) => lines.push(line),
+                    Message::Entry(line, None) => lines.push(line),
+                    Message::Entry(line, Some(tenant)) => match shares.entry(tenant).or_default() {
+                        used if *used < TENANT_BYTES_MAX => {
+                            *used += line.len() as u64;
+                            lines.push(line);
+                        }
+                        _ => excess.push(line),
+                    },
                     Message::Stop => is_stopping = true,
                 }
             }
-            if !lines.is_empty()
-                && let Err(error) = file.append(&lines.concat())
-            {
-                let (log, entries) = (self.kind.name, lines.len() as u64);
-                self.dropped.fetch_add(entries, Ordering::Relaxed);
-                tracing::warn!(log, entries, %error, "failed to write to the audit log");
+            if self.write(&file, &lines) {
+                shares.clear();
             }
+            self.write(&overflow, &excess);
             if is_stopping {
                 return;
             }
@@ -185,12 +213,9 @@ impl AuditLog {
         let mut writers = AuditWriters(Vec::new());
         let mut start = |kind: &'static Kind| {
             let (queue, receiver) = Queue::new(kind, broker);
-            let (writer, file) = (
-                queue.clone(),
-                RotatingFile::new(directory, kind.name, FILE_BYTES_MAX),
-            );
+            let (writer, directory) = (queue.clone(), directory.to_owned());
             let thread = thread::Builder::new().name(format!("audit-{}", kind.name));
-            let thread = thread.spawn(move || writer.drain(&receiver, &file))?;
+            let thread = thread.spawn(move || writer.drain(&receiver, &directory))?;
             writers.0.push((queue.sender.clone(), thread));
             io::Result::Ok(queue)
         };
@@ -202,11 +227,13 @@ impl AuditLog {
     pub fn action(
         &self,
         principal: &Principal,
+        is_operator: bool,
         operation: &str,
         resource: &dyn Display,
         outcome: &str,
     ) {
         self.admin.push(
+            (!is_operator).then_some(principal.tenant_id),
             "action",
             &[
                 ("user", &principal.name),
@@ -222,6 +249,7 @@ impl AuditLog {
     /// Records a change that the broker made because of its configuration.
     pub fn broker_action(&self, operation: &str, resource: &dyn Display) {
         self.admin.push(
+            None,
             "action",
             &[
                 ("operation", &operation),
@@ -235,6 +263,7 @@ impl AuditLog {
     pub fn denial(&self, principal: &Principal, action: Action<'_>) {
         let (operation, resource_type, resource) = action.describe();
         self.denied.push(
+            None,
             "denial",
             &[
                 ("user", &principal.name),
@@ -256,6 +285,7 @@ impl AuditLog {
         reason: impl Display,
     ) {
         self.denied.push(
+            None,
             "authentication_failure",
             &[
                 ("user", &user),
@@ -300,7 +330,7 @@ mod tests {
         for _ in 0..DENIED.queued_entries_max + 50_000 {
             log.denial(&principal, Action::AlterCluster);
         }
-        log.action(&principal, "delete_topic", &"orders", "success");
+        log.action(&principal, true, "delete_topic", &"orders", "success");
         assert_eq!(log.dropped(), [("admin", 0), ("denied", 50_000)]);
         assert_eq!(actions.len(), 1);
     }
@@ -310,6 +340,7 @@ mod tests {
         let (log, writers) = AuditLog::start(Path::new("/dev/null/audit"), BrokerId(1)).unwrap();
         log.action(
             &Principal::anonymous(),
+            true,
             "delete_topic",
             &"orders",
             "success",

@@ -35,9 +35,7 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     }
     let listed_topics = request.topics.as_deref().unwrap_or_default();
     let requested: Vec<MetadataRequestTopic> =
-        unique_by(listed_topics, topic_key)
-            .cloned()
-            .collect();
+        unique_by(listed_topics, topic_key).cloned().collect();
     let auto_create = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
     let missing: Vec<WireString> = if auto_create {
         missing_topics(&call, &requested)
@@ -56,12 +54,17 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
         for name in missing {
             match create(&call, &name).await {
                 Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
-                Err(rejection) => {rejections.insert(name, rejection);}
+                Err(rejection) => {
+                    rejections.insert(name, rejection);
+                }
             }
         }
         let topic = |requested: &MetadataRequestTopic| {
-            let rejection = requested.name.as_ref().and_then(|name| rejections.get_key_value(name));
-match rejection {
+            let rejection = requested
+                .name
+                .as_ref()
+                .and_then(|name| rejections.get_key_value(name));
+            match rejection {
                 Some((name, rejection)) => {
                     cluster::metadata_topic_error(Some(name.clone()), Uuid::ZERO, *rejection)
                 }

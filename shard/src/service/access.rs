@@ -213,6 +213,7 @@ impl Service {
     ) -> AuditEntry {
         AuditEntry {
             service: self.clone(),
+            is_operator: self.is_operator(),
             operation,
             resource: resource.to_string(),
             outcome: "unknown",
@@ -232,6 +233,7 @@ impl Service {
 /// disconnecting before the response.
 pub(super) struct AuditEntry {
     service: Service,
+    is_operator: bool,
     operation: &'static str,
     resource: String,
     outcome: &'static str,
@@ -248,8 +250,12 @@ impl Drop for AuditEntry {
         let Service {
             shard, principal, ..
         } = &self.service;
-        shard
-            .audit
-            .action(principal, self.operation, &self.resource, self.outcome);
+        shard.audit.action(
+            principal,
+            self.is_operator,
+            self.operation,
+            &self.resource,
+            self.outcome,
+        );
     }
 }

@@ -6,7 +6,8 @@ use std::{fs, thread};
 use corelog_tests::wait;
 use corelog_wire::{
     DeleteTopicState, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition,
-    FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, OffsetFetchRequest, OffsetFetchRequestGroup, Uuid, WireString,
+    FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, OffsetFetchRequest,
+    OffsetFetchRequestGroup, Uuid, WireString,
 };
 use serde_json::Value::{self, Null};
 use serde_json::json;
@@ -227,23 +228,58 @@ fn producer_flood_on_many_partitions_leaves_memory_for_other_tenants() {
 fn repeated_request_entries_do_not_multiply_the_response() {
     let secured = two_tenants(Setup::standalone());
     let mut shop = secured.kafka(0, &secured.user("shop"));
-    let topics = [1, 2].map(|id| message!(MetadataRequestTopic { name: WireString::from("orders"), topic_id: Uuid([id; 16]) }));
-    let metadata = message!(MetadataRequest { topics: topics.to_vec() });
+    let topics = [1, 2].map(|id| {
+        message!(MetadataRequestTopic {
+            name: WireString::from("orders"),
+            topic_id: Uuid([id; 16])
+        })
+    });
+    let metadata = message!(MetadataRequest {
+        topics: topics.to_vec()
+    });
     assert_eq!(shop.request(&metadata, 12).unwrap().topics.len(), 1);
-    let group = message!(OffsetFetchRequestGroup { group_id: "billing" });
-    let offsets = message!(OffsetFetchRequest { groups: vec![group; 2] });
+    let group = message!(OffsetFetchRequestGroup {
+        group_id: "billing"
+    });
+    let offsets = message!(OffsetFetchRequest {
+        groups: vec![group; 2]
+    });
     assert_eq!(shop.request(&offsets, 8).unwrap().groups.len(), 1);
 }
 
 #[test]
 fn group_flood_leaves_groups_for_other_tenants() {
-    let secured = two_tenants(Setup::standalone().cores(1).flag("--groups-per-core-max", 10));
+    let secured = two_tenants(
+        Setup::standalone()
+            .cores(1)
+            .flag("--groups-per-core-max", 10),
+    );
     let [mut shop, mut bank] = ["shop", "bank"].map(|user| secured.kafka(0, &secured.user(user)));
     for group in 0..10 {
         shop.commit(&group.to_string(), "orders", 0, 0).unwrap();
     }
     assert!(shop.commit("billing", "orders", 0, 0).is_err());
     bank.commit("billing", "orders", 0, 0).unwrap();
+}
+
+#[test]
+fn action_flood_does_not_rotate_the_audit_entries_of_other_tenants() {
+    let secured = two_tenants(Setup::standalone());
+    // Each request logs about 100 KB.
+    let body = json!({ "filters": vec![json!({ "resource": "\"".repeat(500) }); 50] });
+    for _ in 0..40 {
+        secured.call("shop", "POST", "/v1/tenants/shop/acls:delete", &body);
+    }
+    secured.create_topic("bank", "later", 1);
+    assert_audited(
+        &secured,
+        &["topic bank/orders", "topic bank/later"].map(|it| json!({ "resource": it })),
+    );
+    let directory = secured.broker(0).data_directory().join("audit");
+    assert!(fs::metadata(directory.join("admin.log")).unwrap().len() < 2 << 20);
+    wait::until("the excess is written", || {
+        directory.join("overflow.log").exists()
+    });
 }
 
 #[test]

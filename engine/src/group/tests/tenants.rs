@@ -48,9 +48,15 @@ fn groups_of_a_deleted_tenant_expire_without_the_offset_retention() {
 
 #[test]
 fn one_group_cannot_take_the_memory_of_other_tenants() {
-    let mut harness = Harness::with_settings(Settings { initial_rebalance_delay_ms: 0, bytes_max: 64 << 10, ..Settings::default() });
+    let mut harness = Harness::with_settings(Settings {
+        initial_rebalance_delay_ms: 0,
+        bytes_max: 64 << 10,
+        ..Settings::default()
+    });
     for index in 1..1_000 {
-        harness.call("g", commit(None, partition(1, index), 1)).unwrap();
+        harness
+            .call("g", commit(None, partition(1, index), 1))
+            .unwrap();
     }
     harness.restart();
     assert_eq!(harness.commit("g", None, 1), Err(Rejection::Overloaded));
