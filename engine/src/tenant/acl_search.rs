@@ -72,7 +72,8 @@ impl<'a> AclSearch<'a> {
             && (acl.host == WILDCARD || acl.host == self.host)
     }
 
-    /// Visits the ACLs that match the user and the resource.
+    /// Visits the ACLs that match the user and the resource. It may repeat an ACL, and skip those of
+    /// other hosts.
     fn for_each_match(self, kind: ResourceType, name: &str, mut visit: impl FnMut(&Acl)) {
         if self.acls.len() <= SCAN_ACLS_MAX {
             return self
@@ -83,8 +84,20 @@ impl<'a> AclSearch<'a> {
         }
         let mut visit_pattern = |pattern: Pattern<'_>| {
             let acls = self.starting_at(pattern);
-            acls.take_while(|acl| acl.key().0 == pattern)
-                .for_each(&mut visit);
+            let mut acls = acls.take_while(|acl| acl.key().0 == pattern);
+            acls.by_ref().take(SCAN_ACLS_MAX).for_each(&mut visit);
+            if acls.next().is_none() {
+                return;
+            }
+            // One pattern can list thousands of hosts.
+            for host in [self.host, WILDCARD] {
+                let first: Key<'_> = (pattern, Some((host, AclOperation::All, Permission::Deny)));
+                let start: &dyn SortKey = &first;
+                self.acls
+                    .range::<dyn SortKey, _>((Bound::Included(start), Bound::Unbounded))
+                    .take_while(|acl| acl.key().0 == pattern && acl.host == host)
+                    .for_each(&mut visit);
+            }
         };
         for user in [self.user, WILDCARD] {
             visit_pattern((user, kind, PatternType::Literal, name));
@@ -171,6 +184,12 @@ impl SortKey for Pattern<'_> {
     }
 }
 
+impl SortKey for Key<'_> {
+    fn key(&self) -> Key<'_> {
+        *self
+    }
+}
+
 impl<'a> Borrow<dyn SortKey + 'a> for Acl {
     fn borrow(&self) -> &(dyn SortKey + 'a) {
         self
@@ -218,6 +237,36 @@ mod tests {
                 permission: Permission::Allow,
             },
         )
+    }
+
+    #[test]
+    fn search_skips_other_hosts() {
+        let acl = |host: &str, permission| Acl {
+            user: "a".into(),
+            resource_type: ResourceType::Topic,
+            pattern_type: PatternType::Literal,
+            resource: "t".into(),
+            host: host.into(),
+            operation: AclOperation::All,
+            permission,
+        };
+        let hosts = (0..1_000).map(|host| alloc::format!("::{host}"));
+        let mut acls: BTreeSet<Acl> = hosts.map(|host| acl(&host, Permission::Allow)).collect();
+        acls.insert(acl("::900", Permission::Deny));
+        for (host, is_allowed) in [("::800", true), ("::900", false), ("::5000", false)] {
+            let search = AclSearch {
+                acls: &acls,
+                user: "a",
+                host,
+            };
+            assert_eq!(
+                search.allows(AclOperation::Read, ResourceType::Topic, "t"),
+                is_allowed
+            );
+            let mut visits = 0;
+            search.for_each_match(ResourceType::Topic, "t", |_| visits += 1);
+            assert!(visits <= SCAN_ACLS_MAX + 2);
+        }
     }
 
     proptest! {
