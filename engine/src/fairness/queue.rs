@@ -12,6 +12,7 @@
 //! 2. The items of one tenant are dequeued in order.
 //! 3. The round advances only if no tenant with queued items has credit, and credit grows only with
 //!    the round. No tenant starves, provided that every dequeued item is charged.
+//! 4. Charges for work that was not queued defer a tenant's next item at most once.
 
 use alloc::collections::{BTreeMap, BinaryHeap, VecDeque};
 use core::cmp::Reverse;
@@ -47,8 +48,8 @@ pub struct FairQueue<T> {
     accounts: BTreeMap<TenantId, Account<T>>,
     /// Tenants that may have credit, in round-robin order.
     active: VecDeque<TenantId>,
-    /// Tenants without credit, by a lower bound of `balanced_at`.
-    indebted: BinaryHeap<Reverse<(i128, TenantId)>>,
+    /// Tenants without credit, by a lower bound of `balanced_at`, and whether they were deferred.
+    indebted: BinaryHeap<Reverse<(i128, TenantId, bool)>>,
     round: i128,
     credit_max: u64,
     len: usize,
@@ -101,7 +102,7 @@ impl<T> FairQueue<T> {
             if balanced_at < self.round {
                 return Some(self.take(tenant));
             }
-            self.indebted.push(Reverse((balanced_at, tenant)));
+            self.indebted.push(Reverse((balanced_at, tenant, false)));
         }
     }
 
@@ -111,13 +112,13 @@ impl<T> FairQueue<T> {
             return Some(item);
         }
         loop {
-            let Reverse((bound, tenant)) = self.indebted.pop()?;
+            let Reverse((bound, tenant, was_deferred)) = self.indebted.pop()?;
             let balanced_at = self.account(tenant).balanced_at;
-            if balanced_at == bound {
-                self.round = self.round.max(balanced_at);
+            if balanced_at == bound || was_deferred {
+                self.round = self.round.max(bound);
                 return Some(self.take(tenant));
             }
-            self.indebted.push(Reverse((balanced_at, tenant)));
+            self.indebted.push(Reverse((balanced_at, tenant, true)));
         }
     }
 

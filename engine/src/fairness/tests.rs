@@ -69,6 +69,22 @@ fn unqueued_work_delays_a_tenant_by_a_bounded_amount() {
 }
 
 #[test]
+fn continuous_unqueued_work_does_not_starve_a_tenant() {
+    let (mut queue, follower, busy) = (FairQueue::new(10), share(0, 1), share(1, 1));
+    for share in [follower, busy] {
+        queue.push_back(share.tenant, (share, 10));
+    }
+    let mut step = |_| {
+        queue.charge(follower, 20);
+        serve(&mut queue, 1)[0]
+    };
+    for _ in 0..10 {
+        let served: u64 = (0..50).map(&mut step).sum();
+        assert!((10..=100).contains(&served), "{served}");
+    }
+}
+
+#[test]
 fn items_keep_their_order_when_idle_accounts_are_dropped() {
     let (mut queue, tenant) = (FairQueue::default(), TenantId(0));
     queue.push_back(tenant, 2);
