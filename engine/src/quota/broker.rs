@@ -255,7 +255,8 @@ impl BrokerQuotas {
     }
 
     /// After a leader change, the reports of the old and the new leader may both include a partition.
-    /// Stored bytes do not grow in that case, because publishes would be rejected below the quota.
+    /// Stored bytes then grow only by the ingress of one tick, because publishes would be rejected below
+    /// the quota. They must still grow, because a tenant can cause the same mismatch by deleting topics.
     fn discount_leader_changes(&mut self, image: &Image, cluster: &mut UsageTable) {
         let previous = core::mem::take(&mut self.stored);
         for (id, quota, usage) in cluster.iter() {
@@ -266,7 +267,9 @@ impl BrokerQuotas {
                 let reported = cluster.get(id, Quota::Partitions).used;
                 let has_duplicates = reported > image.tenant_partition_count(&tenant.name);
                 let ceiling = previous.get(&id).filter(|_| has_duplicates);
-                let stored = ceiling.map_or(usage.used, |it| usage.used.min(*it));
+                let growth = cluster.get(id, Quota::IngressBytesPerS).used / 2;
+                let stored =
+                    ceiling.map_or(usage.used, |it| usage.used.min(it.saturating_add(growth)));
                 self.stored.insert(id, stored);
             }
         }
