@@ -21,6 +21,7 @@ use crate::error::ControlError;
 use crate::handshake::{Caller, ConnectionKind};
 use crate::incarnations::Incarnations;
 use crate::join::{self, JoiningMember, PeerOptions};
+use crate::log_size;
 use crate::log_storage::LogStorage;
 use crate::members::{Candidate, Members};
 use crate::network::Network;
@@ -57,6 +58,9 @@ pub struct ControlOptions {
     pub broker: BrokerId,
     /// The number of entries after which a snapshot is taken and the log before it is purged.
     pub snapshot_entries: u64,
+    /// The bytes of records after which a snapshot is taken. The log holds about twice as much at most,
+    /// regardless of `retained_entries`.
+    pub snapshot_bytes: u64,
     /// Entries that a member of a cluster keeps before its snapshot.
     pub retained_entries: u64,
     /// Receives the counts of faults.
@@ -78,6 +82,7 @@ impl ControlOptions {
             directory: directory.into(),
             broker,
             snapshot_entries: 5_000,
+            snapshot_bytes: 128 << 20,
             retained_entries: RETAINED_ENTRIES,
             counters: Arc::default(),
             pending_proposals_max: 16_384,
@@ -235,6 +240,11 @@ impl Control {
         let (proposals, proposal_rx) = mpsc::channel(options.pending_proposals_max);
         let proposer = Proposer::new(raft.clone(), network.clone(), shared.clone(), proposal_rx);
         tasks.push(tokio::spawn(proposer.run()));
+        tasks.push(tokio::spawn(log_size::run(
+            raft.clone(),
+            shared.clone(),
+            options.snapshot_bytes,
+        )));
         let (leader_tx, leader) = watch::channel(None);
         tasks.push(tokio::spawn(join::watch_leader(raft.clone(), leader_tx)));
         Ok(Self {

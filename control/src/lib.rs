@@ -39,6 +39,7 @@ mod quorum;
 mod server;
 mod sockets;
 mod state_machine;
+mod log_size;
 mod store;
 mod stream;
 pub mod transport;

@@ -53,6 +53,7 @@ pub(crate) struct Shared {
 
 struct State {
     image: Image,
+    applied_bytes: u64,
     last_applied: Option<LogId>,
     membership: Membership,
     subscribers: Vec<mpsc::Sender<AppliedRecord>>,
@@ -68,6 +69,7 @@ impl Shared {
         Self {
             state: Arc::new(Mutex::new(State {
                 image,
+                applied_bytes: 0,
                 last_applied,
                 membership,
                 subscribers: Vec::new(),
@@ -100,6 +102,11 @@ impl Shared {
         let state = self.lock();
         let index = state.last_applied.map_or(0, |log_id| log_id.index);
         (state.image.clone(), AppliedIndex(index))
+    }
+
+    /// The encoded size of the records applied since startup.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.lock().applied_bytes
     }
 
     pub(crate) fn applied(&self) -> watch::Receiver<AppliedIndex> {
@@ -136,6 +143,7 @@ impl Shared {
             }
             EntryPayload::Normal(proposal) => {
                 let decoded = decode(&proposal)?;
+                state.applied_bytes += proposal.records.len() as u64;
                 for (record, position) in decoded.into_iter().zip(0..) {
                     if let Err(error) = state.image.apply(&record) {
                         outcome.rejected.push((position, error.to_string()));

@@ -247,10 +247,19 @@ fn concurrent_proposals_are_batched() {
 
 #[test]
 fn snapshot_purges_the_log_and_is_loaded_on_restart() {
+    check_snapshots(|options| options.snapshot_entries = 10);
+}
+
+#[test]
+fn log_size_triggers_a_snapshot() {
+    check_snapshots(|options| options.snapshot_bytes = 256);
+}
+
+fn check_snapshots(configure: fn(&mut ControlOptions)) {
     let directory = Directory::new();
     let options = || {
         let mut options = ControlOptions::new(directory.path(), BROKER);
-        options.snapshot_entries = 10;
+        configure(&mut options);
         options
     };
     let mut before = on_support_thread(async {
