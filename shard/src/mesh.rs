@@ -186,6 +186,8 @@ pub enum ToSupport {
     DescribeQuorum(Reply<Result<QuorumDescription, DetailedRejection>>),
     /// Changes the registry. Replied to once every core has applied the change.
     ChangeRegistry(RegistryRequest, Reply<RegistryResult>),
+    /// Replied to when a user with this tenant and role may change a topic or bump a producer epoch.
+    PaceChange((TenantId, Role), Reply<Result<(), DetailedRejection>>),
     /// Creates a topic. Replied to once every core has applied the change.
     CreateTopic(TopicRequest, Reply<TopicResult>),
     /// Alters a topic. Replied to once every core has applied the change.

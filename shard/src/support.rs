@@ -318,6 +318,7 @@ struct Support {
     options: SupportOptions,
     cores: CoreSenders,
     registry_queues: registry::ChangeQueues,
+    paced_queues: registry::ChangeQueues,
     distributed: watch::Receiver<AppliedIndex>,
     level: watch::Receiver<DiskLevel>,
     quotas: QuotaDriver,
@@ -348,6 +349,7 @@ async fn run(
         options,
         cores,
         registry_queues: registry::ChangeQueues::default(),
+        paced_queues: registry::ChangeQueues::default(),
         distributed,
         level,
         quotas,
@@ -434,6 +436,7 @@ impl Support {
                 let _ = reply.send(self.control.describe_quorum().await.map_err(to_rejection));
             }
             ToSupport::ChangeRegistry(request, reply) => self.change_registry(request, reply).await,
+            ToSupport::PaceChange(queue, reply) => self.pace_change(queue, reply).await,
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
             }

@@ -179,6 +179,8 @@ impl Service {
         self.authorize(Action::InitProducer)?;
         if previous.is_none() {
             self.meter.charge_producer_id().await?;
+        } else {
+            self.pace_metadata_change().await?;
         }
         let message = |reply| ToSupport::InitProducer(self.principal.tenant_id, previous, reply);
         let producer = self.shard.call_support(message).await?;

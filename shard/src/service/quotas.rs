@@ -1,10 +1,13 @@
 //! The quotas of the principal's tenant.
 
 use corelog_engine::ids::TenantId;
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::quota::TenantUsage;
-use corelog_engine::tenant::Quota;
+use corelog_engine::tenant::{Quota, Role};
 
 use super::Service;
+use crate::counters::AdmissionRejection;
+use crate::mesh::ToSupport;
 use crate::quotas::{Meter, RequestKind};
 
 impl Service {
@@ -19,6 +22,20 @@ impl Service {
             RequestKind::Other if self.is_operator() => RequestKind::Exempt,
             kind => kind,
         }
+    }
+
+    /// Limits the rate at which a tenant appends to the metadata log, which all tenants share.
+    pub(super) async fn pace_metadata_change(&self) -> Result<(), DetailedRejection> {
+        let role = self.role()?;
+        if role == Role::Operator {
+            return Ok(());
+        }
+        let message = |reply| ToSupport::PaceChange((self.principal.tenant_id, role), reply);
+        self.shard.call_support(message).await.inspect_err(|_| {
+            self.shard
+                .counters
+                .record_rejection(AdmissionRejection::MetadataQueueFull);
+        })
     }
 
     /// A tenant's usage across the cluster. The caller authorizes the request.

@@ -25,6 +25,7 @@ impl Service {
         let validate_only = request.validate_only;
         let creation = async {
             self.admit(RequestClass::Creation)?;
+            self.pace_metadata_change().await?;
             let message = |reply| ToSupport::CreateTopic(request, reply);
             self.shard.call_support(message).await.inspect_err(|error| {
                 self.meter.count(error.rejection);
@@ -61,6 +62,7 @@ impl Service {
             if adds_partitions {
                 self.admit(RequestClass::Creation)?;
             }
+            self.pace_metadata_change().await?;
             let message = |reply| ToSupport::AlterTopic(change, reply);
             self.shard.call_support(message).await.inspect_err(|error| {
                 self.meter.count(error.rejection);
@@ -83,6 +85,7 @@ impl Service {
         expected: Option<TopicTag>,
     ) -> Result<(), DetailedRejection> {
         self.authorize_topic(TopicAccess::Delete, topic)?;
+        self.pace_metadata_change().await?;
         let message = |reply| ToSupport::DeleteTopic(topic, expected, reply);
         let resource = format!("topic {}", self.audit_name(topic));
         self.audited("delete_topic", resource, self.shard.call_support(message))

@@ -1,10 +1,11 @@
-//! Commits changes to tenants, users and ACLs.
+//! Commits changes to tenants, users and ACLs, and paces the other metadata changes of tenants.
 //!
 //! Invariants:
 //! 1. A change is planned on an image that includes all changes acknowledged by any broker before
 //!    the request. Otherwise, deleting a new ACL through another broker could have no effect.
 //! 2. Each tenant has one bounded, paced queue per role. A tenant therefore cannot flood the metadata
 //!    log, and its users cannot delay their own revocation. Operators bypass the queues.
+//! 3. Topic changes and producer epoch bumps have separate queues, so they cannot delay a revocation.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -25,6 +26,9 @@ use crate::mesh::{RegistryRequest, RegistryResult};
 /// Maximum changes in one queue.
 const QUEUED_CHANGES_MAX: usize = 32;
 
+/// Maximum topic changes and epoch bumps in one queue. Many clients may request them at once.
+const PACED_CHANGES_MAX: usize = 256;
+
 /// The pause between two changes of a queue.
 const PAUSE_PER_CHANGE: Duration = Duration::from_millis(10);
 
@@ -40,13 +44,13 @@ pub(super) struct ChangeQueues(Mutex<BTreeMap<(TenantId, Role), Queue>>);
 
 impl ChangeQueues {
     /// Waits for the earlier changes of a queue. `None` if the queue is full or the wait times out.
-    async fn enter(&self, key: (TenantId, Role)) -> Option<OwnedMutexGuard<()>> {
+    async fn enter(&self, key: (TenantId, Role), length_max: usize) -> Option<OwnedMutexGuard<()>> {
         let mut queues = self.0.lock().await;
         queues.retain(|_, queue| queue.strong_count() > 0);
         let queue = queues.get(&key).and_then(Weak::upgrade).unwrap_or_default();
         queues.insert(key, Arc::downgrade(&queue));
         drop(queues);
-        if Arc::strong_count(&queue) > QUEUED_CHANGES_MAX {
+        if Arc::strong_count(&queue) > length_max {
             return None;
         }
         timeout(PROPOSAL_TIMEOUT, queue.lock_owned()).await.ok()
@@ -54,6 +58,22 @@ impl ChangeQueues {
 }
 
 impl Support {
+    /// Replies when the next topic change or epoch bump of a queue may start.
+    pub(super) async fn pace_change(
+        &self,
+        key: (TenantId, Role),
+        reply: Reply<Result<(), DetailedRejection>>,
+    ) {
+        let Some(_guard) = self.paced_queues.enter(key, PACED_CHANGES_MAX).await else {
+            let detail =
+                "the tenant has too many pending changes to topics and producers; retry later";
+            return drop(reply.send(Err(DetailedRejection::new(Rejection::Overloaded, detail))));
+        };
+        if reply.send(Ok(())).is_ok() {
+            sleep(PAUSE_PER_CHANGE).await;
+        }
+    }
+
     pub(super) async fn change_registry(
         &self,
         request: RegistryRequest,
@@ -61,7 +81,7 @@ impl Support {
     ) {
         let mut guard = None;
         if let Some(key) = request.queue {
-            guard = self.registry_queues.enter(key).await;
+            guard = self.registry_queues.enter(key, QUEUED_CHANGES_MAX).await;
             if guard.is_none() {
                 let detail =
                     "the tenant has too many pending changes to users and ACLs; retry later";
@@ -115,18 +135,31 @@ mod tests {
     #[tokio::test]
     async fn full_queue_rejects_only_its_own_tenant_and_role() {
         let (queues, flooded) = (ChangeQueues::default(), (TenantId(1), Role::User));
-        let first = queues.enter(flooded).await;
+        let first = queues.enter(flooded, QUEUED_CHANGES_MAX).await;
         let mut waiting = Vec::new();
         for _ in 1..QUEUED_CHANGES_MAX {
-            let mut entering = Box::pin(queues.enter(flooded));
+            let mut entering = Box::pin(queues.enter(flooded, QUEUED_CHANGES_MAX));
             assert!(poll_once(&mut entering).await.is_none());
             waiting.push(entering);
         }
-        assert!(matches!(poll_once(queues.enter(flooded)).await, Some(None)));
-        assert!(queues.enter((TenantId(1), Role::Admin)).await.is_some());
-        assert!(queues.enter((TenantId(2), Role::User)).await.is_some());
+        assert!(matches!(
+            poll_once(queues.enter(flooded, QUEUED_CHANGES_MAX)).await,
+            Some(None)
+        ));
+        assert!(
+            queues
+                .enter((TenantId(1), Role::Admin), QUEUED_CHANGES_MAX)
+                .await
+                .is_some()
+        );
+        assert!(
+            queues
+                .enter((TenantId(2), Role::User), QUEUED_CHANGES_MAX)
+                .await
+                .is_some()
+        );
         drop((first, waiting));
-        assert!(queues.enter(flooded).await.is_some());
+        assert!(queues.enter(flooded, QUEUED_CHANGES_MAX).await.is_some());
         assert_eq!(queues.0.lock().await.len(), 1);
     }
 }

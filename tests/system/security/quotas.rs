@@ -9,8 +9,8 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::access::Access;
 use corelog_tests::{http, kafka, wait};
 use corelog_wire::{
-    ErrorCode, FetchPartition, FetchRequest, FetchTopic, HeartbeatRequest, MetadataRequest,
-    PartitionProduceData, ProduceRequest, TopicProduceData,
+    CreatableTopic, CreateTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
+    HeartbeatRequest, MetadataRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use serde_json::{Value, json};
 
@@ -152,6 +152,7 @@ fn rates_hold_on_one_broker() {
         oversized_batch_passes_without_expiring_a_group_session,
         fetches_are_clamped_and_throttled,
         producer_ids_are_throttled,
+        topic_changes_are_paced,
         pipelined_requests_wait_for_the_in_flight_quota,
         cpu_time_is_throttled_except_for_heartbeats,
     ];
@@ -311,6 +312,28 @@ fn producer_ids_are_throttled(secured: &Secured) {
         Some(http.request("POST", "/v1/producers", b"{}").unwrap()).filter(|it| it.status >= 300)
     });
     assert_names_quota(&rejected, 429, "producer_ids_per_s", 2);
+}
+
+fn topic_changes_are_paced(secured: &Secured) {
+    let tenant = Tenant::new(secured, "topics", json!({}));
+    let topic = |number| CreatableTopic {
+        name: format!("topic-{number}").as_str().into(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..CreatableTopic::default()
+    };
+    let request = CreateTopicsRequest {
+        topics: (0..100).map(topic).collect(),
+        validate_only: true,
+        ..CreateTopicsRequest::default()
+    };
+    let connections = (0..6).map(|_| tenant.kafka(0)).collect();
+    assert_limited(600, 100, || {
+        in_parallel(connections, |mut kafka| {
+            let results = kafka.request(&request, 5).unwrap().topics;
+            assert!(results.iter().all(|it| it.error_code == ErrorCode::NONE));
+        })
+    });
 }
 
 fn cpu_time_is_throttled_except_for_heartbeats(secured: &Secured) {
