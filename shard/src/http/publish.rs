@@ -12,6 +12,7 @@ use corelog_net::http::{
 use hyper::header::CONTENT_TYPE;
 
 use super::context::{RequestContext, next_request_number, offload_if_large};
+use super::throttle;
 use crate::randomness::random_id;
 
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
@@ -40,7 +41,9 @@ pub(super) async fn publish(
     context
         .service
         .publish_rules(topic, context.shard.now().wall)?;
-    let body = context.read_body(MEMORY_FACTOR).await?;
+    let is_chunked = context.content_length().is_none();
+let body = context.read_body(MEMORY_FACTOR).await?;
+if is_chunked { throttle::admit_chunked(&context.service, body.len()).await?; }
     let (service, now) = (&context.service, context.shard.now());
     let (topic, partitions, rules) = service.publish_rules(topic, now.wall)?;
     let partitions = NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?;

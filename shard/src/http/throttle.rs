@@ -20,12 +20,8 @@ pub(super) async fn admit<'a>(
     route: &Route,
     context: &mut RequestContext,
 ) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
-    let content_length = context
-        .body
-        .as_ref()
-        .and_then(|(_, limits)| limits.content_length);
     let kind = service.quota_kind(match route {
-        Route::Publish { .. } => RequestKind::Publish(content_length.unwrap_or(0)),
+        Route::Publish { .. } => RequestKind::Publish(context.content_length().unwrap_or(0)),
         Route::Fetch { .. } | Route::ReadMessage { .. } => RequestKind::Fetch,
         Route::InitProducer => RequestKind::InitProducer,
         Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => {
@@ -51,4 +47,11 @@ pub(super) async fn admit<'a>(
     let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
     let admitted = meter.admit_request(kind, Overflow::Reject, deadline).await;
     admitted.map_err(|rejection| meter.count(rejection))
+}
+
+/// Admits a publish without `Content-Length` once its size is known.
+pub(super) async fn admit_chunked(service: &Service, bytes: usize) -> Result<(), Rejection> {
+let (meter, deadline) = (service.meter(), clock::monotonic().plus_ms(DELAY_MS_MAX));
+let paid = meter.prepay_publish(bytes as u64, deadline).await;
+paid.map_err(|rejection| meter.count(rejection))
 }

@@ -22,7 +22,8 @@ use crate::shard::Shard;
 /// The assumed size of a record until the tenant has published a batch, in bytes.
 const ASSUMED_RECORD_BYTES: u64 = 16;
 
-/// That assumption reserves at most this many milliseconds of the message rate.
+/// An estimate reserves at most this many milliseconds of the message rate, or the records of the last
+/// batch. A large record that follows small ones would otherwise throttle a tenant below its quota.
 const ASSUMED_RECORDS_MS_MAX: u64 = 500;
 
 /// A fetch response holds at most this many milliseconds of the egress rate, or one batch.
@@ -144,15 +145,7 @@ impl Meter {
         self.prepay(Rate::Cpu, |_| 1, deadline).await?;
         if let RequestKind::Publish(bytes) = kind {
             self.admit_storage()?;
-            let records = |limit: RateLimit| match self.account.last_batch.get() {
-                Some((records, batch_bytes)) => bytes.saturating_mul(records) / batch_bytes.max(1),
-                None => (bytes / ASSUMED_RECORD_BYTES).min(limit.tokens_in(ASSUMED_RECORDS_MS_MAX)),
-            };
-            self.prepay(Rate::IngressBytes, |_| bytes, deadline).await?;
-            self.prepay(Rate::IngressMessages, records, deadline)
-                .await?;
-            // Other requests may have reached the limit during the wait.
-            self.admit_storage()?;
+self.prepay_publish(bytes, deadline).await?;
         }
         let account = &self.account;
         account
@@ -160,6 +153,18 @@ impl Meter {
             .await?;
         Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
     }
+
+/// Pays for a publish of `bytes`. A request whose size was unknown at admission calls this once its
+/// body has arrived. The error is not [counted](Self::count).
+pub async fn prepay_publish(&self, bytes: u64, deadline: Monotonic) -> Result<(), Rejection> {
+let records = |limit: RateLimit| {
+let (records, batch_bytes) = self.account.last_batch.get().unwrap_or((1, ASSUMED_RECORD_BYTES));
+let estimate = bytes.saturating_mul(records) / batch_bytes.max(1);
+estimate.min(records.max(limit.tokens_in(ASSUMED_RECORDS_MS_MAX)))
+};
+self.prepay(Rate::IngressBytes, |_| bytes, deadline).await?;
+self.prepay(Rate::IngressMessages, records, deadline).await
+}
 
     /// How long the client should pause after a request of this kind, in milliseconds.
     pub fn throttle_time_ms(&self, kind: RequestKind) -> u64 {
@@ -257,7 +262,7 @@ impl Meter {
     }
 
     /// Checks the quota of stored bytes and the disk pressure.
-    fn admit_storage(&self) -> Result<(), Rejection> {
+    pub fn admit_storage(&self) -> Result<(), Rejection> {
         let (view, account) = (self.shard.quotas.view.borrow(), &self.account);
         let rejection = account.read(&self.shard, |tenant| {
             view.admit_publish(tenant, account.recent_bytes.get()).err()
