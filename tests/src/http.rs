@@ -119,30 +119,36 @@ impl Connection {
             self.authorization,
             body.len()
         );
-self.exchange(method, &[head.as_bytes(), body].concat())
-}
+        self.exchange(method, &[head.as_bytes(), body].concat())
+    }
 
-/// Sends the head of a chunked POST. The response has status 100 if the broker awaits the body.
-///
-/// # Errors
-/// See [`Connection::request`].
-pub fn start_upload(&mut self, path: &str) -> io::Result<Response> {
-let head = format!("POST {path} HTTP/1.1\r\nhost: {}\r\n{}content-type: application/octet-stream\r\n\
-             transfer-encoding: chunked\r\nexpect: 100-continue\r\n\r\n", self.address, self.authorization);
-self.exchange("POST", head.as_bytes())
-}
+    /// Sends the head of a chunked POST. The response has status 100 if the broker awaits the body.
+    ///
+    /// # Errors
+    /// See [`Connection::request`].
+    pub fn start_upload(&mut self, path: &str) -> io::Result<Response> {
+        let head = format!(
+            "POST {path} HTTP/1.1\r\nhost: {}\r\n{}content-type: application/octet-stream\r\n\
+             transfer-encoding: chunked\r\nexpect: 100-continue\r\n\r\n",
+            self.address, self.authorization
+        );
+        self.exchange("POST", head.as_bytes())
+    }
 
-/// Sends the body after [`Connection::start_upload`].
-///
-/// # Errors
-/// See [`Connection::request`].
-pub fn finish_upload(&mut self, body: &[u8]) -> io::Result<Response> {
-let length = format!("{:x}\r\n", body.len());
-self.exchange("POST", &[length.as_bytes(), body, b"\r\n0\r\n\r\n"].concat())
-}
+    /// Sends the body after [`Connection::start_upload`].
+    ///
+    /// # Errors
+    /// See [`Connection::request`].
+    pub fn finish_upload(&mut self, body: &[u8]) -> io::Result<Response> {
+        let length = format!("{:x}\r\n", body.len());
+        self.exchange(
+            "POST",
+            &[length.as_bytes(), body, b"\r\n0\r\n\r\n"].concat(),
+        )
+    }
 
-fn exchange(&mut self, method: &str, bytes: &[u8]) -> io::Result<Response> {
-self.stream.get_mut().write_all(bytes)?;
+    fn exchange(&mut self, method: &str, bytes: &[u8]) -> io::Result<Response> {
+        self.stream.get_mut().write_all(bytes)?;
         let status_line = self.read_line()?;
         let status = status_line
             .split(' ')

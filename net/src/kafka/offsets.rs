@@ -144,7 +144,9 @@ pub fn init_producer_id_response(outcome: Result<Producer, Rejection>) -> InitPr
         Err(rejection) => InitProducerIdResponse {
             error_code: match rejection {
                 // Some clients treat THROTTLING_QUOTA_EXCEEDED as fatal in this response.
-                Rejection::Overloaded | Rejection::Throttled(_) => error_code(Rejection::CoordinatorLoading),
+                Rejection::Overloaded | Rejection::Throttled(_) => {
+                    error_code(Rejection::CoordinatorLoading)
+                }
                 other => error_code(other),
             },
             producer_epoch: -1,

@@ -67,8 +67,10 @@ impl RequestContext {
         self.headers.get(name).map(HeaderValue::as_bytes)
     }
 
-/// The announced size of the body, until the body is read.
-pub(super) fn content_length(&self) -> Option<u64> { self.body.as_ref()?.1.content_length }
+    /// The announced size of the body, until the body is read.
+    pub(super) fn content_length(&self) -> Option<u64> {
+        self.body.as_ref()?.1.content_length
+    }
 
     /// Reads the body, reserving `memory_factor` times its size for processing.
     pub(super) async fn read_body(&mut self, memory_factor: usize) -> Result<Bytes, Problem> {

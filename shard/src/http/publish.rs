@@ -42,8 +42,10 @@ pub(super) async fn publish(
         .service
         .publish_rules(topic, context.shard.now().wall)?;
     let is_chunked = context.content_length().is_none();
-let body = context.read_body(MEMORY_FACTOR).await?;
-if is_chunked { throttle::admit_chunked(&context.service, body.len()).await?; }
+    let body = context.read_body(MEMORY_FACTOR).await?;
+    if is_chunked {
+        throttle::admit_chunked(&context.service, body.len()).await?;
+    }
     let (service, now) = (&context.service, context.shard.now());
     let (topic, partitions, rules) = service.publish_rules(topic, now.wall)?;
     let partitions = NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?;

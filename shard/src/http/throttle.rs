@@ -51,7 +51,7 @@ pub(super) async fn admit<'a>(
 
 /// Admits a publish without `Content-Length` once its size is known.
 pub(super) async fn admit_chunked(service: &Service, bytes: usize) -> Result<(), Rejection> {
-let (meter, deadline) = (service.meter(), clock::monotonic().plus_ms(DELAY_MS_MAX));
-let paid = meter.prepay_publish(bytes as u64, deadline).await;
-paid.map_err(|rejection| meter.count(rejection))
+    let (meter, deadline) = (service.meter(), clock::monotonic().plus_ms(DELAY_MS_MAX));
+    let paid = meter.prepay_publish(bytes as u64, deadline).await;
+    paid.map_err(|rejection| meter.count(rejection))
 }

@@ -145,7 +145,7 @@ impl Meter {
         self.prepay(Rate::Cpu, |_| 1, deadline).await?;
         if let RequestKind::Publish(bytes) = kind {
             self.admit_storage()?;
-self.prepay_publish(bytes, deadline).await?;
+            self.prepay_publish(bytes, deadline).await?;
         }
         let account = &self.account;
         account
@@ -154,17 +154,21 @@ self.prepay_publish(bytes, deadline).await?;
         Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
     }
 
-/// Pays for a publish of `bytes`. A request whose size was unknown at admission calls this once its
-/// body has arrived. The error is not [counted](Self::count).
-pub async fn prepay_publish(&self, bytes: u64, deadline: Monotonic) -> Result<(), Rejection> {
-let records = |limit: RateLimit| {
-let (records, batch_bytes) = self.account.last_batch.get().unwrap_or((1, ASSUMED_RECORD_BYTES));
-let estimate = bytes.saturating_mul(records) / batch_bytes.max(1);
-estimate.min(records.max(limit.tokens_in(ASSUMED_RECORDS_MS_MAX)))
-};
-self.prepay(Rate::IngressBytes, |_| bytes, deadline).await?;
-self.prepay(Rate::IngressMessages, records, deadline).await
-}
+    /// Pays for a publish of `bytes`. A request whose size was unknown at admission calls this once its
+    /// body has arrived. The error is not [counted](Self::count).
+    pub async fn prepay_publish(&self, bytes: u64, deadline: Monotonic) -> Result<(), Rejection> {
+        let records = |limit: RateLimit| {
+            let (records, batch_bytes) = self
+                .account
+                .last_batch
+                .get()
+                .unwrap_or((1, ASSUMED_RECORD_BYTES));
+            let estimate = bytes.saturating_mul(records) / batch_bytes.max(1);
+            estimate.min(records.max(limit.tokens_in(ASSUMED_RECORDS_MS_MAX)))
+        };
+        self.prepay(Rate::IngressBytes, |_| bytes, deadline).await?;
+        self.prepay(Rate::IngressMessages, records, deadline).await
+    }
 
     /// How long the client should pause after a request of this kind, in milliseconds.
     pub fn throttle_time_ms(&self, kind: RequestKind) -> u64 {

@@ -129,8 +129,10 @@ impl Service {
         ignores_min_insync: bool,
     ) -> Result<Produce, Rejection> {
         self.admit(RequestClass::Publish)?;
-// Other requests may have reached the limit while this one was throttled or being received.
-self.meter.admit_storage().map_err(|rejection| self.meter.count(rejection))?;
+        // Other requests may have reached the limit while this one was throttled or being received.
+        self.meter
+            .admit_storage()
+            .map_err(|rejection| self.meter.count(rejection))?;
         Ok(Produce {
             service: self.clone(),
             received: now.wall,

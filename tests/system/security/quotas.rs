@@ -152,8 +152,8 @@ fn rates_hold_on_one_broker() {
         oversized_batch_passes_without_expiring_a_group_session,
         fetches_are_clamped_and_throttled,
         producer_ids_are_throttled,
-uploads_that_start_together_do_not_bypass_quotas,
-large_record_after_small_ones_is_not_throttled,
+        uploads_that_start_together_do_not_bypass_quotas,
+        large_record_after_small_ones_is_not_throttled,
         topic_changes_are_paced,
         pipelined_requests_wait_for_the_in_flight_quota,
         cpu_time_is_throttled_except_for_heartbeats,
@@ -317,21 +317,33 @@ fn producer_ids_are_throttled(secured: &Secured) {
 }
 
 fn uploads_that_start_together_do_not_bypass_quotas(secured: &Secured) {
-for (name, quota, status) in [("chunked", "ingress_bytes_per_s", 429), ("late", "stored_bytes", 409)] {
-let tenant = Tenant::new(secured, name, json!({quota: 1_000}));
-let mut uploads = [(); 2].map(|()| secured.http(0, &tenant.access));
-for http in &mut uploads { assert_eq!(http.start_upload(PUBLISH).unwrap().status, 100); }
-let body = vec![b'x'; 200_000];
-assert_eq!(uploads[0].finish_upload(&body).unwrap().status, 200);
-tenant.wait_for_usage("stored_bytes", "used", |it| it >= 200_000);
-assert_names_quota(&uploads[1].finish_upload(&body).unwrap(), status, quota, 1_000);
-}
+    for (name, quota, status) in [
+        ("chunked", "ingress_bytes_per_s", 429),
+        ("late", "stored_bytes", 409),
+    ] {
+        let tenant = Tenant::new(secured, name, json!({quota: 1_000}));
+        let mut uploads = [(); 2].map(|()| secured.http(0, &tenant.access));
+        for http in &mut uploads {
+            assert_eq!(http.start_upload(PUBLISH).unwrap().status, 100);
+        }
+        let body = vec![b'x'; 200_000];
+        assert_eq!(uploads[0].finish_upload(&body).unwrap().status, 200);
+        tenant.wait_for_usage("stored_bytes", "used", |it| it >= 200_000);
+        assert_names_quota(
+            &uploads[1].finish_upload(&body).unwrap(),
+            status,
+            quota,
+            1_000,
+        );
+    }
 }
 
 fn large_record_after_small_ones_is_not_throttled(secured: &Secured) {
-let tenant = Tenant::new(secured, "mixed", json!({"ingress_messages_per_s": 100}));
-let mut kafka = tenant.kafka(0);
-for bytes in [1, 500_000] { assert_eq!(produce(&mut kafka, 0, batch(1, bytes)), 0); }
+    let tenant = Tenant::new(secured, "mixed", json!({"ingress_messages_per_s": 100}));
+    let mut kafka = tenant.kafka(0);
+    for bytes in [1, 500_000] {
+        assert_eq!(produce(&mut kafka, 0, batch(1, bytes)), 0);
+    }
 }
 
 fn topic_changes_are_paced(secured: &Secured) {

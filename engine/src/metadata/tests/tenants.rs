@@ -9,9 +9,10 @@ use crate::controller::{
 };
 use crate::disk::DiskLevel;
 use crate::encoding;
-use crate::ids::{ClusterId, TenantId};
+use crate::ids::{ClusterId, CoreIndex, TenantId};
 use crate::metadata::recovery::RecoveryRequest;
 use crate::metadata::{Applied, ApplyError, Image, MetadataRecord};
+use crate::quota::{BrokerQuotas, UsageTable};
 use crate::rejection::Rejection;
 use crate::tenant::limits::*;
 use crate::tenant::{
@@ -19,7 +20,7 @@ use crate::tenant::{
     RegistryChange as Change, ResourceType, Role, ScramCredential, ScramMechanism, Tenant,
     TenantPatch, User, UserPatch,
 };
-use crate::time::Wall;
+use crate::time::{Monotonic, Wall};
 
 const DEFAULT: TenantId = TenantId::ZERO;
 pub(super) const SHOP: TenantId = TenantId(1);
@@ -480,4 +481,28 @@ fn recovery_does_not_reuse_the_id_of_a_lost_tenant() {
     let mut image = Image::decode_snapshot(&recovered.unwrap().encode_snapshot()).unwrap();
     apply(&mut image, create_tenant("shop")).unwrap();
     assert!(image.registry().tenant_named("shop").unwrap().id > SHOP);
+}
+
+#[test]
+fn stored_bytes_grow_only_by_ingress_while_reports_have_surplus_partitions() {
+    let mut image = image_with_broker(1);
+    image
+        .apply(&set_quota(DEFAULT, Quota::StoredBytes, Some(1_000)).into())
+        .unwrap();
+    let (mut quotas, mut now) = (BrokerQuotas::new(1, Monotonic(0)), Monotonic(0));
+    let stored = [100, 200, 600].map(|reported| {
+        let mut usage = UsageTable::default();
+        usage.add_used(DEFAULT, Quota::Partitions, 1);
+        usage.add_used(DEFAULT, Quota::StoredBytes, reported);
+        usage.add_used(DEFAULT, Quota::IngressBytesPerS, 100);
+        quotas.on_core_usage(CoreIndex(0), &usage);
+        now = now.plus_ms(500);
+        quotas.tick(now);
+        quotas
+            .view(&image, now)
+            .cluster
+            .get(DEFAULT, Quota::StoredBytes)
+            .used
+    });
+    assert_eq!(stored, [100, 200, 300]);
 }
