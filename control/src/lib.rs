@@ -34,6 +34,7 @@ mod members;
 mod network;
 mod offline;
 mod retrying_file;
+pub mod pending;
 mod proposer;
 mod quorum;
 mod server;

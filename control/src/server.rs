@@ -1,6 +1,5 @@
 //! The RPC server of the control plane.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +22,7 @@ use crate::early_election::replace_exited_leader;
 use crate::handshake::{Caller, ConnectionKind};
 use crate::incarnations::Incarnations;
 use crate::members::Members;
+use crate::pending::PendingSockets;
 use crate::proposer::{LEADER_TIMEOUT, NO_QUORUM};
 use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
 use crate::rpc_client::Identity;
@@ -42,7 +42,7 @@ const IN_FLIGHT_REQUESTS_MAX: usize = 64;
 /// Maximum number of open connections.
 const CONNECTIONS_MAX: usize = 4_096;
 
-/// Most connections that have not completed the handshake. Beyond that the oldest is closed, so that idle connections
+/// Most connections that have not completed the handshake. Beyond that one is evicted, so that idle connections
 /// can neither exhaust the file descriptors nor lock out other brokers.
 const HANDSHAKES_MAX: usize = 64;
 
@@ -94,7 +94,7 @@ impl Server {
     pub(crate) async fn run(self, listener: TcpListener) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut connections = JoinSet::new();
-        let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+        let mut handshakes = PendingSockets::<HANDSHAKES_MAX>::default();
         let mut logged_at: Option<Instant> = None;
         loop {
             match listener.accept().await {
@@ -108,15 +108,8 @@ impl Server {
                         continue;
                     };
                     while connections.try_join_next().is_some() {}
-                    handshakes.retain(|pending| !pending.is_closed());
-                    if handshakes.len() >= HANDSHAKES_MAX {
-                        handshakes.pop_front();
-                        // Lets the evicted connection close before the next one is accepted.
-                        tokio::task::yield_now().await;
-                    }
-                    let (pending, evicted) = oneshot::channel();
-                    handshakes.push_back(pending);
-                    let server = self.clone();
+                    let evicted = handshakes.admit(peer.ip()).await;
+let server = self.clone();
                     connections.spawn(async move {
                         if let Err(error) = server.serve(stream, evicted).await {
                             tracing::debug!(%peer, %error, "control-plane connection closed");

@@ -15,8 +15,10 @@
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::rc::Rc;
+
+use corelog_control::pending::source_of;
 
 use crate::mesh::Protocol;
 use crate::quotas::ConnectionPermit;
@@ -24,14 +26,6 @@ use crate::stop_signal::{StopSignal, StopWait};
 
 /// Bounds the memory of a core's pending connections.
 const PENDING_MAX: usize = 1024;
-
-/// The unit of fairness among unauthenticated clients: an IPv4 address, or the /64 network of an IPv6 host.
-pub(crate) fn source_of(client: IpAddr) -> IpAddr {
-    match client.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address => address,
-    }
-}
 
 /// A source and a protocol.
 type Source = (IpAddr, usize);

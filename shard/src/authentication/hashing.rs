@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::rc::{Rc, Weak};
 
+use corelog_control::pending::source_of;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{ScramCredential, ScramMechanism};
@@ -18,7 +19,6 @@ use corelog_net::auth::password::{self, ITERATIONS, PASSWORD_BYTES_MAX};
 use corelog_runtime::channel::local_reply;
 use corelog_runtime::{Worker, spawn_local};
 
-use crate::connection_limit::source_of;
 use crate::randomness::random_id;
 use crate::semaphore::{Permit, Semaphore};
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_control::Control;
+use corelog_control::pending::PendingSockets;
 use corelog_control::transport::TLS_FIRST_BYTE;
 use corelog_engine::ids::BrokerId;
 use corelog_net::http::cluster_health::ClusterHealth;
@@ -20,7 +21,6 @@ use socket2::Socket;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -98,16 +98,19 @@ async fn listen(
     socket.listen(CONNECTIONS_MAX as i32)?;
     socket.set_nonblocking(true)?;
     let listener = TcpListener::from_std(socket.into())?;
-    let mut connections = JoinSet::new();
-    loop {
-        if connections.len() == CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
-        match listener.accept().await {
-            Ok((stream, _)) => {
+    let mut connections = PendingSockets::<CONNECTIONS_MAX>::default();
+loop {
+match listener.accept().await {
+            Ok((stream, client)) => {
+let evicted = connections.admit(client.ip()).await;
                 let tls = tls.borrow().client.config.clone();
                 let served = async move { serve(accept(stream, tls).await?, broker, mode).await };
-                connections.spawn(timeout(REQUEST_TIMEOUT, served));
+                tokio::spawn(async move {
+                    tokio::select! {
+                        _ = evicted => {}
+                        _ = timeout(REQUEST_TIMEOUT, served) => {}
+                    }
+                });
             }
             Err(_) => sleep(ACCEPT_BACKOFF).await,
         }

@@ -12,10 +12,11 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_control::pending::source_of;
 use corelog_runtime::timeout;
 use futures_lite::future::or;
 
-use crate::connection_limit::{PendingConnections, source_of};
+use crate::connection_limit::PendingConnections;
 use crate::semaphore::{Permit, Semaphore};
 use crate::stop_signal::StopSignal;
 

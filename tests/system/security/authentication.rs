@@ -46,7 +46,7 @@ pub(super) fn wait_for_closed_sessions(secured: &Secured, reason: &str, expected
 }
 
 /// Reads until the broker closes the connection.
-fn read_until_closed(mut socket: &TcpStream) -> String {
+pub(super) fn read_until_closed(mut socket: &TcpStream) -> String {
     socket.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
     let mut received = Vec::new();
     if let Err(error) = socket.read_to_end(&mut received) {

@@ -7,6 +7,7 @@ mod procedures;
 mod tokens;
 mod fairness;
 mod kafka_conformance;
+mod listeners;
 mod native_client;
 mod peer_tls;
 mod quotas;

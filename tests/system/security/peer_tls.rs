@@ -20,7 +20,7 @@ use tokio_rustls::rustls::{ClientConnection, ServerConfig, ServerConnection, Str
 use super::tls::{assert_start_fails, failures, new_broker, set_identity};
 
 /// Sizes of the messages of the peer handshake.
-const CHALLENGE_BYTES: usize = 28;
+pub(super) const CHALLENGE_BYTES: usize = 28;
 const REQUEST_BYTES: usize = 99;
 const RESPONSE_BYTES: usize = 55;
 
