@@ -62,4 +62,5 @@ pub use probe::{check_io_uring, probe_io_uring};
 pub use ring::active_backend;
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};
+pub use tls::advance_handshake;
 pub use worker::{Worker, WorkerBusy};

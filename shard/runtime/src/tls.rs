@@ -189,8 +189,11 @@ async fn receive_record(
     Ok(())
 }
 
-/// Consumes complete records until the handshake ends.
-fn advance_handshake(connection: &mut Connection, unread: &mut Vec<u8>) -> io::Result<()> {
+/// Consumes complete records until the handshake ends. Public for fuzzing.
+///
+/// # Errors
+/// If rustls rejects a record, or the peer has closed the session.
+pub fn advance_handshake(connection: &mut Connection, unread: &mut Vec<u8>) -> io::Result<()> {
     let mut rest = unread.as_slice();
     while connection.is_handshaking()
         && let Some(length) = complete_record(rest)

@@ -1,6 +1,6 @@
 //! Fuzz targets for input that is parsed before its sender is authenticated. Besides checking for
 //! panics, they assert that no mutated input authenticates. The `kafka` and `http` targets cover the
-//! framing around these messages.
+//! framing around these messages, and `tests/system/security/listeners.rs` covers protocol detection.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::{Arc, LazyLock};
@@ -174,7 +174,8 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn tls(mut input: &[u8]) {
+/// Passes the input through the broker's record framing, in reads of varying size.
+fn tls(input: &[u8]) {
     static CONFIG: LazyLock<Arc<ServerConfig>> = LazyLock::new(|| {
         let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
@@ -188,9 +189,11 @@ fn tls(mut input: &[u8]) {
                 .unwrap(),
         )
     });
-    let mut server = ServerConnection::new(CONFIG.clone()).unwrap();
-    while server.read_tls(&mut input).is_ok_and(|count| count > 0) {
-        let result = server.process_new_packets();
+    let mut server = rustls::Connection::from(ServerConnection::new(CONFIG.clone()).unwrap());
+let mut unread = Vec::new();
+for read in input.chunks(1 << (crc32c::crc32c(input) % 12)) {
+unread.extend_from_slice(read);
+let result = corelog_runtime::advance_handshake(&mut server, &mut unread);
         if result.is_err() {
             return record_result(&result);
         }
