@@ -107,9 +107,10 @@ impl Verifier {
         user: &str,
         hash: ScramMechanism,
     ) -> (ScramCredential, Option<Login>) {
-        // The cluster id is random, the same on all brokers, and hidden from unauthenticated clients.
-        let decoy = password::decoy(hash, shard.settings().cluster.as_bytes(), user);
-        let stored = shard.image(|image| {
+        let secret = shard.settings().authentication.decoy_secret.as_ref();
+let key = secret.map(|secret| secret.decoy_key(&shard.settings().cluster));
+let decoy = password::decoy(hash, &key.unwrap_or_default(), user);
+let stored = shard.image(|image| {
             let credentials = &image.registry().user(user)?.credentials;
             credentials.iter().find(|it| it.mechanism == hash).cloned()
         });
