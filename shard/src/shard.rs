@@ -200,6 +200,11 @@ impl Shard {
         read(self.state.borrow().image())
     }
 
+    /// Whether authentication is required although the first operator does not exist yet.
+    pub(crate) fn lacks_operator(&self) -> bool {
+        self.settings.requires_authentication && !self.image(|image| image.registry().has_operator())
+    }
+
     /// Whether the image may be missing revocations, because the control lease has ended.
     pub(crate) fn has_stale_credentials(&self) -> bool {
         self.settings.peers.is_some() && self.state.borrow().has_control_lease_ended()

@@ -333,3 +333,27 @@ fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
         assert_eq!(salt(&secured) == original, keeps_key);
     }
 }
+
+#[test]
+fn broker_without_an_operator_is_not_ready() {
+    let mut broker = Broker::new(Options { is_cluster_member: true, ..Options::default() }).unwrap();
+    broker.set_argument("--authentication", "required");
+    broker.spawn().unwrap();
+    let response = wait::for_value("the broker listens", || broker.http().ok()?.request("GET", "/health/ready", b"").ok());
+    assert_eq!(response.status, 503);
+    assert!(String::from_utf8_lossy(&response.body).contains("no operator"));
+}
+
+#[test]
+fn end_of_the_control_lease_closes_idle_connections_and_rejects_logins() {
+    let mut secured = Setup::zones().flag("--control-lease-ms", 5_000).start();
+    let alice = secured.create_user("default", "alice", "admin");
+    let idle = raw_login(secured.broker(0), "alice");
+    for broker in &mut secured.cluster.brokers[1..] {
+        broker.kill9().unwrap();
+    }
+    read_until_closed(&idle);
+    wait_for_closed_sessions(&secured, "stale", 1);
+    assert_eq!(whoami(&secured, &alice), Err(503));
+    assert!(kafka::Connection::open_as(&secured.broker(0).kafka_address(), &alice).is_err());
+}
