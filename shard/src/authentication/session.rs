@@ -38,6 +38,8 @@ pub struct Session {
     /// The latest login and its service.
     current: RefCell<Option<(Login, Service)>>,
     anonymous: OnceCell<Service>,
+    /// The mechanism and the claimed user of a password that awaits its verification.
+    unverified: Cell<Option<(&'static str, String)>>,
     /// Whether the previous sweep found the login invalid.
     is_closing: Cell<bool>,
     closed: Rc<StopSignal>,
@@ -56,7 +58,7 @@ impl Session {
             certificate: OnceCell::new(),
             current: RefCell::default(),
             anonymous: OnceCell::new(),
-            is_closing: Cell::new(false),
+            unverified: Cell::new(None),is_closing: Cell::new(false),
             closed: Rc::default(),
         })
     }
@@ -105,13 +107,18 @@ impl Session {
     }
 
     /// Verifies a password or a token.
-    pub(crate) async fn verify(&self, credentials: Credentials<'_>) -> Result<Login, AuthError> {
-        self.check_transport()?;
-        self.shard
-            .verifier
-            .verify(&self.shard, self.client, credentials)
-            .await
-    }
+    pub(crate) async fn verify(&self, mechanism: &'static str, credentials: Credentials<'_>) -> Result<Login, AuthError> {
+self.check_transport()?;
+let shard = &self.shard;
+let on_miss = || {
+if let Credentials::Password { user, .. } = credentials {
+self.unverified.set(Some((mechanism, user.to_owned())));
+}
+};
+let result = shard.verifier.verify(shard, self.client, credentials, on_miss).await;
+self.unverified.set(None);
+result
+}
 
     /// Checks that a re-authentication keeps the identity of the connection (KIP-368).
     pub(crate) fn check_renewal(&self, login: &Login) -> Result<(), AuthError> {
@@ -258,6 +265,11 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+// A cached password succeeds at once, so even an abandoned attempt reveals that a guess was wrong.
+if let Some((mechanism, user)) = self.unverified.take() {
+let error = AuthError::Unavailable("the connection closed during verification");
+self.record_failure(mechanism, &user, error);
+}
         self.shard
             .sessions
             .authenticated

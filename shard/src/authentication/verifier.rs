@@ -120,18 +120,19 @@ let stored = shard.image(|image| {
         }
     }
 
-    /// Verifies credentials that `client` sent.
+    /// Verifies credentials that `client` sent. Calls `on_miss` if they are not cached.
     pub(super) async fn verify(
         &self,
         shard: &Shard,
         client: IpAddr,
-        credentials: Credentials<'_>,
+        credentials: Credentials<'_>,on_miss: impl FnOnce(),
     ) -> Result<Login, AuthError> {
         let digest = self.hasher.digest(credentials);
         if let Some(login) = self.cached(shard, &digest) {
             return Ok(login);
         }
-        let permit = WorkerPermit::acquire(Some(client)).await;
+        on_miss();
+let permit = WorkerPermit::acquire(Some(client)).await;
         // A client often opens many connections at once.
         if let Some(login) = self.cached(shard, &digest) {
             return Ok(login);

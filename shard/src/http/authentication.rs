@@ -90,7 +90,7 @@ async fn log_in(session: &Rc<Session>, header: &[u8]) -> Result<Service, Problem
         Credentials::Password { user, .. } => ("Basic", user),
         Credentials::Token(_) => ("Bearer", ""),
     };
-    let login = session.verify(credentials).await;
+    let login = session.verify(mechanism, credentials).await;
     let service = login.and_then(|login| session.log_in(mechanism, login, Routing::Cluster));
     Ok(service.map_err(|error| session.record_failure(mechanism, user, error))?)
 }

@@ -357,3 +357,14 @@ fn end_of_the_control_lease_closes_idle_connections_and_rejects_logins() {
     assert_eq!(whoami(&secured, &alice), Err(503));
     assert!(kafka::Connection::open_as(&secured.broker(0).kafka_address(), &alice).is_err());
 }
+
+#[test]
+fn password_guess_is_recorded_even_if_its_connection_is_evicted() {
+    let secured = Setup::standalone().cores(1).flag("--connections-per-core-max", 4).start();
+    wait::until("an abandoned guess is recorded", || {
+        for _ in 0..100 {
+            let _ = raw_handshake(secured.broker(0)).write_all(b"\0\0\0\x08\0admin\0x");
+        }
+        count(&secured, "corelog_authentication_failures", "unavailable") > 0
+    });
+}
