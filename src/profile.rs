@@ -130,6 +130,7 @@ impl Profile {
     }
 
     fn overriding(mut self, file: Self) -> Self {
+        let implies_tls = self.uses_tls();
         let is_other_identity = match &self.user {
             Some(_) => self.user != file.user,
             None => self.has_token() || self.certificate_file.is_some(),
@@ -146,10 +147,7 @@ impl Profile {
             // Other bootstrap brokers may belong to another cluster.
             http: file.http.filter(|_| self.bootstrap.is_none()),
             bootstrap: self.bootstrap.or(file.bootstrap),
-            tls: self
-                .tls
-                .or(self.ca_file.as_ref().map(|_| true))
-                .or(file.tls),
+            tls: self.tls.or(implies_tls.then_some(true)).or(file.tls),
             ca_file: self.ca_file.or(file.ca_file),
             certificate_file: self.certificate_file.or(file.certificate_file),
             key_file: self.key_file.or(file.key_file),
@@ -216,7 +214,9 @@ impl Profile {
 
     /// Rejects a login to another machine without TLS, unless TLS is disabled explicitly.
     pub fn check_destination(&self, address: &str) -> Result<(), Failure> {
-        let is_local = address.starts_with("localhost:")
+        let is_local = address
+            .strip_prefix("localhost:")
+            .is_some_and(|port| port.parse::<u16>().is_ok())
             || address
                 .parse()
                 .is_ok_and(|address: std::net::SocketAddr| address.ip().is_loopback());
@@ -367,4 +367,33 @@ pub fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
         }
         _ => "pass --tls=false if the port does not use TLS",
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn localhost_as_url_user_is_not_a_local_destination() {
+        let profile = Profile::default().for_user("alice", &Secret("secret".into()));
+        assert!(profile.check_destination("localhost:80").is_ok());
+        assert!(
+            profile
+                .check_destination("localhost:80@site.example:80")
+                .is_err()
+        );
+    }
+
+    #[test]
+    fn certificate_flag_overrides_a_plaintext_profile() {
+        let flags = Profile {
+            certificate_file: Some("alice.pem".into()),
+            ..Profile::default()
+        };
+        let file = Profile {
+            tls: Some(false),
+            ..Profile::default()
+        };
+        assert!(flags.overriding(file).uses_tls());
+    }
 }

@@ -61,7 +61,10 @@ impl Secret {
 
     /// Derives the key for the SCRAM salts of unknown users.
     pub fn decoy_key(&self, cluster_id: &str) -> Vec<u8> {
-        self.mac(b"decoy", &[cluster_id.as_bytes()]).finalize().into_bytes().to_vec()
+        self.mac(b"decoy", &[cluster_id.as_bytes()])
+            .finalize()
+            .into_bytes()
+            .to_vec()
     }
 
     fn mac(&self, role: &[u8], parts: &[&[u8]]) -> Hmac<Sha256> {

@@ -26,7 +26,11 @@ impl<const MAX: usize> PendingSockets<MAX> {
         all.push((source_of(client), sender));
         let count = |source| all.iter().filter(|it| it.0 == source).count();
         if all.len() > MAX
-            && let Some((index, _)) = all.iter().enumerate().rev().max_by_key(|(_, it)| count(it.0))
+            && let Some((index, _)) = all
+                .iter()
+                .enumerate()
+                .rev()
+                .max_by_key(|(_, it)| count(it.0))
         {
             all.remove(index);
             // Lets the evicted connection close before the next one is accepted.

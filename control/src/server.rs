@@ -109,7 +109,7 @@ impl Server {
                     };
                     while connections.try_join_next().is_some() {}
                     let evicted = handshakes.admit(peer.ip()).await;
-let server = self.clone();
+                    let server = self.clone();
                     connections.spawn(async move {
                         if let Err(error) = server.serve(stream, evicted).await {
                             tracing::debug!(%peer, %error, "control-plane connection closed");

@@ -202,7 +202,8 @@ impl Shard {
 
     /// Whether authentication is required although the first operator does not exist yet.
     pub(crate) fn lacks_operator(&self) -> bool {
-        self.settings.requires_authentication && !self.image(|image| image.registry().has_operator())
+        self.settings.requires_authentication
+            && !self.image(|image| image.registry().has_operator())
     }
 
     /// Whether the image may be missing revocations, because the control lease has ended.

@@ -84,7 +84,8 @@ impl AuthenticationSettings {
     /// Derives the settings and starts loading the key set, if there is one.
     pub(crate) fn start(
         options: &AuthenticationOptions,
-        advertised_host: &str,decoy_secret: Option<Secret>,
+        advertised_host: &str,
+        decoy_secret: Option<Secret>,
         cores: &CoreSenders,
     ) -> Result<Self, String> {
         let reload_keys = options.oauth.as_ref().map(|oauth| {
@@ -95,7 +96,8 @@ impl AuthenticationSettings {
         allowed_hosts.push(advertised_host.to_owned());
         Ok(Self {
             allow_plaintext_credentials: options.allow_plaintext_credentials,
-            decoy_secret,reload_keys: reload_keys.transpose()?,
+            decoy_secret,
+            reload_keys: reload_keys.transpose()?,
             allowed_hosts,
             restricts_remote_hosts: !options.http_allowed_hosts.is_empty(),
         })

@@ -58,7 +58,8 @@ impl Session {
             certificate: OnceCell::new(),
             current: RefCell::default(),
             anonymous: OnceCell::new(),
-            unverified: Cell::new(None),is_closing: Cell::new(false),
+            unverified: Cell::new(None),
+            is_closing: Cell::new(false),
             closed: Rc::default(),
         })
     }
@@ -107,18 +108,25 @@ impl Session {
     }
 
     /// Verifies a password or a token.
-    pub(crate) async fn verify(&self, mechanism: &'static str, credentials: Credentials<'_>) -> Result<Login, AuthError> {
-self.check_transport()?;
-let shard = &self.shard;
-let on_miss = || {
-if let Credentials::Password { user, .. } = credentials {
-self.unverified.set(Some((mechanism, user.to_owned())));
-}
-};
-let result = shard.verifier.verify(shard, self.client, credentials, on_miss).await;
-self.unverified.set(None);
-result
-}
+    pub(crate) async fn verify(
+        &self,
+        mechanism: &'static str,
+        credentials: Credentials<'_>,
+    ) -> Result<Login, AuthError> {
+        self.check_transport()?;
+        let shard = &self.shard;
+        let on_miss = || {
+            if let Credentials::Password { user, .. } = credentials {
+                self.unverified.set(Some((mechanism, user.to_owned())));
+            }
+        };
+        let result = shard
+            .verifier
+            .verify(shard, self.client, credentials, on_miss)
+            .await;
+        self.unverified.set(None);
+        result
+    }
 
     /// Checks that a re-authentication keeps the identity of the connection (KIP-368).
     pub(crate) fn check_renewal(&self, login: &Login) -> Result<(), AuthError> {
@@ -265,11 +273,11 @@ result
 
 impl Drop for Session {
     fn drop(&mut self) {
-// A cached password succeeds at once, so even an abandoned attempt reveals that a guess was wrong.
-if let Some((mechanism, user)) = self.unverified.take() {
-let error = AuthError::Unavailable("the connection closed during verification");
-self.record_failure(mechanism, &user, error);
-}
+        // A cached password succeeds at once, so even an abandoned attempt reveals that a guess was wrong.
+        if let Some((mechanism, user)) = self.unverified.take() {
+            let error = AuthError::Unavailable("the connection closed during verification");
+            self.record_failure(mechanism, &user, error);
+        }
         self.shard
             .sessions
             .authenticated

@@ -108,9 +108,9 @@ impl Verifier {
         hash: ScramMechanism,
     ) -> (ScramCredential, Option<Login>) {
         let secret = shard.settings().authentication.decoy_secret.as_ref();
-let key = secret.map(|secret| secret.decoy_key(&shard.settings().cluster));
-let decoy = password::decoy(hash, &key.unwrap_or_default(), user);
-let stored = shard.image(|image| {
+        let key = secret.map(|secret| secret.decoy_key(&shard.settings().cluster));
+        let decoy = password::decoy(hash, &key.unwrap_or_default(), user);
+        let stored = shard.image(|image| {
             let credentials = &image.registry().user(user)?.credentials;
             credentials.iter().find(|it| it.mechanism == hash).cloned()
         });
@@ -125,14 +125,15 @@ let stored = shard.image(|image| {
         &self,
         shard: &Shard,
         client: IpAddr,
-        credentials: Credentials<'_>,on_miss: impl FnOnce(),
+        credentials: Credentials<'_>,
+        on_miss: impl FnOnce(),
     ) -> Result<Login, AuthError> {
         let digest = self.hasher.digest(credentials);
         if let Some(login) = self.cached(shard, &digest) {
             return Ok(login);
         }
         on_miss();
-let permit = WorkerPermit::acquire(Some(client)).await;
+        let permit = WorkerPermit::acquire(Some(client)).await;
         // A client often opens many connections at once.
         if let Some(login) = self.cached(shard, &digest) {
             return Ok(login);

@@ -30,9 +30,11 @@ pub(super) fn live() -> HttpResponse {
 
 /// 200 while the broker has a controller, all logs are open and the disk is not full.
 pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
-if shard.lacks_operator() {
-return health_response(Err("the cluster has no operator; set initial_operator_password_file"));
-}
+    if shard.lacks_operator() {
+        return health_response(Err(
+            "the cluster has no operator; set initial_operator_password_file",
+        ));
+    }
     if service.is_operator() {
         let problem = readiness_problem(shard, service).await;
         return health_response(problem.as_deref().map_or(Ok(()), Err));

@@ -196,7 +196,10 @@ impl<'a> Exchange<'a> {
         if let Credentials::Password { user, .. } = message.credentials {
             self.user = user.to_owned();
         }
-        let login = self.session.verify(self.mechanism, message.credentials).await?;
+        let login = self
+            .session
+            .verify(self.mechanism, message.credentials)
+            .await?;
         match message.act_as {
             Some(name) if *name != *login.user => Err(AuthError::IdentityMismatch),
             _ => Ok((login, String::new())),

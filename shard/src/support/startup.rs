@@ -99,10 +99,10 @@ async fn listen(
     socket.set_nonblocking(true)?;
     let listener = TcpListener::from_std(socket.into())?;
     let mut connections = PendingSockets::<CONNECTIONS_MAX>::default();
-loop {
-match listener.accept().await {
+    loop {
+        match listener.accept().await {
             Ok((stream, client)) => {
-let evicted = connections.admit(client.ip()).await;
+                let evicted = connections.admit(client.ip()).await;
                 let tls = tls.borrow().client.config.clone();
                 let served = async move { serve(accept(stream, tls).await?, broker, mode).await };
                 tokio::spawn(async move {

@@ -190,10 +190,10 @@ fn tls(input: &[u8]) {
         )
     });
     let mut server = rustls::Connection::from(ServerConnection::new(CONFIG.clone()).unwrap());
-let mut unread = Vec::new();
-for read in input.chunks(1 << (crc32c::crc32c(input) % 12)) {
-unread.extend_from_slice(read);
-let result = corelog_runtime::advance_handshake(&mut server, &mut unread);
+    let mut unread = Vec::new();
+    for read in input.chunks(1 << (crc32c::crc32c(input) % 12)) {
+        unread.extend_from_slice(read);
+        let result = corelog_runtime::advance_handshake(&mut server, &mut unread);
         if result.is_err() {
             return record_result(&result);
         }

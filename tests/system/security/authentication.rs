@@ -321,7 +321,8 @@ fn web_pages_cannot_use_an_open_broker() {
 #[test]
 fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
     let mut secured = Setup::standalone().cores(1).start();
-    let salt = |secured: &Secured| failed_login(secured, "SCRAM-SHA-256", "n,,n=unknown,r=1".into());
+    let salt =
+        |secured: &Secured| failed_login(secured, "SCRAM-SHA-256", "n,,n=unknown,r=1".into());
     let original = salt(&secured);
     for keeps_key in [true, false] {
         let broker = &mut secured.cluster.brokers[0];
@@ -336,10 +337,20 @@ fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
 
 #[test]
 fn broker_without_an_operator_is_not_ready() {
-    let mut broker = Broker::new(Options { is_cluster_member: true, ..Options::default() }).unwrap();
+    let mut broker = Broker::new(Options {
+        is_cluster_member: true,
+        ..Options::default()
+    })
+    .unwrap();
     broker.set_argument("--authentication", "required");
     broker.spawn().unwrap();
-    let response = wait::for_value("the broker listens", || broker.http().ok()?.request("GET", "/health/ready", b"").ok());
+    let response = wait::for_value("the broker listens", || {
+        broker
+            .http()
+            .ok()?
+            .request("GET", "/health/ready", b"")
+            .ok()
+    });
     assert_eq!(response.status, 503);
     assert!(String::from_utf8_lossy(&response.body).contains("no operator"));
 }
@@ -360,7 +371,10 @@ fn end_of_the_control_lease_closes_idle_connections_and_rejects_logins() {
 
 #[test]
 fn password_guess_is_recorded_even_if_its_connection_is_evicted() {
-    let secured = Setup::standalone().cores(1).flag("--connections-per-core-max", 4).start();
+    let secured = Setup::standalone()
+        .cores(1)
+        .flag("--connections-per-core-max", 4)
+        .start();
     wait::until("an abandoned guess is recorded", || {
         for _ in 0..100 {
             let _ = raw_handshake(secured.broker(0)).write_all(b"\0\0\0\x08\0admin\0x");

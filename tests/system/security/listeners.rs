@@ -18,21 +18,43 @@ use super::{OPERATOR, Setup};
 const INPUTS_PER_LISTENER: usize = 200;
 
 fn frame(request: &impl Request, version: i16) -> Vec<u8> {
-    encode_request(1, None, version, request).unwrap().into_bytes().to_vec()
+    encode_request(1, None, version, request)
+        .unwrap()
+        .into_bytes()
+        .to_vec()
 }
 
 /// The first messages of each protocol.
 fn corpus() -> Vec<Vec<u8>> {
     let targets = ["tls_client_hello", "peer_handshake"].into_iter();
-    let mut corpus: Vec<_> = targets.flat_map(|name| (target_named(name).unwrap().samples)()).collect();
+    let mut corpus: Vec<_> = targets
+        .flat_map(|name| (target_named(name).unwrap().samples)())
+        .collect();
     corpus.push("GET /health/ready HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx".into());
     corpus.push("GET /metrics HTTP/1.1\r\nhost: a\r\nauthorization: Bearer a.b.c\r\n\r\n".into());
     let first = "n,,n=admin,r=1";
     let raw = [&(first.len() as u32).to_be_bytes(), first.as_bytes()].concat();
-    let framed = frame(&SaslAuthenticateRequest { auth_bytes: first.into() }, 2);
+    let framed = frame(
+        &SaslAuthenticateRequest {
+            auth_bytes: first.into(),
+        },
+        2,
+    );
     for (version, message) in [(0, raw), (1, framed)] {
-        let handshake = frame(&SaslHandshakeRequest { mechanism: "SCRAM-SHA-256".into() }, version);
-        corpus.push([frame(&ApiVersionsRequest::default(), 3), handshake, message.repeat(2)].concat());
+        let handshake = frame(
+            &SaslHandshakeRequest {
+                mechanism: "SCRAM-SHA-256".into(),
+            },
+            version,
+        );
+        corpus.push(
+            [
+                frame(&ApiVersionsRequest::default(), 3),
+                handshake,
+                message.repeat(2),
+            ]
+            .concat(),
+        );
     }
     corpus
 }
@@ -41,7 +63,11 @@ fn corpus() -> Vec<Vec<u8>> {
 fn fuzz(address: &str, access: &Access, rng: &mut SplitMix64) {
     let corpus = corpus();
     for _ in 0..INPUTS_PER_LISTENER {
-        let input = mutate(&corpus, &[b"\x16", b"\x17\x03\x03\0\0", b"\x15\x03\x03\0\x02\x01\0"], rng);
+        let input = mutate(
+            &corpus,
+            &[b"\x16", b"\x17\x03\x03\0\0", b"\x15\x03\x03\0\x02\x01\0"],
+            rng,
+        );
         let (first, second) = input.split_at(rng.below(input.len() as u64 + 1) as usize);
         let mut stream = Stream::connect(address, access).unwrap();
         // The broker may close the connection at any point.
@@ -60,7 +86,10 @@ fn fuzz(address: &str, access: &Access, rng: &mut SplitMix64) {
 fn survives_flood(address: &str, greeting_bytes: usize, request: &[u8]) -> bool {
     let mut client = TcpStream::connect(address).unwrap();
     client.read_exact(&mut vec![0; greeting_bytes]).unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .unwrap();
     let connect = |_| {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
@@ -80,9 +109,17 @@ fn survives_flood(address: &str, greeting_bytes: usize, request: &[u8]) -> bool 
 #[test]
 fn running_and_starting_brokers_withstand_floods_and_mutated_input() {
     let mut secured = Setup::zones().tls().flag("--tls", "optional").start();
-    let (kafka, http) = (secured.broker(0).kafka_address(), secured.broker(0).http_address());
-    let [control, links] = [0, 1].map(|offset| format!("127.0.0.1:{}", secured.cluster.control_ports[0] + offset));
-    let (plain, tls, rng) = (Access::default(), secured.anonymous(), &mut SplitMix64::new(1));
+    let (kafka, http) = (
+        secured.broker(0).kafka_address(),
+        secured.broker(0).http_address(),
+    );
+    let [control, links] =
+        [0, 1].map(|offset| format!("127.0.0.1:{}", secured.cluster.control_ports[0] + offset));
+    let (plain, tls, rng) = (
+        Access::default(),
+        secured.anonymous(),
+        &mut SplitMix64::new(1),
+    );
     for address in [&kafka, &http, &control, &links] {
         fuzz(address, &plain, rng);
     }
@@ -99,9 +136,13 @@ fn running_and_starting_brokers_withstand_floods_and_mutated_input() {
         broker.kill9().unwrap();
     }
     secured.cluster.brokers[0].spawn().unwrap();
-    wait::until("the startup server listens", || http::Connection::open_as(&http, &tls).is_ok());
+    wait::until("the startup server listens", || {
+        http::Connection::open_as(&http, &tls).is_ok()
+    });
     fuzz(&http, &plain, rng);
-    wait::until("a probe survives a flood", || survives_flood(&http, 0, b"GET /health/live HTTP/1.1\r\n\r\n"));
+    wait::until("a probe survives a flood", || {
+        survives_flood(&http, 0, b"GET /health/live HTTP/1.1\r\n\r\n")
+    });
     let get = |path| secured.request(0, &tls, "GET", path, &Value::Null);
     assert_eq!(get("/health/live").status, 200);
     for path in ["/health/ready", "/metrics", "/v1/cluster/health"] {
