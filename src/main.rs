@@ -10,6 +10,7 @@ mod profile;
 mod secret;
 mod settings;
 mod signals;
+mod suggestions;
 mod table;
 mod units;
 
@@ -88,7 +89,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let command_line = CommandLine::parse_from(move_connection_flags(std::env::args_os()));
+    let command_line = CommandLine::try_parse_from(move_connection_flags(std::env::args_os()))
+        .unwrap_or_else(|error| suggestions::add_equivalent(error).exit());
     let output = Output::new(command_line.format);
     match run(command_line.command, &output) {
         Ok(()) => ExitCode::SUCCESS,

@@ -112,7 +112,7 @@ impl Profile {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             let line = 1 + before.filter(|byte| *byte == b'\n').count();
             Failure::usage(format!(
-                "invalid profile {name}, line {line}: {}",
+                "invalid TOML profile {name}, line {line}: {}",
                 error.message()
             ))
         })?;
@@ -352,12 +352,15 @@ fn read_certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Failure> 
 
 /// The remedy for a connection error, if TLS caused it.
 pub fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
-    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    use rustls::CertificateError::{BadSignature, Other, UnknownIssuer};
     use rustls::Error::{AlertReceived, InvalidCertificate};
 
     Some(match error.get_ref()?.downcast_ref()? {
         InvalidCertificate(UnknownIssuer | BadSignature) => {
             "the broker's certificate is not signed by a trusted CA; pass its CA with --ca-file"
+        }
+        InvalidCertificate(Other(_)) => {
+            "check that the broker's certificate is X.509 version 3 and is not a CA certificate"
         }
         InvalidCertificate(_) => {
             "check the host names and the validity period of the broker's certificate"

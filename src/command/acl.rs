@@ -1,5 +1,7 @@
 //! `acl create|list|delete`.
 
+use std::convert::Infallible;
+
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -31,7 +33,7 @@ pub struct AclArguments {
     #[arg(long)]
     tenant: Option<String>,
     /// User name, or * for all users of the tenant. May be repeated.
-    #[arg(long)]
+    #[arg(long, value_parser = parse_user)]
     user: Vec<String>,
     /// Operations, separated by commas. May be repeated.
     #[arg(long, value_enum, value_delimiter = ',', ignore_case = true)]
@@ -130,6 +132,39 @@ impl AclArguments {
         combinations
     }
 
+    /// Rejects names such as `logs-*`. Brokers accept them, as Kafka does, but they match no topic.
+    fn check_topics(&self) -> Result<(), Failure> {
+        let can_match = |name: &str| match name {
+            "*" => !self.prefixed,
+            _ => name
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "._-".contains(it)),
+        };
+        match self.topic.iter().find(|name| !can_match(name)) {
+            Some(name) => Err(Failure::usage(format!(
+                "--topic {name} cannot match any topic; pass a name without its tenant, or --prefixed and a prefix without *"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Warns about users to which the new ACLs do not apply. An ACL may be created before its user.
+    fn warn_about_users(&self, brokers: &HttpBrokers, tenant: &str, output: &Output) {
+        for name in self.user.iter().filter(|name| *name != "*") {
+            let reason = match brokers.get::<Value>(&user_path(name)) {
+                Err(failure) => failure.message,
+                Ok(user) if user["tenant"] != tenant => {
+                    format!("user {name} is not in tenant {tenant}")
+                }
+                Ok(user) if user["role"] != "user" => {
+                    format!("ACLs do not apply to {name}, which is an admin or an operator")
+                }
+                Ok(_) => continue,
+            };
+            output.note(&format!("warning: {reason}"));
+        }
+    }
+
     fn tenant(&self, brokers: &HttpBrokers) -> Result<String, Failure> {
         if let Some(tenant) = &self.tenant {
             return Ok(tenant.clone());
@@ -143,6 +178,11 @@ impl AclArguments {
             _ => Ok(own.tenant),
         }
     }
+}
+
+/// Accepts Kafka's `User:NAME` as well as a plain name.
+fn parse_user(text: &str) -> Result<String, Infallible> {
+    Ok(text.strip_prefix("User:").unwrap_or(text).to_owned())
 }
 
 /// Yields each item, or a single `None` if there are no items.
@@ -162,6 +202,7 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
                 "pass --user, --operation and a resource such as --topic or --group",
             ));
         }
+        Create(_) => arguments.check_topics()?,
         Delete(_) if no_user && no_resource => {
             return Err(Failure::usage(
                 "pass --user or a resource such as --topic or --group",
@@ -176,6 +217,7 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
         Create(_) => {
             let acls = arguments.combinations(Some("allow"), Some("*"));
             brokers.post(&path, &json!({ "acls": acls }))?;
+            arguments.warn_about_users(&brokers, &tenant, output);
             acls.into_iter().map(Value::Object).collect()
         }
         List(_) => {
@@ -186,6 +228,9 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
                     .iter()
                     .any(|filter| filter.iter().all(|(field, value)| acl[field] == *value))
             });
+            if acls.is_empty() && !output.is_json() {
+                output.note(&format!("no matching ACLs in tenant {tenant}"));
+            }
             acls
         }
         Delete(_) => {

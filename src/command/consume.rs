@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::timeout;
 
 use super::record_format::{RecordFormat, unescape};
-use super::{Bootstrap, check_partition};
+use super::{Bootstrap, check_own_topic, check_partition};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
@@ -159,6 +159,7 @@ pub fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure>
 }
 
 async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
+    check_own_topic(arguments.topic())?;
     let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
     let metadata = client.topic(arguments.topic()).await?;

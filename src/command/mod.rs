@@ -111,6 +111,7 @@ fn explain_connect_error(profile: &Profile, error: &ClientError) -> Failure {
     let remedy = remedy.unwrap_or(match (profile.uses_tls(), profile.has_login()) {
         (false, false) => "if the broker requires TLS or authentication, pass --profile or set CORELOG_PROFILE",
         (false, true) => "if the broker requires TLS, pass --tls or --ca-file",
+        (true, false) if profile.certificate_file.is_some() => "check that the common name of the client certificate is a user, and that the broker sets tls_client_ca_file",
         (true, false) => "if the broker requires authentication, pass --profile or --auth-user; if the port does not use TLS, pass --tls=false",
         (true, true) => "check the broker log, or pass --tls=false if the port does not use TLS",
     });
@@ -129,6 +130,17 @@ fn parse_addresses(flag: &str, text: &str, default_port: u16) -> Result<Vec<Stri
         Ok(list) => Ok(list.iter().map(Endpoint::to_string).collect()),
         Err(error) => Err(Failure::usage(format!("{flag}: {error}"))),
     }
+}
+
+/// Rejects `TENANT/TOPIC`. An operator receives the metadata of such a topic but cannot access its
+/// records, so a producer or consumer would keep retrying.
+fn check_own_topic(topic: &str) -> Result<(), Failure> {
+    if !topic.contains('/') {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "invalid topic name {topic}; to access the records of a tenant, log in as one of its users and omit the tenant"
+    )))
 }
 
 /// Returns a usage error if the topic does not have this partition.

@@ -15,8 +15,8 @@ use tokio::fs::File;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader, stdin};
 use tokio::time::timeout;
 
-use super::Bootstrap;
 use super::record_format::unescape;
+use super::{Bootstrap, check_own_topic};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
@@ -140,6 +140,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     if !messages.is_empty() && arguments.file.is_some() {
         return Err(Failure::usage("pass either messages or --file, not both"));
     }
+    check_own_topic(arguments.topic())?;
     let stop = stop_on_signal()?;
     let (mut source, total) = open(arguments).await?;
     let mut client = arguments.bootstrap.connect().await?;

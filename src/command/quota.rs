@@ -21,6 +21,7 @@ pub enum QuotaCommand {
     /// Remove quotas of a tenant.
     Unset(UnsetArguments),
     /// Show the quotas of a tenant and its usage.
+    #[command(aliases = ["list", "ls"])]
     Describe(DescribeArguments),
 }
 

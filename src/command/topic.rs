@@ -23,7 +23,7 @@ const LEADER_TIMEOUT_MS: u64 = 3_000;
 pub enum TopicCommand {
     /// Create topics.
     Create(CreateArguments),
-    /// List the topics.
+    /// List the topics of your tenant.
     #[command(visible_alias = "ls")]
     List(ListArguments),
     /// Show partitions, leaders, in-sync replicas, offsets and settings of a topic.
@@ -89,7 +89,7 @@ pub struct DescribeArguments {
 /// Arguments of `delete`.
 #[derive(Args, Debug)]
 pub struct NameArguments {
-    /// Topic name.
+    /// Topic name. An operator can name another tenant's topic as TENANT/TOPIC.
     topic: String,
     #[command(flatten)]
     bootstrap: Bootstrap,

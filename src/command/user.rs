@@ -24,6 +24,7 @@ pub enum UserCommand {
     /// Show the tenant, role and password mechanisms of a user.
     Describe(NameArguments),
     /// Change the role or the password of a user.
+    #[command(alias = "update")]
     Alter(ChangeArguments),
     /// Delete a user and its ACLs, and close its connections.
     #[command(visible_alias = "rm")]

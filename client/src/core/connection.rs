@@ -132,6 +132,10 @@ impl fmt::Display for ConnectionError {
             Self::Encode { api, error } => {
                 write!(f, "failed to encode {} request: {error}", api.name())
             }
+            // A TLS alert starts with content type 21 and major version 3 (RFC 8446, section 5.1).
+            Self::Frame(FrameError::TooLong { bytes, .. }) if *bytes >> 16 == 0x1503 => {
+                f.write_str("received a TLS alert on a plaintext connection")
+            }
             Self::Frame(error) => write!(
                 f,
                 "{error}; check that the port is a Kafka listener (9092 by default), not HTTP, \

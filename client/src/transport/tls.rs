@@ -65,7 +65,7 @@ impl Tls {
                 let chain = certificates(&files.chain_file)?;
                 let config = config.with_client_auth_cert(chain, key);
                 config.map_err(|error| {
-                    pem_error(&files.key_file, "key matching the certificate", &error)
+                    io::Error::other(format!("failed to use the certificate {} with the key {}: {error}; the certificate must be X.509 version 3 and match the key", files.chain_file.display(), files.key_file.display()))
                 })?
             }
         };

@@ -247,6 +247,22 @@ fn commands_manage_tenants_users_acls_and_quotas() {
     assert_eq!(shell.json("corelog acl delete --user bob").len(), 2);
     shell.fails("corelog acl delete --user bob", "no ACL matches");
     assert_eq!(shell.json("corelog acl delete --user bob --deny").len(), 1);
+    for (user, warning) in [
+        ("bbo", "does not exist"),
+        ("alice", "do not apply"),
+        ("admin", "not in tenant shop"),
+        ("User:bob", ""),
+    ] {
+        let printed = shell.run(&format!("corelog acl create --tenant shop --user {user} --operation read --topic '*' 2>&1 >/dev/null"));
+        assert!(printed.contains(warning), "{user}: {printed}");
+        assert_eq!(printed.is_empty(), warning.is_empty(), "{user}: {printed}");
+    }
+    assert_eq!(shell.json("corelog acl list --user bob").len(), 1);
+    assert!(
+        shell
+            .run("corelog acl list 2>&1")
+            .contains("in tenant default")
+    );
     shell.run(
         "corelog user alter bob --admin
          corelog topic delete orders --profile bob.toml
@@ -293,6 +309,10 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
         assert_eq!(shell.json(&command)[0]["user"], "service");
     }
 
+    shell.run("corelog user delete service");
+    shell.fails(&format!("corelog ls {flags}"), "common name");
+    shell.fails("corelog ls --tls=false", "TLS alert");
+
     let other = Authority::new().unwrap();
     let other_ca = format!("CORELOG_CA_FILE={:?}", other.ca_file());
     let no_login = format!(
@@ -319,6 +339,29 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
     let plaintext = Broker::start(Options::default()).unwrap();
     for command in commands(&plaintext) {
         shell.fails(&command, "--tls=false");
+    }
+}
+
+#[test]
+fn common_mistakes_are_explained_before_connecting() {
+    let shell = Shell::new(None);
+    for (command, expected) in [
+        ("consume shop/orders", "omit the tenant"),
+        ("publish shop/orders hat", "omit the tenant"),
+        ("ls -X user=bob", "--profile"),
+        ("ls --user bob", "CORELOG_PASSWORD"),
+        ("ls --tenant shop", "TENANT/TOPIC"),
+        ("security user list", "`corelog acl`"),
+        ("user update bob --new-password x", "--password-stdin"),
+        ("acl create --deny-principal bob", "--deny with --user"),
+    ] {
+        shell.fails(&format!("corelog {command}"), expected);
+    }
+    for topic in ["'logs-*'", "shop/orders", "'*' --prefixed"] {
+        shell.fails(
+            &format!("corelog acl create --deny --user bob --operation read --topic {topic}"),
+            "cannot match",
+        );
     }
 }
 
