@@ -29,7 +29,7 @@ fn own_tenant(call: &Call, access: TenantAccess) -> Action<'_> {
 
 /// Authorizes a request and checks its size.
 fn admit(call: &Call, action: Action<'_>, entries: usize) -> Result<(), DetailedRejection> {
-    call.service.authorize(action)?;
+    call.service.catalog_for(action, |_| ())?;
     if entries > ENTRIES_MAX {
         let detail = format!("{entries} entries exceed the limit of {ENTRIES_MAX} per request");
         return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
