@@ -41,8 +41,11 @@ impl<R: Runtime> Client<R> {
     /// # Errors
     /// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
     pub async fn scram_credentials(&mut self) -> Result<Vec<ScramCredential>, ClientError> {
+        // Apache Kafka sends no response to an unauthorized request with a null list.
         let response = self
-            .call(&DescribeUserScramCredentialsRequest::default())
+            .call(&DescribeUserScramCredentialsRequest {
+                users: Some(Vec::new()),
+            })
             .await?;
         let outcome = Some((response.error_code, &response.error_message));
         ClientError::check_outcome(|| "listing SCRAM credentials".into(), outcome)?;

@@ -220,6 +220,9 @@ async fn alter_each<R>(
         let (kind, name) = resource_key(resource);
         let outcome = async {
             uniqueness?;
+            if kind == RESOURCE_BROKER {
+                call.service.authorize(Action::AlterCluster)?;
+            }
             check_alterable(kind)?;
             let mut change =
                 call.service

@@ -15,7 +15,7 @@ use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
     cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions, produce, quorum,
-    replicas, tenants, topics,
+    replicas, sasl, tenants, topics,
 };
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -111,7 +111,8 @@ pub(super) async fn handle_request(
             deferred(call, body, tenants::describe_credentials)?
         }
         ApiKey::AlterUserScramCredentials => deferred(call, body, tenants::alter_credentials)?,
-        ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+        ApiKey::SaslAuthenticate => immediate(call, body, sasl::out_of_sequence)?,
+        ApiKey::SaslHandshake => {
             // The connection handles SaslHandshake and the exchange that follows it.
             return Err(Disconnect::UnexpectedApi(api));
         }

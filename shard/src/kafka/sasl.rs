@@ -24,7 +24,7 @@ use corelog_wire::{
     SaslHandshakeRequest, SaslHandshakeResponse,
 };
 
-use super::call::Disconnect;
+use super::call::{Call, Disconnect};
 use super::dispatch::decode;
 use super::frame_reader::FrameReader;
 use crate::authentication::{LOGIN_TIMEOUT, Login, Session, Verifier};
@@ -35,6 +35,10 @@ use crate::shard::Shard;
 
 /// A client with a certificate that does not start SASL within this time is identified by the certificate.
 const CERTIFICATE_DELAY: Duration = Duration::from_secs(4);
+
+/// How long a rejected client has to close the connection first. kafka-python discards a response that
+/// it reads together with the end of the stream.
+const REJECTION_LINGER: Duration = Duration::from_secs(1);
 
 /// ApiVersions requests before authentication. A client needs two to negotiate a version.
 const API_VERSIONS_MAX: usize = 4;
@@ -124,6 +128,7 @@ impl<'a> Exchange<'a> {
                     ..SaslAuthenticateResponse::default()
                 })
                 .await?;
+                let _ = timeout(REJECTION_LINGER, self.reader.next_length(|| true)).await;
             }
         }
         result
@@ -251,6 +256,14 @@ impl<'a> Exchange<'a> {
         let (header, body) =
             decode_request_header(frame, DecodeLimits::REQUEST).map_err(Disconnect::Header)?;
         if header.api != R::API {
+            if header.api == ApiKey::SaslHandshake {
+                self.request = Some(header);
+                self.respond(&SaslHandshakeResponse {
+                    error_code: ErrorCode::ILLEGAL_SASL_STATE,
+                    mechanisms: Vec::new(),
+                })
+                .await?;
+            }
             return Err(AuthError::Malformed("unexpected request during the SASL exchange").into());
         }
         self.shard
@@ -287,5 +300,17 @@ impl<'a> Exchange<'a> {
     async fn write(&self, frame: Result<EncodedBytes, EncodeError>) -> Result<(), Disconnect> {
         let frame = frame.map_err(Disconnect::Encode)?.into_bytes();
         Ok(self.stream.write_all(&frame).await?)
+    }
+}
+
+/// Handles a SaslAuthenticate request outside an exchange. As in Kafka, the connection keeps its identity.
+pub(super) fn out_of_sequence(call: &Call, _: SaslAuthenticateRequest) -> SaslAuthenticateResponse {
+    call.shard
+        .counters
+        .increment(Counter::AuthenticationFailure("none", "malformed"));
+    SaslAuthenticateResponse {
+        error_code: ErrorCode::ILLEGAL_SASL_STATE,
+        error_message: Some("SaslAuthenticate must follow SaslHandshake".into()),
+        ..SaslAuthenticateResponse::default()
     }
 }

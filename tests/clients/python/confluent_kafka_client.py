@@ -15,7 +15,7 @@ def connection(brokers):
     def on_error(error):
         # librdkafka reports a failed login to this callback and reconnects.
         if error.code() == KafkaError._AUTHENTICATION:
-            raise KafkaException(error)
+            line.abort(error)
 
     settings = {"bootstrap.servers": brokers, "error_cb": on_error, **line.LIBRDKAFKA_SECURITY}
     if "token_file" in line.SECURITY:

@@ -1,5 +1,6 @@
 """Test driver for kafka-python."""
 
+import logging
 import time
 
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition, errors
@@ -8,6 +9,14 @@ from kafka.errors import BrokerResponseError, CommitFailedError, RebalanceInProg
 from kafka.net.sasl.oauth import AbstractTokenProvider
 
 import line
+
+
+class LoginFailureHandler(logging.Handler):
+    """kafka-python only logs a failed login, and retries until its bootstrap timeout."""
+
+    def emit(self, record):
+        if errors.SaslAuthenticationFailedError.__name__ in record.getMessage():
+            line.abort(record.getMessage())
 
 
 class TokenProvider(AbstractTokenProvider):
@@ -160,4 +169,5 @@ def admin(brokers):
     client.close()
 
 
+logging.getLogger("kafka").addHandler(LoginFailureHandler())
 line.run(produce, consume, admin)

@@ -25,6 +25,12 @@ def token():
         return file.read()
 
 
+def abort(error):
+    """Exits with an error message, also from a callback or another thread."""
+    print(error, file=sys.stderr, flush=True)
+    os._exit(1)
+
+
 def emit(response):
     print(json.dumps(response), flush=True)
 

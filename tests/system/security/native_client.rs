@@ -253,8 +253,9 @@ async fn admin_calls_manage_users_acls_and_quotas<R: Runtime>(shop: Shop) {
     let credentials = alice.scram_credentials().await.unwrap();
     let users = Vec::from_iter(credentials.iter().map(|it| &it.user));
     assert_eq!(users, ["alice", "alice", "bob", "bob", "carol"]);
+    shop.secured.create_user("default", "dave", "user");
     let takeover = alice
-        .set_scram_credential(OPERATOR, mechanism, "guessed")
+        .set_scram_credential("dave", mechanism, "guessed")
         .await;
     assert_eq!(
         takeover.unwrap_err().code(),

@@ -26,7 +26,7 @@ const TRANSCRIPT_FILE: &str = concat!(
 /// A user without any rights of its own.
 const USER: &str = "bob";
 
-/// The lines in which corelog differs on purpose. `docs/kafka.md` gives the reasons.
+/// The lines in which corelog differs on purpose.
 const DIFFERENCES_FILE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/system/security/kafka_conformance/differences.txt"

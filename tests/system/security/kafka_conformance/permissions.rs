@@ -244,7 +244,13 @@ fn cluster_apis(probe: &mut Probe) {
     probe.call(3, describe_acls(acl));
     probe.call(3, create_acls(&[acl]));
     probe.call(3, delete_acls(&[acl]));
-    probe.call(0, DescribeUserScramCredentialsRequest::default());
+    // Kafka sends no response to a denied request with a null list.
+    probe.call(
+        0,
+        DescribeUserScramCredentialsRequest {
+            users: Some(Vec::new()),
+        },
+    );
     probe.call(0, alter_credentials("delete unknown 1"));
     probe.call(1, DescribeClientQuotasRequest::default());
     probe.call(1, alter_quotas("user shop producer_byte_rate=1", true));
