@@ -23,8 +23,9 @@ const TASKS_PER_ITERATION: usize = 64;
 /// per I/O operation, and each slice costs at most one system call.
 const SLICE_NS: u64 = 100_000;
 
-/// CPU time that a tenant can save, in nanoseconds. It covers the wait for a few disk writes.
-const CREDIT_NS: u64 = 5_000_000;
+/// CPU time that a tenant can save, in nanoseconds. It must cover the share that the tenant
+/// misses while all its requests wait for a disk write.
+const CREDIT_NS: u64 = 20_000_000;
 
 /// The ready foreground tasks of one core. Times are on the monotonic clock, in nanoseconds.
 #[derive(Debug)]
