@@ -221,7 +221,7 @@ async fn alter_each<R>(
         let outcome = async {
             uniqueness?;
             if kind == RESOURCE_BROKER {
-                call.service.authorize(Action::AlterCluster)?;
+                call.service.require_operator()?;
             }
             check_alterable(kind)?;
             let mut change =

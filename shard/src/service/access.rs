@@ -40,6 +40,11 @@ impl Service {
             .inspect_err(|rejection| self.record_denial(action, *rejection))
     }
 
+    /// Checks the right to change the cluster, so that a denial takes precedence over other errors.
+    pub fn require_operator(&self) -> Result<(), Rejection> {
+        self.authorize(Action::AlterCluster)
+    }
+
     /// Fails once the control lease has ended, except for operators. Adapters check this for each
     /// request, because a filtered list would otherwise be empty without an error.
     pub fn check_control_lease(&self) -> Result<(), Rejection> {
