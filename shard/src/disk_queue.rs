@@ -41,6 +41,9 @@ const CREDIT_WINDOWS: usize = 32;
 const CREDIT_IN_FLIGHT_WINDOWS: usize = 4;
 /// Under contention, these slots are left for tenants with credit.
 const CREDIT_SLOTS: usize = IN_FLIGHT_MAX / 4;
+/// How long a tenant counts as a user of the disk, in milliseconds. Submitted I/O cannot be preempted,
+/// so the window must already apply when the next request of a quiet tenant arrives.
+const ACTIVE_MS: u64 = 5_000;
 /// How often a core reports a tenant that uses the disk to the other cores, in milliseconds. A
 /// different tenant is reported after a tenth of this time.
 const REPORT_INTERVAL_MS: u64 = 1_000;
@@ -147,7 +150,7 @@ pub struct DiskQueue {
     foreground_remaining: usize,
     window_bytes: usize,
     in_flight_bytes: usize,
-    contention: Contention,
+    contention: Contention<ACTIVE_MS>,
     is_contended: bool,
     last_report: Option<(Share, Monotonic)>,
 }

@@ -19,11 +19,8 @@ pub use self::limit::SharedLimit;
 pub use self::queue::FairQueue;
 pub use self::run_queue::RunQueue;
 
-/// A tenant counts as active for this long after it used a resource, in milliseconds.
-const ACTIVE_MS: u64 = 5_000;
-
-/// The same for connections that are logging in. It is short, because they usually belong to the
-/// tenant that is already active.
+/// How long connections that are logging in count as an active tenant, in milliseconds. It is short,
+/// because they usually belong to the tenant that is already active.
 const UNAUTHENTICATED_ACTIVE_MS: u64 = 50;
 
 /// The tenant that work is charged to, and its weight.
@@ -65,14 +62,14 @@ impl Share {
 }
 
 /// Detects whether several tenants are using a resource. Isolation costs throughput, so schedulers
-/// apply it only then.
+/// apply it only then. A tenant counts as active for `ACTIVE_MS` milliseconds after each use.
 #[derive(Debug, Default)]
-pub struct Contention {
+pub struct Contention<const ACTIVE_MS: u64> {
     last: Option<(TenantId, Monotonic)>,
     until: Monotonic,
 }
 
-impl Contention {
+impl<const ACTIVE_MS: u64> Contention<ACTIVE_MS> {
     /// Records a use of the resource.
     pub fn record(&mut self, share: Share, now: Monotonic) {
         if share == Share::UNAUTHENTICATED {

@@ -27,6 +27,10 @@ const SLICE_NS: u64 = 100_000;
 /// misses while all its requests wait for a disk write.
 const CREDIT_NS: u64 = 20_000_000;
 
+/// How long a tenant counts as a user of the core, in milliseconds. Time slices make group commits
+/// smaller, so an occasional request, such as a metrics scrape, must not enable them for long.
+const ACTIVE_MS: u64 = 100;
+
 /// The ready foreground tasks of one core. Times are on the monotonic clock, in nanoseconds.
 #[derive(Debug)]
 pub struct RunQueue<T> {
@@ -36,7 +40,7 @@ pub struct RunQueue<T> {
     tenants: FairQueue<T>,
     /// CPU time that quotas have not collected yet.
     uncollected_ns: BTreeMap<TenantId, u64>,
-    contention: Contention,
+    contention: Contention<ACTIVE_MS>,
     now_ns: u64,
     iteration: Iteration,
 }
@@ -87,7 +91,15 @@ impl<T> RunQueue<T> {
     /// Starts a reactor iteration.
     pub fn start_iteration(&mut self, now_ns: u64, owner: impl Fn(&T) -> Share) {
         self.now_ns = now_ns;
+        for task in &self.woken {
+            self.contention.record(owner(task), self.now());
+        }
         let is_contended = self.contention.is_contended(self.now());
+        if is_contended && !self.iteration.is_contended {
+            // The backlog of the first tenant must not stay ahead of the second.
+            self.fifo.append(&mut self.woken);
+            core::mem::swap(&mut self.fifo, &mut self.woken);
+        }
         self.iteration = Iteration {
             is_contended,
             start_ns: now_ns,

@@ -140,7 +140,10 @@ fn competing_tenants_converge_to_equal_parts() {
 
 #[test]
 fn contention_needs_two_recently_active_tenants() {
-    let (mut contention, at) = (Contention::default(), |ms| Monotonic(0).plus_ms(ms));
+    const ACTIVE_MS: u64 = 5_000;
+    let (mut contention, at) = (Contention::<ACTIVE_MS>::default(), |ms| {
+        Monotonic(0).plus_ms(ms)
+    });
     for share in [share(0, 1), Share::SYSTEM, share(0, 2)] {
         contention.record(share, at(0));
     }
@@ -196,4 +199,23 @@ fn one_task_gets_its_weight_against_a_hundred_and_a_quiet_tenant_runs_at_once() 
         ran.contains(&share(2, 1)) && !ran.contains(&share(1, 1)),
         "{ran:?}"
     );
+}
+
+#[test]
+fn occasional_task_overtakes_a_backlog_and_time_slices_end_soon() {
+    let (mut queue, mut now_ns) = (RunQueue::default(), 0);
+    (0..10_000).for_each(|_| queue.push(share(1, 1)));
+    let unsliced = iterate(&mut queue, &mut now_ns).len();
+    queue.push(share(2, 1));
+    queue.start_iteration(now_ns, |share| *share);
+    let mut ran = Vec::new();
+    while let Some((share, _)) = queue.pop() {
+        now_ns += 30_000;
+        queue.finish(share, true, now_ns);
+        ran.push(share);
+    }
+    assert!(ran.contains(&share(2, 1)), "{ran:?}");
+    assert!(iterate(&mut queue, &mut now_ns).len() < unsliced);
+    now_ns += 200_000_000;
+    assert_eq!(iterate(&mut queue, &mut now_ns).len(), unsliced);
 }
