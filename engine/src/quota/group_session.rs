@@ -1,6 +1,6 @@
 //! Keeps throttling from expiring the session of a group member.
 //!
-//! Heartbeats are never throttled, but some clients send them on a connection that also carries
+//! Ordinary heartbeats are not throttled, but some clients send them on a connection that also carries
 //! throttled requests, and a connection serves its requests in order.
 
 use crate::time::Monotonic;

@@ -20,11 +20,13 @@ mod core_bucket;
 mod broker_bucket;
 mod usage;
 mod view;
+mod allowance;
 mod broker;
 mod group_session;
 #[cfg(test)]
 mod tests;
 
+pub use self::allowance::Allowance;
 pub use self::broker::{BrokerQuotas, QuotaReport};
 pub use self::core_bucket::CoreBucket;
 pub use self::group_session::GroupSession;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_net::http::Problem;
-use corelog_runtime::core::blocking;
 use corelog_runtime::timeout;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
@@ -105,11 +104,11 @@ impl RequestContext {
 
 /// Runs `work` inline, or on the blocking pool if it processes enough bytes to stall the reactor.
 pub(super) async fn offload_if_large<T: Send + 'static>(
-    bytes: usize,
+ service: &Service,   bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     if bytes > INLINE_WORK_BYTES_MAX {
-        blocking(work).await
+        service.meter().offload(work).await
     } else {
         work()
     }

@@ -96,7 +96,7 @@ pub(super) async fn fetch(
     renew_lease(context, group, &request).await?;
     context.response_reservation = Some(read.reservation);
     let encode = move || fetch_response(&read.messages, &read.partitions);
-    Ok(offload_if_large(read.fetched_bytes, encode).await)
+    Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)
 }
 
 /// Sends a heartbeat if the request is from a group member. Fails if the member must join again.

@@ -109,7 +109,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         + group_lags.len()
         + 4 * snapshot.tenants.tenants.len())
         * 500;
-    let text = offload_if_large(bytes, move || encode_snapshot(snapshot)).await;
+    let text = offload_if_large(service, bytes, move || encode_snapshot(snapshot)).await;
     let text = text.map_err(|_| Rejection::Overloaded)?;
     Ok(metrics_response(Bytes::from(text)))
 }

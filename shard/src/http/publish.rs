@@ -59,7 +59,7 @@ pub(super) async fn publish(
         message_id_seed: u128::from_be_bytes(random_id()),
     };
     let parameters = parameters.clone();
-    let planned = offload_if_large(body.len(), move || {
+    let planned = offload_if_large(service, body.len(), move || {
         let body = if is_payload {
             PublishBody::from_raw_payload(&parameters, &body)
         } else {

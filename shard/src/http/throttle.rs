@@ -21,11 +21,11 @@ pub(super) async fn admit<'a>(
     context: &mut RequestContext,
 ) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
     let kind = service.quota_kind(match route {
-        Route::Publish { .. } => RequestKind::Publish(context.content_length().unwrap_or(0)),
+        Route::Publish { .. } => RequestKind::Publish,
         Route::Fetch { .. } | Route::ReadMessage { .. } => RequestKind::Fetch,
         Route::InitProducer => RequestKind::InitProducer,
         Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => {
-            RequestKind::Membership
+            RequestKind::Essential
         }
         // A tenant that has reached a quota must be able to inspect and reduce its usage.
         Route::DeleteTopic { .. }
@@ -42,10 +42,12 @@ pub(super) async fn admit<'a>(
     }
     if let Err(rejection) = meter.admit_connection(&slot.tenant).await {
         context.closes_connection = true;
-        return if is_exempt { Ok(None) } else { Err(rejection) };
+        if !is_exempt { return Err(rejection); }
     }
+    let kind = if is_exempt { RequestKind::Essential } else { kind };
+    let bytes = context.content_length().unwrap_or(0);
     let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
-    let admitted = meter.admit_request(kind, Overflow::Reject, deadline).await;
+    let admitted = meter.admit_request(kind, bytes, Overflow::Reject, deadline).await;
     admitted.map_err(|rejection| meter.count(rejection))
 }
 

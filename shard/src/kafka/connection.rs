@@ -65,12 +65,12 @@ pub(super) async fn serve(
         None => (Routing::Broker, Addressing::Brokers),
     };
     let mut reader = FrameReader::new(stream.clone());
-    let exchange = Exchange::new(shard, session, &stream, &mut reader, routing);
+    let throttle = ConnectionThrottle::default();
+let exchange = Exchange::new(shard, session, &throttle, &stream, &mut reader, routing);
     let service = match exchange.identify().await {
         Ok(service) => service,
         Err(reason) => return reason,
     };
-    let throttle = ConnectionThrottle::default();
     if let Err(reason) = throttle.count(&service, RequestKind::Other).await {
         return reason;
     }
@@ -138,10 +138,12 @@ async fn read_request(
     let api = reader.peek_api(bytes).await?;
     let session = &connection.session;
     if api == Some(ApiKey::SaslHandshake) {
+connection.throttle.admit(&connection.service, api, bytes).await?;
         queue.drained().await;
         let exchange = Exchange::new(
             shard,
             session,
+&connection.throttle,
             &connection.stream,
             reader,
             connection.routing,

@@ -15,12 +15,13 @@ use super::call::Disconnect;
 use crate::quotas::{ConnectionPermit, Prepayment, RequestKind, RequestPermit};
 use crate::service::Service;
 
-/// The longest delay of a data request, in milliseconds. Clients time out after 30 seconds by default
+/// The longest delay of a request, in milliseconds. Clients time out after 30 seconds by default
 /// and would resend a request that the broker still holds.
-const DATA_DELAY_MS_MAX: u64 = 20_000;
+const DELAY_MS_MAX: u64 = 20_000;
 
-/// The longest delay of other requests, in milliseconds. They are served afterwards, as in Kafka.
-const OTHER_DELAY_MS_MAX: u64 = 1_000;
+/// The longest delay of the requests that precede the first heartbeat of a member that reconnects, in
+/// milliseconds.
+const COORDINATOR_DELAY_MS_MAX: u64 = 1_000;
 
 /// The throttling state of a connection.
 #[derive(Default)]
@@ -48,7 +49,7 @@ impl ConnectionThrottle {
         admitted.map_err(|reason| {
             let tenant = &service.principal().tenant;
             tracing::warn!(tenant, %reason, "closed a Kafka connection");
-            Disconnect::ConnectionLimit
+            Disconnect::ConnectionQuota(reason)
         })
     }
 
@@ -59,23 +60,23 @@ impl ConnectionThrottle {
         api: Option<ApiKey>,
         bytes: usize,
     ) -> Result<(Throttle, Option<(RequestPermit, Prepayment<'a>)>), Disconnect> {
-        let (kind, now, mut session) = (kind(api, bytes), clock::monotonic(), self.session.get());
-        if kind == RequestKind::Membership {
+        let (kind, now, mut session) = (kind(api), clock::monotonic(), self.session.get());
+        if kind == RequestKind::Essential && api != Some(ApiKey::SaslHandshake) {
             session.renew(now);
             self.session.set(session);
         }
         let kind = service.quota_kind(kind);
         self.count(service, kind).await?;
-        let deadline = now.plus_ms(match kind {
-            RequestKind::Other => OTHER_DELAY_MS_MAX,
-            _ => DATA_DELAY_MS_MAX,
+        let deadline = now.plus_ms(match api {
+Some(ApiKey::FindCoordinator | ApiKey::OffsetCommit | ApiKey::OffsetFetch) => COORDINATOR_DELAY_MS_MAX,
+_ => DELAY_MS_MAX,
         });
         let deadline = session
             .deadline(now)
             .map_or(deadline, |it| it.min(deadline));
         let admitted = service
             .meter()
-            .admit_request(kind, Overflow::Delay, deadline)
+            .admit_request(kind, bytes as u64, Overflow::Delay, deadline)
             .await;
         let throttle = Throttle {
             kind,
@@ -107,13 +108,13 @@ impl Throttle {
     }
 }
 
-fn kind(api: Option<ApiKey>, bytes: usize) -> RequestKind {
+fn kind(api: Option<ApiKey>) -> RequestKind {
     match api {
-        Some(ApiKey::Produce) => RequestKind::Publish(bytes as u64),
+        Some(ApiKey::Produce) => RequestKind::Publish,
         Some(ApiKey::Fetch) => RequestKind::Fetch,
         Some(ApiKey::InitProducerId) => RequestKind::InitProducer,
-        Some(ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup) => {
-            RequestKind::Membership
+        Some(ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup | ApiKey::SaslHandshake) => {
+            RequestKind::Essential
         }
         _ => RequestKind::Other,
     }

@@ -120,6 +120,8 @@ impl Account {
             }
             let ticket = ticket.get_or_insert_with(|| state.waiting.join());
             ticket.wait(wake).await;
+            // Otherwise one grant of CPU time would admit every waiting request.
+            self.charge_cpu();
             if self.throttle_time_ms(rate) > 0 {
                 self.count_delay(rate.quota(), now);
             }

@@ -5,14 +5,15 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::quota::{Overflow, Rate, RateLimit};
+use corelog_engine::quota::{Allowance, Overflow, Rate, RateLimit};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::Quota;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::channel::reply;
-use corelog_runtime::clock;
+use corelog_runtime::{blocking, clock, sleep};
 
 use super::QuotaRequest;
 use super::account::Account;
@@ -29,31 +30,36 @@ const ASSUMED_RECORDS_MS_MAX: u64 = 500;
 /// A fetch response holds at most this many milliseconds of the egress rate, or one batch.
 const FETCH_MS_MAX: u64 = 250;
 
+/// How long a [`RequestKind::Other`] waits for the in-flight quota, in milliseconds. Waiting fetches
+/// can occupy that quota indefinitely.
+const OTHER_START_MS_MAX: u64 = 1_000;
+
 /// Determines the quotas that apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A publish of about this many bytes.
-    Publish(u64),
+    /// A publish.
+    Publish,
     /// A fetch.
     Fetch,
     /// A request for a producer id.
     InitProducer,
     /// A metadata, offset or administrative request.
     Other,
-    /// A request that maintains group membership. Only the connection quota applies.
-    Membership,
-    /// A request that no quota restricts, such as a deletion.
+    /// A request that must not fail, such as a heartbeat. Beyond the connection's [`Allowance`], it waits
+    /// for the CPU quota.
+    Essential,
+    /// A request that no quota restricts.
     Exempt,
 }
 
 impl RequestKind {
     const fn rates(self) -> &'static [Rate] {
         match self {
-            Self::Publish(_) => &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages],
+            Self::Publish => &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages],
             Self::Fetch => &[Rate::Cpu, Rate::EgressBytes],
             Self::InitProducer => &[Rate::Cpu, Rate::ProducerIds],
             Self::Other => &[Rate::Cpu],
-            Self::Membership | Self::Exempt => &[],
+            Self::Essential | Self::Exempt => &[],
         }
     }
 }
@@ -66,6 +72,7 @@ pub struct Meter {
     wait: Cell<(Overflow, Monotonic)>,
     /// Tokens that were acquired but not yet spent, by rate.
     prepaid: [Cell<u64>; Rate::ALL.len()],
+    allowance: Cell<Allowance>,
 }
 
 impl Meter {
@@ -76,6 +83,7 @@ impl Meter {
             account: shard.quotas.account(tenant),
             wait: Cell::new((Overflow::Reject, Monotonic(u64::MAX))),
             prepaid: Default::default(),
+allowance: Cell::new(Allowance::new(clock::monotonic())),
         }
     }
 
@@ -120,38 +128,80 @@ impl Meter {
         Ok(())
     }
 
-    /// Waits until the quotas admit a request. The caller holds the permit until it has responded, and
-    /// the prepayment until the request has started.
+    /// Waits until the quotas admit a request of `bytes`. The caller holds the permit until it has
+    /// responded, and the prepayment until the request has started.
     ///
     /// # Errors
-    /// [`Rejection::Throttled`] at `deadline` at the latest, or the reason why the tenant may not
-    /// store more data. The error is not [counted](Self::count).
+    /// [`Rejection::Throttled`] by `deadline`, or later if the [`Allowance`] is used up, or the reason why
+    /// the tenant may not store more data. The error is not [counted](Self::count).
     pub async fn admit_request(
         &self,
         kind: RequestKind,
+ bytes: u64,
         overflow: Overflow,
         deadline: Monotonic,
     ) -> Result<Option<(RequestPermit, Prepayment<'_>)>, Rejection> {
-        if kind.rates().is_empty() {
+        if kind == RequestKind::Exempt {
+            return Ok(None);
+        }
+        let admitted = self.admit_cpu(kind, bytes, (overflow, deadline)).await;
+        if kind == RequestKind::Essential {
             return Ok(None);
         }
         self.wait.set((overflow, deadline));
-        self.account.charge_cpu();
-        let prepayment = Prepayment(
-            self,
-            &[Rate::Cpu, Rate::IngressBytes, Rate::IngressMessages],
-        );
-        // CPU time is only known afterwards, so this waits until earlier requests are paid for.
-        self.prepay(Rate::Cpu, |_| 1, deadline).await?;
-        if let RequestKind::Publish(bytes) = kind {
+        admitted?;
+        let prepayment = Prepayment(self, &[Rate::IngressBytes, Rate::IngressMessages]);
+        if kind == RequestKind::Publish {
             self.admit_storage()?;
             self.prepay_publish(bytes, deadline).await?;
         }
+let deadline = match kind {
+RequestKind::Other => deadline.min(clock::monotonic().plus_ms(OTHER_START_MS_MAX)),
+_ => deadline,
+};
         let account = &self.account;
         account
             .start_request(&self.shard, (overflow, deadline))
             .await?;
         Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
+    }
+
+    /// Waits until the CPU time of earlier requests is paid for. Even a rejection takes CPU time, so a
+    /// request proceeds without quota only once the allowance covers it.
+    async fn admit_cpu(&self, kind: RequestKind, bytes: u64, (overflow, deadline): (Overflow, Monotonic)) -> Result<(), Rejection> {
+        let (shard, account) = (&self.shard, &self.account);
+        account.charge_cpu();
+        if account.limit(shard, Rate::Cpu).is_none() {
+            return Ok(());
+        }
+        let (now, mut remaining) = (clock::monotonic(), self.allowance.get());
+        // The records of a rejected publish are not processed.
+        let covered_at = remaining.take(if kind == RequestKind::Publish { 0 } else { bytes }, now);
+        let wait = match kind {
+            RequestKind::Essential if covered_at <= now => {
+                self.allowance.set(remaining);
+                return Ok(());
+            }
+            RequestKind::Essential => (Overflow::Delay, covered_at),
+            _ => (overflow, deadline.max(covered_at)),
+        };
+        let acquired = account.acquire(shard, Rate::Cpu, |_| 1, wait).await;
+        if acquired.is_err() && !shard.is_stopping() {
+            self.allowance.set(remaining);
+            sleep(Duration::from_millis(covered_at.ms_since(clock::monotonic()))).await;
+        }
+        acquired.map(|tokens| account.spend(Rate::Cpu, 0, tokens))
+    }
+
+    /// Runs `work` on the blocking pool and charges its CPU time.
+    pub async fn offload<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let measured = blocking(move || {
+            let start_ns = clock::thread_cpu_ns();
+            (work(), clock::thread_cpu_ns().saturating_sub(start_ns))
+        });
+        let (result, cpu_ns) = measured.await;
+        self.account.spend(Rate::Cpu, cpu_ns / 1_000, 0);
+        result
     }
 
     /// Pays for a publish of `bytes`. A request whose size was unknown at admission calls this once its

@@ -13,7 +13,7 @@ use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Published, Request, Response};
 use corelog_engine::time::{Monotonic, Now, Wall};
-use corelog_runtime::{blocking, tenants, yield_now};
+use corelog_runtime::{tenants, yield_now};
 
 use super::routing::fan_out;
 use super::{Service, topic_error};
@@ -221,7 +221,7 @@ impl Service {
             return Ok(batches);
         };
         let _permit = self.shard.validation_permits.acquire().await;
-        let batches = blocking(move || batches.recompress(compression, rules.batch_bytes_max));
+        let batches = self.meter.offload(move || batches.recompress(compression, rules.batch_bytes_max));
         let batches = batches.await.inspect_err(count)?;
         if batches.bytes().len() > received_bytes {
             let mut reservation = Reservation::new(&self.shard, Pool::Unqueued);

@@ -3,7 +3,7 @@
 use corelog_engine::ids::TenantId;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::quota::TenantUsage;
-use corelog_engine::tenant::{Quota, Role};
+use corelog_engine::tenant::{Action, Quota, Role};
 
 use super::Service;
 use crate::counters::AdmissionRejection;
@@ -20,6 +20,8 @@ impl Service {
     pub fn quota_kind(&self, kind: RequestKind) -> RequestKind {
         match kind {
             RequestKind::Other if self.is_operator() => RequestKind::Exempt,
+// A user who may write to no topic must not reserve ingress by announcing a large request.
+RequestKind::Publish if !self.permits(Action::InitProducer) => RequestKind::Other,
             kind => kind,
         }
     }

@@ -1,6 +1,7 @@
 //! Quotas on running brokers. A slow machine can only lower a rate, so these tests check upper bounds and
 //! progress. `engine/src/quota/tests/` checks lower bounds on a virtual clock.
 
+use std::io::Write;
 use std::thread;
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use corelog_tests::access::Access;
 use corelog_tests::{http, kafka, wait};
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
-    HeartbeatRequest, MetadataRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
+    HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use serde_json::{Value, json};
 
@@ -157,6 +158,8 @@ fn rates_hold_on_one_broker() {
         topic_changes_are_paced,
         pipelined_requests_wait_for_the_in_flight_quota,
         cpu_time_is_throttled_except_for_heartbeats,
+floods_wait_for_the_cpu_time_of_recompression,
+user_without_write_access_reserves_no_ingress,
     ];
     in_parallel(cases, |case| case(&secured));
 }
@@ -383,6 +386,39 @@ fn cpu_time_is_throttled_except_for_heartbeats(secured: &Secured) {
     heartbeat(&mut kafka);
 }
 
+fn floods_wait_for_the_cpu_time_of_recompression(secured: &Secured) {
+    let tenant = Tenant::new(secured, "floods", json!({"request_cpu_percent": 1}));
+    let settings = json!({"compression.type": "zstd", "compression.zstd.level": "19"});
+    assert_eq!(tenant.post(0, "/v1/topics", json!({"name": "slow", "settings": settings})).status, 201);
+    // Compressing this text takes more than ten seconds of the quota.
+    let text: String = (0..120_000_u64).map(|it| (it * it % 9_999_991).to_string()).collect();
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder.append(0, None, Some(text.as_bytes()), &[]).unwrap();
+    let result = tenant.kafka(0).produce("slow", 0, builder.build().unwrap().freeze());
+    assert_eq!(result.unwrap().error_code, ErrorCode::NONE);
+
+    let floods: Vec<fn(&mut kafka::Connection, &Access)> = vec![
+        |kafka, _| heartbeat(kafka),
+        |kafka, access| drop(kafka.authenticate(access.login.as_ref().unwrap()).unwrap()),
+        |kafka, _| drop(kafka.request(&JoinGroupRequest::default(), 5).unwrap()),
+    ];
+    wait::until("the debt is known", || tenant.publish(0, 1).status == 429);
+    in_parallel(floods, |request| assert_limited(12, 2, || {
+        let mut kafka = tenant.kafka(0);
+        (0..12).for_each(|_| request(&mut kafka, &tenant.access));
+    }));
+}
+
+fn user_without_write_access_reserves_no_ingress(secured: &Secured) {
+    let tenant = Tenant::new(secured, "announced", json!({"ingress_bytes_per_s": 1_000}));
+    let reader = secured.create_user("announced", "reader", "user");
+    let mut socket = secured.kafka(0, &reader).into_socket().unwrap();
+    // The length and the API key of a Produce request of 1 MiB.
+    socket.write_all(&[0, 16, 0, 0, 0, 0]).unwrap();
+    tenant.wait_for_usage("in_flight_requests", "used", |it| it == 1);
+    assert_eq!(tenant.publish(0, 500).status, 200);
+}
+
 #[test]
 fn quotas_hold_across_brokers() {
     let secured = Setup::zones().start();
@@ -489,7 +525,9 @@ fn connections_are_limited(secured: &Secured) {
     secured.set_quotas("connections", &json!({"connections": 2}));
     tenant.wait_for_usage("connections", "used", |it| it == 2);
     assert_names_quota(&tenant.publish(2, 1), 429, "connections", 2);
-    assert!(tenant.kafka(2).init_producer().is_err());
+let connect = || kafka::Connection::open_as(&secured.broker(2).kafka_address(), &tenant.access);
+let error = connect().map(drop).unwrap_err().to_string();
+assert!(error.contains("connections exceeded: the limit is 2 and the usage is "), "{error}");
     let deleted = secured.request(
         2,
         &tenant.access,
@@ -503,7 +541,7 @@ fn connections_are_limited(secured: &Secured) {
     );
     drop(idle);
     wait::until("a connection is accepted", || {
-        tenant.kafka(2).init_producer().is_ok()
+        connect().is_ok_and(|mut it| it.init_producer().is_ok())
     });
 }
 

@@ -4,7 +4,7 @@ use crate::broker::DiskThresholds;
 use crate::ids::{BrokerId, CoreIndex, TenantId};
 use crate::metadata::Image;
 use crate::quota::{
-    BrokerQuotas, DiskPressure, GroupSession, QuotaView, Rate, UsageTable, in_flight_share,
+    Allowance, BrokerQuotas, DiskPressure, GroupSession, QuotaView, Rate, UsageTable, in_flight_share,
 };
 use crate::rejection::Rejection;
 use crate::tenant::{Priority, Quota, Tenant};
@@ -78,4 +78,17 @@ fn delays_end_before_the_group_session_expires() {
     session.renew(at(1_000));
     assert_eq!(session.deadline(at(8_000)), Some(at(7_000)));
     assert_eq!(session.deadline(at(10_000)), None);
+}
+
+#[test]
+fn allowance_covers_heartbeats_but_not_floods() {
+    let at = |ms| Monotonic(0).plus_ms(ms);
+    let mut allowance = Allowance::new(at(0));
+    assert_eq!(allowance.take(100, at(0)), at(500));
+    for now in (1..=1_000).map(|second| at(second * 1_000)) {
+        assert!(allowance.take(100, now) <= now);
+    }
+    let now = at(2_000_000);
+    assert_eq!((0..1_000).take_while(|_| allowance.take(100, now) <= now).count(), 100);
+    assert_eq!(allowance.take(1 << 20, now), now.plus_ms(9_000));
 }
