@@ -20,7 +20,7 @@ use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaRe
 use corelog_engine::quota::UsageTable;
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
-use corelog_engine::time::Wall;
+use corelog_engine::time::{Monotonic, Wall};
 use corelog_net::auth::token::TokenValidator;
 use corelog_runtime::Accepted;
 use corelog_runtime::channel::{Receiver, Reply, Sender};
@@ -83,6 +83,8 @@ pub enum ToCore {
     /// The controller acknowledged this broker's heartbeat at the given time on the controller's
     /// clock.
     HeartbeatAcked(Wall),
+    /// The core has received every revocation that was committed before this time.
+    RegistryConfirmed(Monotonic),
     /// The reloaded keys that sign tokens, or `None` if loading failed.
     TokenKeys(Option<Arc<TokenValidator>>),
     /// A broker process closed its last connection to this broker.

@@ -392,7 +392,23 @@ async fn distribute(
     support: Arc<Support>,
     progress: watch::Sender<AppliedIndex>,
 ) {
-    while let Some(AppliedRecord { index, record }) = records.recv().await {
+    let (confirm, mut confirmations) = mpsc::channel(1);
+    if support.options.peers.is_some() {
+        tokio::spawn(registry::confirm_periodically(support.control.clone(), confirm));
+    }
+    loop {
+        let next = tokio::select! {
+            // A confirmation must not overtake the records that it covers.
+            biased;
+            next = records.recv() => next,
+            Some(time) = confirmations.recv() => {
+                for core in &support.cores {
+                    let _ = core.try_send(ToCore::RegistryConfirmed(time));
+                }
+                continue;
+            }
+        };
+        let Some(AppliedRecord { index, record }) = next else { return; };
         for core in &support.cores {
             if core.send(ToCore::Metadata(record.clone())).await.is_err() {
                 return;

@@ -108,14 +108,9 @@ impl CoreState {
         &self.env.image
     }
 
-    /// Whether the controller had not responded for `control_lease_ms` at the last step.
-    pub fn has_control_lease_ended(&self) -> bool {
-        let elapsed_ms = self
-            .env
-            .now
-            .monotonic
-            .ms_since(self.env.controller_responded_at);
-        elapsed_ms > self.env.settings.replication.control_lease_ms
+    /// Whether a control lease that was renewed at `renewed` had ended at the last step.
+    pub fn has_control_lease_ended(&self, renewed: Monotonic) -> bool {
+        self.env.now.monotonic.ms_since(renewed) > self.env.settings.replication.control_lease_ms
     }
 
     /// Whether every log has opened or failed and every coordinator has loaded. Logs that are being

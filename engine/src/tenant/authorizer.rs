@@ -79,13 +79,9 @@ impl<'a> Authorizer<'a> {
     /// The authorization failure of the resource type, [`Rejection::CredentialsStale`] after the
     /// control lease, or [`Rejection::InvalidTopic`] for a change to an internal topic.
     pub fn check(&self, action: Action<'_>) -> Result<(), Rejection> {
-        // Operators keep the actions that they need to diagnose and end an outage.
-        let uses_records = matches!(
-            action,
-            Action::Topic(TopicAccess::Read | TopicAccess::Write, _)
-                | Action::Group(GroupAccess::Read, _)
-        );
-        if self.is_stale && (uses_records || !self.is_operator()) {
+        // An operator may have been revoked too, and can only find the brokers and read their health.
+        let is_diagnostic = matches!(action, Action::DescribeBrokers | Action::DescribeCluster);
+        if self.is_stale && !(is_diagnostic && self.is_operator()) {
             return Err(Rejection::CredentialsStale);
         }
         match (self.allows(action), action) {

@@ -141,6 +141,9 @@ impl Registry {
         names.filter_map(|name| Some((name.as_str(), self.user(name)?)))
     }
 
+    /// Whether any user exists.
+    pub fn has_users(&self) -> bool { !self.users.is_empty() }
+
     /// Whether any user is an operator.
     pub fn has_operator(&self) -> bool {
         self.users_of(TenantId::ZERO)

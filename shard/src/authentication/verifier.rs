@@ -51,7 +51,7 @@ impl Login {
         })
     }
 
-    /// Whether the broker may have missed a revocation. Operators keep access so that they can end the outage.
+    /// Whether the broker may have missed a revocation. Operators can still log in to diagnose the outage.
     pub(super) fn is_stale(&self, shard: &Shard) -> bool {
         shard.has_stale_credentials()
             && shard.image(|image| Some(image.registry().user(&self.user)?.role))

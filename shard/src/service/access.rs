@@ -45,11 +45,12 @@ impl Service {
         self.authorize(Action::AlterCluster)
     }
 
-    /// Fails once the control lease has ended, except for operators. Adapters check this for each
-    /// request, because a filtered list would otherwise be empty without an error.
-    pub fn check_control_lease(&self) -> Result<(), Rejection> {
+    /// Fails once the control lease has ended, except for an operator's diagnostic requests. Adapters
+    /// check this for each request, because a filtered list would otherwise be empty without an error.
+    pub fn check_control_lease(&self, is_diagnostic: bool) -> Result<(), Rejection> {
         match self.is_revocable() && self.shard.has_stale_credentials() {
-            true => self.authorize(Action::DescribeBrokers),
+            true if is_diagnostic => self.authorize(Action::DescribeCluster),
+            true => self.authorize(Action::AlterCluster),
             false => Ok(()),
         }
     }

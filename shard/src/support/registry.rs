@@ -17,7 +17,10 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::Role;
 use corelog_runtime::channel::Reply;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+use corelog_control::Control;
+use corelog_engine::time::Monotonic;
+use corelog_runtime::clock;
 use tokio::time::{sleep, timeout};
 
 use super::{PROPOSAL_TIMEOUT, RETRY_DELAY, Support, decide_with_retry, to_rejection};
@@ -34,6 +37,9 @@ const PAUSE_PER_CHANGE: Duration = Duration::from_millis(10);
 
 /// The additional pause for each ACL in a change.
 const PAUSE_PER_ACL: Duration = Duration::from_millis(1);
+
+/// The pause between two checks that the registry is current.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A queue is a FIFO mutex, and its length is the number of strong references to it.
 type Queue = Weak<Mutex<()>>;
@@ -123,6 +129,20 @@ impl Support {
             self.wait_until_applied(index).await;
         }
         Ok(change)
+    }
+}
+
+/// Sends the times up to which this broker has applied every revocation. A heartbeat does not prove
+/// that, because it also succeeds while the replication of the metadata log is stalled.
+pub(super) async fn confirm_periodically(control: Control, confirm: mpsc::Sender<Monotonic>) {
+    while !confirm.is_closed() {
+        let start = clock::monotonic();
+        if !control.read(|image| image.registry().has_users())
+            || matches!(timeout(PROPOSAL_TIMEOUT, control.catch_up()).await, Ok(Ok(())))
+        {
+            let _ = confirm.send(start).await;
+        }
+        sleep(CONFIRM_INTERVAL).await;
     }
 }
 

@@ -196,7 +196,7 @@ fn revoked_forged_and_anonymous_principals_are_denied() {
 }
 
 #[test]
-fn stale_broker_serves_only_anonymous_clients_and_recovery() {
+fn stale_broker_serves_only_anonymous_clients_and_diagnostics() {
     let image = image_with(&[]);
     let policy = AccessPolicy {
         trusts_anonymous: true,
@@ -212,7 +212,8 @@ fn stale_broker_serves_only_anonymous_clients_and_recovery() {
         check(login(&image, "root"), READ_ORDERS),
         Err(Rejection::CredentialsStale)
     );
-    assert_eq!(check(login(&image, "root"), Action::AlterCluster), Ok(()));
+    assert_eq!(check(login(&image, "root"), Action::AlterCluster), Err(Rejection::CredentialsStale));
+assert_eq!(check(login(&image, "root"), Action::DescribeCluster), Ok(()));
     assert_eq!(check(Principal::anonymous(), READ_ORDERS), Ok(()));
 }
 
