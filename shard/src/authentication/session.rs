@@ -9,7 +9,7 @@ use std::time::Duration;
 use corelog_engine::tenant::Principal;
 use corelog_engine::time::Wall;
 use corelog_net::auth::certificate::ClientCertificate;
-use corelog_net::auth::{AuthError, Credentials};
+use corelog_net::auth::{AuthError, Credentials, LOGIN_BYTES_MAX};
 use corelog_runtime::{Stream, clock, sleep, timeout, yield_now};
 
 use super::{LOGIN_TIMEOUT, Login};
@@ -24,6 +24,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Sessions that a sweep checks before it yields.
 const SWEEP_BATCH: u64 = 128;
 
+/// Bytes read from the socket between the TLS handshake and the login. The credentials may end at the
+/// start of a full TLS record, which can only be decrypted as a whole.
+const SOCKET_BYTES_MAX: usize = LOGIN_BYTES_MAX + (20 << 10);
+
 const CREDENTIALS_CHANGED: AuthError =
     AuthError::Unavailable("the user's credentials have changed");
 
@@ -33,6 +37,8 @@ pub struct Session {
     id: u64,
     client: IpAddr,
     is_tls: Cell<bool>,
+/// The stream, while [`SOCKET_BYTES_MAX`] applies to it.
+limited: Cell<Option<Stream>>,
     slot: Rc<ConnectionSlot>,
     certificate: OnceCell<Result<ClientCertificate, AuthError>>,
     /// The latest login and its service.
@@ -54,6 +60,7 @@ impl Session {
             id: next_id.replace(next_id.get() + 1),
             client: client.to_canonical(),
             is_tls: Cell::new(false),
+limited: Cell::new(None),
             slot: Rc::clone(slot),
             certificate: OnceCell::new(),
             current: RefCell::default(),
@@ -64,9 +71,10 @@ impl Session {
         })
     }
 
-    /// Records the outcome of the TLS handshake, if there was one.
+    /// Records the outcome of the TLS handshake, if there was one, and limits the input until the login.
     pub(crate) fn set_transport(&self, stream: &Stream) {
         self.is_tls.set(stream.is_tls());
+if self.shard.settings().requires_authentication { stream.limit_reads(Some(SOCKET_BYTES_MAX)); self.limited.set(Some(stream.clone())); }
         if let Some(der) = stream.peer_certificate() {
             self.certificate
                 .get_or_init(|| ClientCertificate::parse(&der));
@@ -173,6 +181,7 @@ impl Session {
                     .borrow_mut()
                     .insert(self.id, Rc::downgrade(self));
                 self.slot.promote();
+if let Some(stream) = self.limited.take() { stream.limit_reads(None); }
                 service
             }
         };

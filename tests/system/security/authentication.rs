@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, SystemTime};
 
-use corelog_tests::access::Access;
+use corelog_tests::access::{Access, Stream};
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::{kafka, wait};
 use corelog_wire::frame::encode_request;
@@ -282,6 +282,29 @@ fn unauthenticated_connections_are_bounded_and_lock_no_client_out() {
     assert!(clients.iter_mut().all(is_served));
     wait_for_closed_sessions(&secured, "evicted", 1);
     wait_for_closed_sessions(&secured, "login_timeout", 1);
+}
+
+#[test]
+fn tls_overhead_and_discarded_bodies_count_toward_the_login_limit() {
+    let secured = Setup::standalone().tls().cores(1).start();
+    let connect = || Stream::connect(&secured.broker(0).http_address(), &secured.anonymous()).unwrap();
+    let mut upload = connect();
+    upload.write_all(b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n").unwrap();
+    // The body exceeds the socket buffers.
+    assert!(upload.write_all(&vec![0; 48 << 20]).is_err());
+
+    // With one byte per record, a head of 4 KB takes 92 KB.
+    let head = format!("GET /health/live HTTP/1.1\r\nhost: {}\r\n\r\n", "x".repeat(4_000));
+    for (record_bytes, is_served) in [(100, true), (1, false)] {
+        let mut stream = connect();
+        let sent = head.as_bytes().chunks(record_bytes).try_for_each(|it| stream.write_all(it));
+        assert_eq!(sent.and_then(|()| stream.read_exact(&mut [0])).is_ok(), is_served);
+    }
+
+    // A large first request continues after its credentials are verified.
+    secured.create_topic(OPERATOR, "orders", 1);
+    let body = json!({"messages": [{"payload": "x".repeat(500_000)}]});
+    secured.change("POST", "/v1/topics/orders/messages:publish", &body);
 }
 
 #[test]
