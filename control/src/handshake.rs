@@ -59,14 +59,6 @@ impl Secret {
         Self(key)
     }
 
-    /// Derives the key for the SCRAM salts of unknown users.
-    pub fn decoy_key(&self, cluster_id: &str) -> Vec<u8> {
-        self.mac(b"decoy", &[cluster_id.as_bytes()])
-            .finalize()
-            .into_bytes()
-            .to_vec()
-    }
-
     fn mac(&self, role: &[u8], parts: &[&[u8]]) -> Hmac<Sha256> {
         let mut mac = <Hmac<Sha256> as KeyInit>::new(&self.0.into());
         mac.update(role);

@@ -287,17 +287,9 @@ impl Broker {
             .unzip();
         let mut support_options =
             support_options(&options, &certificates, &directory, &defaults, resources);
-        let decoy_secret = match (options.authentication.mode, &options.cluster) {
-            (AuthenticationMode::Optional, _) => None,
-            (_, Some(cluster)) => Some(cluster.secret.clone()),
-            (_, None) => Some(directory.decoy_secret().map_err(|error| {
-                BrokerError::new("failed to open scram.key in the data directory", error)
-            })?),
-        };
         let authentication = AuthenticationSettings::start(
             &options.authentication,
             &options.http.advertised.host,
-            decoy_secret,
             &senders,
         )
         .map_err(|message| BrokerError { message })?;

@@ -8,10 +8,8 @@ pub mod recovery;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use corelog_control::handshake::Secret;
 use corelog_engine::broker::DeletionRecovery;
 use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
@@ -21,9 +19,6 @@ use crate::randomness::random_id;
 
 /// Name of the identity file.
 const IDENTITY_NAME: &str = "corelog.identity";
-
-/// Name of the file that holds [`DataDirectory::decoy_secret`].
-const DECOY_NAME: &str = "scram.key";
 
 /// Name of the lock file.
 const LOCK_NAME: &str = "lock";
@@ -101,16 +96,6 @@ impl DataDirectory {
             identity,
             _lock: lock,
         })
-    }
-
-    /// Reads or creates the secret from which a standalone broker derives the SCRAM salts of unknown users.
-    pub(crate) fn decoy_secret(&self) -> io::Result<Secret> {
-        let path = self.path.join(DECOY_NAME);
-        if !path.exists() {
-            write_durably(&self.path, DECOY_NAME, &random_id())?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
-        }
-        Ok(Secret::new(&fs::read(path)?))
     }
 
     /// The path of the directory.

@@ -238,7 +238,8 @@ async fn open(
     }
     let defaults = options.defaults.clone();
     decide_with_retry(&control, None, move |image| {
-        let records = decisions::ensure_offsets_topic(image, &defaults, &mut random_id)?;
+        let mut records = decisions::ensure_offsets_topic(image, &defaults, &mut random_id)?;
+records.extend(registry::with_decoy_key(image, Vec::new()));
         Ok((records, ()))
     })
     .await?;

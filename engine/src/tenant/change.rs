@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::limits::{ACLS_PER_CHANGE_MAX, ACLS_PER_TENANT_MAX, NAME_BYTES_MAX};
-use super::{Acl, Principal, Priority, Quota, Role, ScramCredential, ScramMechanism, Tenant, User};
+use super::{Acl, DecoyKey, Principal, Priority, Quota, Role, ScramCredential, ScramMechanism, Tenant, User};
 use crate::encoding::bounded;
 use crate::ids::{CredentialVersion, TenantId};
 
@@ -93,6 +93,9 @@ pub enum RegistryChange {
         #[cbor(n(0), decode_with = "bounded::<2, _, _>")]
         credentials: Vec<ScramCredential>,
     },
+    /// Stores the key. Has no effect if the registry has one.
+    #[n(9)]
+    InitializeDecoyKey(#[n(0)] DecoyKey),
 }
 
 impl RegistryChange {

@@ -18,7 +18,7 @@ use alloc::string::String;
 use minicbor::{Decode, Encode};
 
 use super::limits::{ACLS_PER_TENANT_MAX, TENANTS_MAX, USERS_MAX};
-use super::{Acl, DEFAULT_TENANT, Principal, Quotas, Role, User, UserDescription};
+use super::{Acl, DecoyKey, DEFAULT_TENANT, Principal, Quotas, Role, User, UserDescription};
 use crate::encoding::{bounded, bounded_map};
 use crate::ids::{CredentialVersion, TenantId};
 
@@ -88,6 +88,8 @@ pub struct Registry {
     /// The number of applied changes. Credentials get the number of the change that set them.
     #[n(3)]
     last_version: CredentialVersion,
+    #[n(4)]
+    decoy_key: Option<DecoyKey>,
     #[cbor(skip)]
     by_name: BTreeMap<String, TenantId>,
     /// The user names of each tenant that has users.
@@ -104,6 +106,7 @@ impl Default for Registry {
             users: BTreeMap::new(),
             last_tenant: id,
             last_version: CredentialVersion::ZERO,
+decoy_key: None,
             members: BTreeMap::new(),
         }
     }
@@ -140,6 +143,9 @@ impl Registry {
         let names = self.members.get(&tenant).into_iter().flatten();
         names.filter_map(|name| Some((name.as_str(), self.user(name)?)))
     }
+
+    /// The key for unknown users. It is stored no later than the first user.
+ pub fn decoy_key(&self) -> Option<DecoyKey> { self.decoy_key }
 
     /// Whether any user exists.
     pub fn has_users(&self) -> bool { !self.users.is_empty() }

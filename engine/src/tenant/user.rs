@@ -73,6 +73,16 @@ impl fmt::Debug for ScramCredential {
     }
 }
 
+/// The key from which the SCRAM salts of unknown users are derived. It is random, because any client can
+/// obtain those salts and could test guesses of a password or secret that determined them.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct DecoyKey(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 16]);
+
+impl fmt::Debug for DecoyKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result { f.write_str("DecoyKey(redacted)") }
+}
+
 /// A user. User names are unique in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct User {

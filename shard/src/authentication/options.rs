@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use corelog_control::handshake::Secret;
 use serde::{Deserialize, Serialize};
 
 use crate::mesh::CoreSenders;
@@ -70,8 +69,6 @@ pub struct OauthOptions {
 #[derive(Clone, Debug, Default)]
 pub struct AuthenticationSettings {
     pub(super) allow_plaintext_credentials: bool,
-    /// Keys the SCRAM salts of unknown users. `None` if anonymous clients can list the users anyway.
-    pub(super) decoy_secret: Option<Secret>,
     /// Requests a reload of the key set. `None` if tokens are disabled.
     pub(super) reload_keys: Option<KeyReloader>,
     /// Host names that anonymous HTTP clients may use.
@@ -85,7 +82,6 @@ impl AuthenticationSettings {
     pub(crate) fn start(
         options: &AuthenticationOptions,
         advertised_host: &str,
-        decoy_secret: Option<Secret>,
         cores: &CoreSenders,
     ) -> Result<Self, String> {
         let reload_keys = options.oauth.as_ref().map(|oauth| {
@@ -96,7 +92,6 @@ impl AuthenticationSettings {
         allowed_hosts.push(advertised_host.to_owned());
         Ok(Self {
             allow_plaintext_credentials: options.allow_plaintext_credentials,
-            decoy_secret,
             reload_keys: reload_keys.transpose()?,
             allowed_hosts,
             restricts_remote_hosts: !options.http_allowed_hosts.is_empty(),

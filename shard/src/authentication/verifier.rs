@@ -107,9 +107,8 @@ impl Verifier {
         user: &str,
         hash: ScramMechanism,
     ) -> (ScramCredential, Option<Login>) {
-        let secret = shard.settings().authentication.decoy_secret.as_ref();
-        let key = secret.map(|secret| secret.decoy_key(&shard.settings().cluster));
-        let decoy = password::decoy(hash, &key.unwrap_or_default(), user);
+let key = shard.image(|image| image.registry().decoy_key());
+let decoy = password::decoy(hash, &key.unwrap_or_default().0, user);
         let stored = shard.image(|image| {
             let credentials = &image.registry().user(user)?.credentials;
             credentials.iter().find(|it| it.mechanism == hash).cloned()

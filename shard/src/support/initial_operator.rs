@@ -9,6 +9,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{INITIAL_OPERATOR, ScramCredential};
 
 use super::decide_with_retry;
+use super::registry::with_decoy_key;
 use crate::audit::AuditLog;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,7 +52,7 @@ impl InitialOperator {
                 false => ensure_initial_operator(image, &credentials)?,
             };
             let is_changed = !records.is_empty();
-            Ok((records, is_changed))
+            Ok((with_decoy_key(image, records), is_changed))
         };
         let user = INITIAL_OPERATOR;
         match decide_with_retry(control, None, plan).await {

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use corelog_engine::controller::change_registry;
 use corelog_engine::ids::TenantId;
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::Role;
+use corelog_engine::tenant::{DecoyKey, RegistryChange, Role};
 use corelog_runtime::channel::Reply;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use corelog_control::Control;
@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{PROPOSAL_TIMEOUT, RETRY_DELAY, Support, decide_with_retry, to_rejection};
 use crate::mesh::{RegistryRequest, RegistryResult};
+use crate::randomness::random_id;
 
 /// Maximum changes in one queue.
 const QUEUED_CHANGES_MAX: usize = 32;
@@ -121,7 +122,7 @@ impl Support {
         } = request;
         let decided = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
             let change = resolve(image.registry())?;
-            let records = change_registry(image, author, change.clone())?;
+            let records = with_decoy_key(image, change_registry(image, author, change.clone())?);
             Ok((if validate_only { Vec::new() } else { records }, change))
         });
         let (index, change) = decided.await.map_err(to_rejection)?;
@@ -130,6 +131,15 @@ impl Support {
         }
         Ok(change)
     }
+}
+
+/// Prepends a new [`DecoyKey`] to changes of the registry, if the registry is in use and has none.
+pub(super) fn with_decoy_key(image: &Image, mut changes: Vec<MetadataRecord>) -> Vec<MetadataRecord> {
+    let registry = image.registry();
+    if registry.decoy_key().is_none() && (registry.has_users() || !changes.is_empty()) {
+        changes.insert(0, RegistryChange::InitializeDecoyKey(DecoyKey(random_id())).into());
+    }
+    changes
 }
 
 /// Sends the times up to which this broker has applied every revocation. A heartbeat does not prove

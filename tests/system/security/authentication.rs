@@ -343,19 +343,15 @@ fn web_pages_cannot_use_an_open_broker() {
 
 #[test]
 fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
-    let mut secured = Setup::standalone().cores(1).start();
-    let salt =
-        |secured: &Secured| failed_login(secured, "SCRAM-SHA-256", "n,,n=unknown,r=1".into());
+    let [mut secured, other] = [(); 2].map(|()| Setup::standalone().cores(1).start());
+    let salt = |secured: &Secured| failed_login(secured, "SCRAM-SHA-256", "n,,n=unknown,r=1".into());
     let original = salt(&secured);
-    for keeps_key in [true, false] {
-        let broker = &mut secured.cluster.brokers[0];
-        broker.stop().unwrap();
-        if !keeps_key {
-            std::fs::remove_file(broker.data_directory().join("scram.key")).unwrap();
-        }
-        broker.restart().unwrap();
-        assert_eq!(salt(&secured) == original, keeps_key);
-    }
+    assert_ne!(salt(&other), original);
+    secured.create_user("default", "alice", "admin");
+    let broker = &mut secured.cluster.brokers[0];
+    broker.stop().unwrap();
+    broker.restart().unwrap();
+    assert_eq!(salt(&secured), original);
 }
 
 #[test]

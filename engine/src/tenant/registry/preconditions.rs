@@ -87,6 +87,7 @@ impl Registry {
                 self.check_operators(name, self.require_user(name, Some(*tenant))?, None)
             }
             RegistryChange::CreateAcls { tenant, acls } => self.check_new_acls(*tenant, acls),
+RegistryChange::InitializeDecoyKey(_) => Ok(()),
             RegistryChange::CreateInitialOperator { .. } if self.has_operator() => Ok(()),
             RegistryChange::CreateInitialOperator { credentials } => self.check_new_user(
                 INITIAL_OPERATOR,
@@ -134,6 +135,7 @@ impl Registry {
             RegistryChange::CreateTenant { .. }
             | RegistryChange::AlterTenant { .. }
             | RegistryChange::DeleteTenant { .. }
+| RegistryChange::InitializeDecoyKey(_)
             | RegistryChange::CreateInitialOperator { .. } => false,
         }
     }
