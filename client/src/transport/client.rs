@@ -56,6 +56,10 @@ pub struct ClientSettings {
     /// SASL credentials, for brokers that require authentication.
     #[cfg(feature = "credentials")]
     pub credentials: Option<Credentials>,
+    /// Whether credentials may be sent without TLS to a bootstrap or advertised address other than
+    /// loopback. The default is true.
+    #[cfg(feature = "credentials")]
+    pub allow_plaintext_credentials: bool,
 }
 
 impl Default for ClientSettings {
@@ -72,6 +76,8 @@ impl Default for ClientSettings {
             tls: None,
             #[cfg(feature = "credentials")]
             credentials: None,
+#[cfg(feature = "credentials")]
+allow_plaintext_credentials: true,
         }
     }
 }

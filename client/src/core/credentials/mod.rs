@@ -157,6 +157,8 @@ pub enum SaslError {
     InvalidServerSignature,
     /// The token provider failed with this message.
     NoToken(String),
+    /// The settings forbid sending credentials to this address without TLS.
+    TlsRequired,
 }
 
 impl fmt::Display for SaslError {
@@ -170,12 +172,17 @@ impl fmt::Display for SaslError {
             Self::Rejected {
                 code,
                 message: Some(message),
+            } if code.is_retriable() => write!(f, "{code}: {message}"),
+            Self::Rejected {
+                code,
+                message: Some(message),
             } => write!(f, "{code}: {message}; check the credentials"),
             Self::Rejected {
                 code,
                 message: None,
             } => write!(f, "{code}; check the credentials"),
             Self::Malformed(reason) => write!(f, "invalid SCRAM message from the broker: {reason}; check the broker address"),
+            Self::TlsRequired => f.write_str("credentials would be sent unencrypted; enable TLS"),
             Self::NoToken(reason) => write!(f, "failed to obtain a token: {reason}"),
             Self::InvalidServerSignature => f.write_str(
                 "SCRAM server signature is missing or invalid; the peer may be impersonating the broker",
