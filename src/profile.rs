@@ -247,7 +247,7 @@ impl Profile {
         Ok(ClientSettings {
             tls: self.uses_tls().then(|| self.kafka_tls()).transpose()?,
             credentials,
-allow_plaintext_credentials: self.tls == Some(false),
+            allow_plaintext_credentials: self.tls == Some(false),
             ..ClientSettings::default()
         })
     }

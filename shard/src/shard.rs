@@ -95,7 +95,7 @@ pub struct Shard {
     barriers: RefCell<Vec<Reply<()>>>,
     disk_level: Cell<DiskLevel>,
     /// See [`ToCore::RegistryConfirmed`]. The initial image follows the registration of this broker.
-registry_confirmed: Cell<Monotonic>,
+    registry_confirmed: Cell<Monotonic>,
     /// The latest view and the time it arrived.
     cluster_view: RefCell<(Arc<ClusterView>, Monotonic)>,
     connections: [Cell<usize>; 2],
@@ -156,7 +156,7 @@ impl Shard {
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
             disk_level: Cell::new(DiskLevel::Normal),
-registry_confirmed: Cell::new(clock::monotonic()),
+            registry_confirmed: Cell::new(clock::monotonic()),
             cluster_view: RefCell::default(),
             connections: [Cell::new(0), Cell::new(0)],
             kafka_requests_in_flight: Cell::new(0),
@@ -211,7 +211,11 @@ registry_confirmed: Cell::new(clock::monotonic()),
 
     /// Whether the image may be missing revocations, because the control lease has ended.
     pub(crate) fn has_stale_credentials(&self) -> bool {
-        self.settings.peers.is_some() && self.state.borrow().has_control_lease_ended(self.registry_confirmed.get())
+        self.settings.peers.is_some()
+            && self
+                .state
+                .borrow()
+                .has_control_lease_ended(self.registry_confirmed.get())
     }
 
     /// The observed state of the cluster, for health reporting.
@@ -429,7 +433,7 @@ registry_confirmed: Cell::new(clock::monotonic()),
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
             ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),
-ToCore::RegistryConfirmed(time) => self.registry_confirmed.set(time),
+            ToCore::RegistryConfirmed(time) => self.registry_confirmed.set(time),
             ToCore::PeerDisconnected(broker, incarnation) => {
                 let mut failovers = self.failovers.borrow_mut();
                 failovers.record_disconnect(broker, incarnation, clock::monotonic());

@@ -239,7 +239,7 @@ async fn open(
     let defaults = options.defaults.clone();
     decide_with_retry(&control, None, move |image| {
         let mut records = decisions::ensure_offsets_topic(image, &defaults, &mut random_id)?;
-records.extend(registry::with_decoy_key(image, Vec::new()));
+        records.extend(registry::with_decoy_key(image, Vec::new()));
         Ok((records, ()))
     })
     .await?;
@@ -395,7 +395,10 @@ async fn distribute(
 ) {
     let (confirm, mut confirmations) = mpsc::channel(1);
     if support.options.peers.is_some() {
-        tokio::spawn(registry::confirm_periodically(support.control.clone(), confirm));
+        tokio::spawn(registry::confirm_periodically(
+            support.control.clone(),
+            confirm,
+        ));
     }
     loop {
         let next = tokio::select! {
@@ -409,7 +412,9 @@ async fn distribute(
                 continue;
             }
         };
-        let Some(AppliedRecord { index, record }) = next else { return; };
+        let Some(AppliedRecord { index, record }) = next else {
+            return;
+        };
         for core in &support.cores {
             if core.send(ToCore::Metadata(record.clone())).await.is_err() {
                 return;

@@ -102,7 +102,11 @@ async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, Fail
         _ => SECURE_DISCOVERY_TIMEOUT_MS,
     };
     settings.request_timeout_ms = settings.connect_timeout_ms;
-for address in brokers.values() { bootstrap.profile()?.check_destination(&address.host_port())?; }
+    for address in brokers.values() {
+        bootstrap
+            .profile()?
+            .check_destination(&address.host_port())?;
+    }
     // Query the brokers concurrently, because some may be down.
     let lookups = brokers.iter().map(|(id, address)| {
         tokio::spawn(fetch_http_address(

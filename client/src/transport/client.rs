@@ -76,8 +76,8 @@ impl Default for ClientSettings {
             tls: None,
             #[cfg(feature = "credentials")]
             credentials: None,
-#[cfg(feature = "credentials")]
-allow_plaintext_credentials: true,
+            #[cfg(feature = "credentials")]
+            allow_plaintext_credentials: true,
         }
     }
 }

@@ -83,8 +83,14 @@ async fn connect<R: Runtime>(
         };
     }
     #[cfg(feature = "credentials")]
-    if settings.credentials.is_some() && !settings.allow_plaintext_credentials && !is_loopback(address) {
-        return Err(ClientError::Authentication { address: address.to_owned(), error: crate::core::SaslError::TlsRequired });
+    if settings.credentials.is_some()
+        && !settings.allow_plaintext_credentials
+        && !is_loopback(address)
+    {
+        return Err(ClientError::Authentication {
+            address: address.to_owned(),
+            error: crate::core::SaslError::TlsRequired,
+        });
     }
     Ok(Stream::Plain(stream))
 }
@@ -92,7 +98,9 @@ async fn connect<R: Runtime>(
 #[cfg(feature = "credentials")]
 fn is_loopback(address: &str) -> bool {
     matches!(address.rsplit_once(':'), Some(("localhost", _)))
-        || address.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback())
+        || address
+            .parse()
+            .is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback())
 }
 
 /// A broker connection with negotiated API versions.

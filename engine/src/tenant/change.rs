@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::limits::{ACLS_PER_CHANGE_MAX, ACLS_PER_TENANT_MAX, NAME_BYTES_MAX};
-use super::{Acl, DecoyKey, Principal, Priority, Quota, Role, ScramCredential, ScramMechanism, Tenant, User};
+use super::{
+    Acl, DecoyKey, Principal, Priority, Quota, Role, ScramCredential, ScramMechanism, Tenant, User,
+};
 use crate::encoding::bounded;
 use crate::ids::{CredentialVersion, TenantId};
 

@@ -21,7 +21,9 @@ pub(crate) use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};
 pub use self::quota::{Quota, Quotas};
 pub use self::registry::{Priority, Registry, Tenant};
-pub use self::user::{DecoyKey, Principal, Role, ScramCredential, ScramMechanism, User, UserDescription};
+pub use self::user::{
+    DecoyKey, Principal, Role, ScramCredential, ScramMechanism, User, UserDescription,
+};
 pub(crate) use self::validation::check_name;
 
 /// The tenant of operators and of clients without credentials. It always exists.

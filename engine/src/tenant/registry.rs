@@ -18,7 +18,7 @@ use alloc::string::String;
 use minicbor::{Decode, Encode};
 
 use super::limits::{ACLS_PER_TENANT_MAX, TENANTS_MAX, USERS_MAX};
-use super::{Acl, DecoyKey, DEFAULT_TENANT, Principal, Quotas, Role, User, UserDescription};
+use super::{Acl, DEFAULT_TENANT, DecoyKey, Principal, Quotas, Role, User, UserDescription};
 use crate::encoding::{bounded, bounded_map};
 use crate::ids::{CredentialVersion, TenantId};
 
@@ -106,7 +106,7 @@ impl Default for Registry {
             users: BTreeMap::new(),
             last_tenant: id,
             last_version: CredentialVersion::ZERO,
-decoy_key: None,
+            decoy_key: None,
             members: BTreeMap::new(),
         }
     }
@@ -145,10 +145,14 @@ impl Registry {
     }
 
     /// The key for unknown users. It is stored no later than the first user.
- pub fn decoy_key(&self) -> Option<DecoyKey> { self.decoy_key }
+    pub fn decoy_key(&self) -> Option<DecoyKey> {
+        self.decoy_key
+    }
 
     /// Whether any user exists.
-    pub fn has_users(&self) -> bool { !self.users.is_empty() }
+    pub fn has_users(&self) -> bool {
+        !self.users.is_empty()
+    }
 
     /// Whether any user is an operator.
     pub fn has_operator(&self) -> bool {

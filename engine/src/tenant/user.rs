@@ -80,7 +80,9 @@ impl fmt::Debug for ScramCredential {
 pub struct DecoyKey(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 16]);
 
 impl fmt::Debug for DecoyKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result { f.write_str("DecoyKey(redacted)") }
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DecoyKey(redacted)")
+    }
 }
 
 /// A user. User names are unique in the cluster.

@@ -88,9 +88,9 @@ struct Connection {
     read_budget: Budget,
     write_budget: Budget,
     /// The remaining bytes of [`Stream::limit_reads`].
-read_limit: Option<usize>,
-/// The task that waits for a higher `read_limit`.
-limited_reader: Option<Waker>,
+    read_limit: Option<usize>,
+    /// The task that waits for a higher `read_limit`.
+    limited_reader: Option<Waker>,
     /// Whether the last read emptied the socket, so that the next one should wait for readiness
     /// first.
     is_drained: bool,
@@ -128,7 +128,8 @@ impl Stream {
             socket,
             read_budget: Budget::new(),
             write_budget: Budget::new(),
-read_limit: None, limited_reader: None,
+            read_limit: None,
+            limited_reader: None,
             is_drained: true,
             write_timeout: options.write_timeout.filter(|timeout| !timeout.is_zero()),
             stall_timer: None,
@@ -174,7 +175,9 @@ read_limit: None, limited_reader: None,
     pub fn limit_reads(&self, bytes: Option<usize>) {
         let mut connection = self.connection.borrow_mut();
         connection.read_limit = bytes;
-        if let Some(reader) = connection.limited_reader.take() { reader.wake(); }
+        if let Some(reader) = connection.limited_reader.take() {
+            reader.wake();
+        }
     }
 
     /// Whether the connection uses TLS.
@@ -397,7 +400,10 @@ read_limit: None, limited_reader: None,
             return session.borrow_mut().poll_read(context, buffer);
         }
         let mut connection = self.connection.borrow_mut();
-if connection.read_limit == Some(0) { connection.limited_reader = Some(context.waker().clone()); return Poll::Pending; }
+        if connection.read_limit == Some(0) {
+            connection.limited_reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
         ready!(connection.read_budget.poll_proceed(context));
         loop {
             ready!(connection.poll_readable(context))?;
@@ -507,10 +513,10 @@ impl Connection {
 
     /// Receives the available data without blocking.
     fn receive(&mut self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
-let length = buffer.len().min(self.read_limit.unwrap_or(usize::MAX));
-let count = self.socket.recv(&mut buffer[..length])?;
-self.is_drained = count < length;
-self.read_limit = self.read_limit.map(|limit| limit - count);
+        let length = buffer.len().min(self.read_limit.unwrap_or(usize::MAX));
+        let count = self.socket.recv(&mut buffer[..length])?;
+        self.is_drained = count < length;
+        self.read_limit = self.read_limit.map(|limit| limit - count);
         self.read_budget.spend(count);
         Ok(count)
     }

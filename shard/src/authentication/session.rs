@@ -37,8 +37,8 @@ pub struct Session {
     id: u64,
     client: IpAddr,
     is_tls: Cell<bool>,
-/// The stream, while [`SOCKET_BYTES_MAX`] applies to it.
-limited: Cell<Option<Stream>>,
+    /// The stream, while [`SOCKET_BYTES_MAX`] applies to it.
+    limited: Cell<Option<Stream>>,
     slot: Rc<ConnectionSlot>,
     certificate: OnceCell<Result<ClientCertificate, AuthError>>,
     /// The latest login and its service.
@@ -60,7 +60,7 @@ impl Session {
             id: next_id.replace(next_id.get() + 1),
             client: client.to_canonical(),
             is_tls: Cell::new(false),
-limited: Cell::new(None),
+            limited: Cell::new(None),
             slot: Rc::clone(slot),
             certificate: OnceCell::new(),
             current: RefCell::default(),
@@ -74,7 +74,10 @@ limited: Cell::new(None),
     /// Records the outcome of the TLS handshake, if there was one, and limits the input until the login.
     pub(crate) fn set_transport(&self, stream: &Stream) {
         self.is_tls.set(stream.is_tls());
-if self.shard.settings().requires_authentication { stream.limit_reads(Some(SOCKET_BYTES_MAX)); self.limited.set(Some(stream.clone())); }
+        if self.shard.settings().requires_authentication {
+            stream.limit_reads(Some(SOCKET_BYTES_MAX));
+            self.limited.set(Some(stream.clone()));
+        }
         if let Some(der) = stream.peer_certificate() {
             self.certificate
                 .get_or_init(|| ClientCertificate::parse(&der));
@@ -181,7 +184,9 @@ if self.shard.settings().requires_authentication { stream.limit_reads(Some(SOCKE
                     .borrow_mut()
                     .insert(self.id, Rc::downgrade(self));
                 self.slot.promote();
-if let Some(stream) = self.limited.take() { stream.limit_reads(None); }
+                if let Some(stream) = self.limited.take() {
+                    stream.limit_reads(None);
+                }
                 service
             }
         };

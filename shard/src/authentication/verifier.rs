@@ -107,8 +107,8 @@ impl Verifier {
         user: &str,
         hash: ScramMechanism,
     ) -> (ScramCredential, Option<Login>) {
-let key = shard.image(|image| image.registry().decoy_key());
-let decoy = password::decoy(hash, &key.unwrap_or_default().0, user);
+        let key = shard.image(|image| image.registry().decoy_key());
+        let decoy = password::decoy(hash, &key.unwrap_or_default().0, user);
         let stored = shard.image(|image| {
             let credentials = &image.registry().user(user)?.credentials;
             credentials.iter().find(|it| it.mechanism == hash).cloned()

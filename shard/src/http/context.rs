@@ -104,7 +104,8 @@ impl RequestContext {
 
 /// Runs `work` inline, or on the blocking pool if it processes enough bytes to stall the reactor.
 pub(super) async fn offload_if_large<T: Send + 'static>(
- service: &Service,   bytes: usize,
+    service: &Service,
+    bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     if bytes > INLINE_WORK_BYTES_MAX {

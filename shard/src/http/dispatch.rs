@@ -165,7 +165,7 @@ fn parse_head(
 async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     if *route != Route::Live {
         let is_diagnostic = matches!(route, Route::Ready | Route::ClusterHealth | Route::Metrics);
-context.service.check_control_lease(is_diagnostic)?;
+        context.service.check_control_lease(is_diagnostic)?;
     }
     match route {
         Route::CreateTopic => topics::create(context).await,

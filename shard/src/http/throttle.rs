@@ -42,12 +42,20 @@ pub(super) async fn admit<'a>(
     }
     if let Err(rejection) = meter.admit_connection(&slot.tenant).await {
         context.closes_connection = true;
-        if !is_exempt { return Err(rejection); }
+        if !is_exempt {
+            return Err(rejection);
+        }
     }
-    let kind = if is_exempt { RequestKind::Essential } else { kind };
+    let kind = if is_exempt {
+        RequestKind::Essential
+    } else {
+        kind
+    };
     let bytes = context.content_length().unwrap_or(0);
     let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
-    let admitted = meter.admit_request(kind, bytes, Overflow::Reject, deadline).await;
+    let admitted = meter
+        .admit_request(kind, bytes, Overflow::Reject, deadline)
+        .await;
     admitted.map_err(|rejection| meter.count(rejection))
 }
 

@@ -123,7 +123,7 @@ impl Disconnect {
             Self::SlowSender => CloseReason::SlowSender,
             Self::Acks0Rejected(_) => CloseReason::Acks0Rejected,
             Self::ConnectionLimit
-| Self::ConnectionQuota(_)
+            | Self::ConnectionQuota(_)
             | Self::ClientClosed
             | Self::Authentication(_)
             | Self::Idle
@@ -163,7 +163,7 @@ impl fmt::Display for Disconnect {
         match self {
             Self::ClientClosed => f.write_str("closed by the client"),
             Self::ConnectionLimit => f.write_str("connection limit reached"),
-Self::ConnectionQuota(rejection) => write!(f, "{rejection}"),
+            Self::ConnectionQuota(rejection) => write!(f, "{rejection}"),
             Self::Idle => f.write_str("idle timeout expired"),
             Self::SlowSender => f.write_str("timed out reading a request frame"),
             Self::Io(error) => write!(f, "I/O error: {error}"),

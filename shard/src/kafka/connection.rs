@@ -66,7 +66,7 @@ pub(super) async fn serve(
     };
     let mut reader = FrameReader::new(stream.clone());
     let throttle = ConnectionThrottle::default();
-let exchange = Exchange::new(shard, session, &throttle, &stream, &mut reader, routing);
+    let exchange = Exchange::new(shard, session, &throttle, &stream, &mut reader, routing);
     let service = match exchange.identify().await {
         Ok(service) => service,
         Err(reason) => return reason,
@@ -138,12 +138,15 @@ async fn read_request(
     let api = reader.peek_api(bytes).await?;
     let session = &connection.session;
     if api == Some(ApiKey::SaslHandshake) {
-connection.throttle.admit(&connection.service, api, bytes).await?;
+        connection
+            .throttle
+            .admit(&connection.service, api, bytes)
+            .await?;
         queue.drained().await;
         let exchange = Exchange::new(
             shard,
             session,
-&connection.throttle,
+            &connection.throttle,
             &connection.stream,
             reader,
             connection.routing,

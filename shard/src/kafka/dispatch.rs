@@ -45,9 +45,13 @@ pub(super) async fn handle_request(
     client_id: Option<WireString>,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
-// `corelog cluster health` finds the HTTP listeners with these requests.
-let is_diagnostic = matches!(api, ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::DescribeConfigs);
-call.service.check_control_lease(is_diagnostic)
+    // `corelog cluster health` finds the HTTP listeners with these requests.
+    let is_diagnostic = matches!(
+        api,
+        ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::DescribeConfigs
+    );
+    call.service
+        .check_control_lease(is_diagnostic)
         .map_err(|_| Disconnect::StaleCredentials)?;
     let version = call.version;
     Ok(match api {

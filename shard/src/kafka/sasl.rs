@@ -28,9 +28,9 @@ use super::call::{Call, Disconnect};
 use super::dispatch::decode;
 use super::frame_reader::FrameReader;
 use super::throttle::ConnectionThrottle;
-use crate::quotas::RequestKind;
 use crate::authentication::{LOGIN_TIMEOUT, Login, Session, Verifier};
 use crate::counters::Counter;
+use crate::quotas::RequestKind;
 use crate::randomness::random_id;
 use crate::service::{Routing, Service};
 use crate::shard::Shard;
@@ -52,7 +52,7 @@ const SESSION_LIFETIME_MS_MAX: u64 = i32::MAX as u64;
 pub(super) struct Exchange<'a> {
     shard: &'a Shard,
     session: &'a Rc<Session>,
-throttle: &'a ConnectionThrottle,
+    throttle: &'a ConnectionThrottle,
     stream: &'a Stream,
     reader: &'a mut FrameReader,
     routing: Routing,
@@ -70,7 +70,7 @@ impl<'a> Exchange<'a> {
     pub fn new(
         shard: &'a Shard,
         session: &'a Rc<Session>,
-throttle: &'a ConnectionThrottle,
+        throttle: &'a ConnectionThrottle,
         stream: &'a Stream,
         reader: &'a mut FrameReader,
         routing: Routing,
@@ -78,7 +78,7 @@ throttle: &'a ConnectionThrottle,
         Self {
             shard,
             session,
-throttle,
+            throttle,
             stream,
             reader,
             routing,
@@ -122,18 +122,31 @@ throttle,
     pub async fn authenticate(mut self, length: usize) -> Result<Service, Disconnect> {
         let result = timeout(LOGIN_TIMEOUT, self.run(length)).await;
         let result = result.ok_or(Disconnect::SlowSender)?;
-let (error_code, message) = match result {
-Err(Disconnect::Authentication(error)) => {
-self.session.record_failure(self.mechanism, &self.user, error);
-// Clients treat SASL_AUTHENTICATION_FAILED as fatal, but retry after a disconnect.
-if matches!(error, AuthError::Unavailable(_) | AuthError::Stale) { return result; }
-(ErrorCode::SASL_AUTHENTICATION_FAILED, format!("Authentication failed: {error}"))
-}
-Err(Disconnect::ConnectionQuota(rejection)) => (ErrorCode::THROTTLING_QUOTA_EXCEEDED, rejection.to_string()),
-_ => return result,
-};
-self.respond(&SaslAuthenticateResponse { error_code, error_message: Some(message.into()), ..SaslAuthenticateResponse::default() }).await?;
-let _ = timeout(REJECTION_LINGER, self.reader.next_length(|| true)).await;
+        let (error_code, message) = match result {
+            Err(Disconnect::Authentication(error)) => {
+                self.session
+                    .record_failure(self.mechanism, &self.user, error);
+                // Clients treat SASL_AUTHENTICATION_FAILED as fatal, but retry after a disconnect.
+                if matches!(error, AuthError::Unavailable(_) | AuthError::Stale) {
+                    return result;
+                }
+                (
+                    ErrorCode::SASL_AUTHENTICATION_FAILED,
+                    format!("Authentication failed: {error}"),
+                )
+            }
+            Err(Disconnect::ConnectionQuota(rejection)) => {
+                (ErrorCode::THROTTLING_QUOTA_EXCEEDED, rejection.to_string())
+            }
+            _ => return result,
+        };
+        self.respond(&SaslAuthenticateResponse {
+            error_code,
+            error_message: Some(message.into()),
+            ..SaslAuthenticateResponse::default()
+        })
+        .await?;
+        let _ = timeout(REJECTION_LINGER, self.reader.next_length(|| true)).await;
         result
     }
 
@@ -156,7 +169,7 @@ let _ = timeout(REJECTION_LINGER, self.reader.next_length(|| true)).await;
                 .clamp(1, SESSION_LIFETIME_MS_MAX)
         });
         let service = self.session.log_in(self.mechanism, login, self.routing)?;
-self.throttle.count(&service, RequestKind::Other).await?;
+        self.throttle.count(&service, RequestKind::Other).await?;
         self.send(&last_message, lifetime_ms as i64).await?;
         Ok(service)
     }

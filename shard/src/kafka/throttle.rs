@@ -68,8 +68,10 @@ impl ConnectionThrottle {
         let kind = service.quota_kind(kind);
         self.count(service, kind).await?;
         let deadline = now.plus_ms(match api {
-Some(ApiKey::FindCoordinator | ApiKey::OffsetCommit | ApiKey::OffsetFetch) => COORDINATOR_DELAY_MS_MAX,
-_ => DELAY_MS_MAX,
+            Some(ApiKey::FindCoordinator | ApiKey::OffsetCommit | ApiKey::OffsetFetch) => {
+                COORDINATOR_DELAY_MS_MAX
+            }
+            _ => DELAY_MS_MAX,
         });
         let deadline = session
             .deadline(now)
@@ -113,9 +115,13 @@ fn kind(api: Option<ApiKey>) -> RequestKind {
         Some(ApiKey::Produce) => RequestKind::Publish,
         Some(ApiKey::Fetch) => RequestKind::Fetch,
         Some(ApiKey::InitProducerId) => RequestKind::InitProducer,
-        Some(ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup | ApiKey::SaslHandshake) => {
-            RequestKind::Essential
-        }
+        Some(
+            ApiKey::JoinGroup
+            | ApiKey::SyncGroup
+            | ApiKey::Heartbeat
+            | ApiKey::LeaveGroup
+            | ApiKey::SaslHandshake,
+        ) => RequestKind::Essential,
         _ => RequestKind::Other,
     }
 }

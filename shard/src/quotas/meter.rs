@@ -83,7 +83,7 @@ impl Meter {
             account: shard.quotas.account(tenant),
             wait: Cell::new((Overflow::Reject, Monotonic(u64::MAX))),
             prepaid: Default::default(),
-allowance: Cell::new(Allowance::new(clock::monotonic())),
+            allowance: Cell::new(Allowance::new(clock::monotonic())),
         }
     }
 
@@ -137,7 +137,7 @@ allowance: Cell::new(Allowance::new(clock::monotonic())),
     pub async fn admit_request(
         &self,
         kind: RequestKind,
- bytes: u64,
+        bytes: u64,
         overflow: Overflow,
         deadline: Monotonic,
     ) -> Result<Option<(RequestPermit, Prepayment<'_>)>, Rejection> {
@@ -155,10 +155,10 @@ allowance: Cell::new(Allowance::new(clock::monotonic())),
             self.admit_storage()?;
             self.prepay_publish(bytes, deadline).await?;
         }
-let deadline = match kind {
-RequestKind::Other => deadline.min(clock::monotonic().plus_ms(OTHER_START_MS_MAX)),
-_ => deadline,
-};
+        let deadline = match kind {
+            RequestKind::Other => deadline.min(clock::monotonic().plus_ms(OTHER_START_MS_MAX)),
+            _ => deadline,
+        };
         let account = &self.account;
         account
             .start_request(&self.shard, (overflow, deadline))
@@ -168,7 +168,12 @@ _ => deadline,
 
     /// Waits until the CPU time of earlier requests is paid for. Even a rejection takes CPU time, so a
     /// request proceeds without quota only once the allowance covers it.
-    async fn admit_cpu(&self, kind: RequestKind, bytes: u64, (overflow, deadline): (Overflow, Monotonic)) -> Result<(), Rejection> {
+    async fn admit_cpu(
+        &self,
+        kind: RequestKind,
+        bytes: u64,
+        (overflow, deadline): (Overflow, Monotonic),
+    ) -> Result<(), Rejection> {
         let (shard, account) = (&self.shard, &self.account);
         account.charge_cpu();
         if account.limit(shard, Rate::Cpu).is_none() {
@@ -176,7 +181,14 @@ _ => deadline,
         }
         let (now, mut remaining) = (clock::monotonic(), self.allowance.get());
         // The records of a rejected publish are not processed.
-        let covered_at = remaining.take(if kind == RequestKind::Publish { 0 } else { bytes }, now);
+        let covered_at = remaining.take(
+            if kind == RequestKind::Publish {
+                0
+            } else {
+                bytes
+            },
+            now,
+        );
         let wait = match kind {
             RequestKind::Essential if covered_at <= now => {
                 self.allowance.set(remaining);
@@ -188,7 +200,10 @@ _ => deadline,
         let acquired = account.acquire(shard, Rate::Cpu, |_| 1, wait).await;
         if acquired.is_err() && !shard.is_stopping() {
             self.allowance.set(remaining);
-            sleep(Duration::from_millis(covered_at.ms_since(clock::monotonic()))).await;
+            sleep(Duration::from_millis(
+                covered_at.ms_since(clock::monotonic()),
+            ))
+            .await;
         }
         acquired.map(|tokens| account.spend(Rate::Cpu, 0, tokens))
     }

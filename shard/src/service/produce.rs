@@ -221,7 +221,9 @@ impl Service {
             return Ok(batches);
         };
         let _permit = self.shard.validation_permits.acquire().await;
-        let batches = self.meter.offload(move || batches.recompress(compression, rules.batch_bytes_max));
+        let batches = self
+            .meter
+            .offload(move || batches.recompress(compression, rules.batch_bytes_max));
         let batches = batches.await.inspect_err(count)?;
         if batches.bytes().len() > received_bytes {
             let mut reservation = Reservation::new(&self.shard, Pool::Unqueued);

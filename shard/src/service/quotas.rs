@@ -20,8 +20,8 @@ impl Service {
     pub fn quota_kind(&self, kind: RequestKind) -> RequestKind {
         match kind {
             RequestKind::Other if self.is_operator() => RequestKind::Exempt,
-// A user who may write to no topic must not reserve ingress by announcing a large request.
-RequestKind::Publish if !self.permits(Action::InitProducer) => RequestKind::Other,
+            // A user who may write to no topic must not reserve ingress by announcing a large request.
+            RequestKind::Publish if !self.permits(Action::InitProducer) => RequestKind::Other,
             kind => kind,
         }
     }

@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use corelog_control::Control;
 use corelog_engine::controller::change_registry;
 use corelog_engine::ids::TenantId;
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{DecoyKey, RegistryChange, Role};
-use corelog_runtime::channel::Reply;
-use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
-use corelog_control::Control;
 use corelog_engine::time::Monotonic;
+use corelog_runtime::channel::Reply;
 use corelog_runtime::clock;
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::{PROPOSAL_TIMEOUT, RETRY_DELAY, Support, decide_with_retry, to_rejection};
@@ -134,10 +134,16 @@ impl Support {
 }
 
 /// Prepends a new [`DecoyKey`] to changes of the registry, if the registry is in use and has none.
-pub(super) fn with_decoy_key(image: &Image, mut changes: Vec<MetadataRecord>) -> Vec<MetadataRecord> {
+pub(super) fn with_decoy_key(
+    image: &Image,
+    mut changes: Vec<MetadataRecord>,
+) -> Vec<MetadataRecord> {
     let registry = image.registry();
     if registry.decoy_key().is_none() && (registry.has_users() || !changes.is_empty()) {
-        changes.insert(0, RegistryChange::InitializeDecoyKey(DecoyKey(random_id())).into());
+        changes.insert(
+            0,
+            RegistryChange::InitializeDecoyKey(DecoyKey(random_id())).into(),
+        );
     }
     changes
 }
@@ -148,7 +154,10 @@ pub(super) async fn confirm_periodically(control: Control, confirm: mpsc::Sender
     while !confirm.is_closed() {
         let start = clock::monotonic();
         if !control.read(|image| image.registry().has_users())
-            || matches!(timeout(PROPOSAL_TIMEOUT, control.catch_up()).await, Ok(Ok(())))
+            || matches!(
+                timeout(PROPOSAL_TIMEOUT, control.catch_up()).await,
+                Ok(Ok(()))
+            )
         {
             let _ = confirm.send(start).await;
         }
@@ -158,9 +167,49 @@ pub(super) async fn confirm_periodically(control: Control, confirm: mpsc::Sender
 
 #[cfg(test)]
 mod tests {
+    use corelog_control::ControlOptions;
+    use corelog_engine::ids::BrokerId;
+    use corelog_engine::metadata::FeatureLevel;
     use futures_lite::future::poll_once;
 
     use super::*;
+
+    #[tokio::test]
+    async fn stalled_metadata_log_is_not_confirmed() {
+        let directory =
+            std::env::temp_dir().join(format!("corelog-confirm-{}", std::process::id()));
+        let mut options = ControlOptions::new(&directory, BrokerId(1));
+        options.pending_records_max = 1;
+        let control = Control::open(options).await.unwrap();
+        let operator = MetadataRecord::from(RegistryChange::CreateInitialOperator {
+            credentials: Vec::new(),
+        });
+        let level = MetadataRecord::FeatureLevel {
+            level: FeatureLevel::TENANTS,
+        };
+        control
+            .propose(vec![level, operator.clone()])
+            .await
+            .unwrap();
+
+        // A subscriber that does not read stalls the state machine.
+        let (subscription, proposer) = (control.subscribe(), control.clone());
+        tokio::spawn(async move { proposer.propose(vec![operator; 2]).await });
+        while subscription.records.is_empty() {
+            sleep(RETRY_DELAY).await;
+        }
+        let (confirm, mut confirmations) = mpsc::channel(1);
+        tokio::spawn(confirm_periodically(control.clone(), confirm));
+        assert!(
+            timeout(2 * CONFIRM_INTERVAL, confirmations.recv())
+                .await
+                .is_err()
+        );
+        drop(subscription);
+        assert!(confirmations.recv().await.is_some());
+        control.shutdown().await.unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
+    }
 
     #[tokio::test]
     async fn full_queue_rejects_only_its_own_tenant_and_role() {

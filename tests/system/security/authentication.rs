@@ -287,18 +287,30 @@ fn unauthenticated_connections_are_bounded_and_lock_no_client_out() {
 #[test]
 fn tls_overhead_and_discarded_bodies_count_toward_the_login_limit() {
     let secured = Setup::standalone().tls().cores(1).start();
-    let connect = || Stream::connect(&secured.broker(0).http_address(), &secured.anonymous()).unwrap();
+    let connect =
+        || Stream::connect(&secured.broker(0).http_address(), &secured.anonymous()).unwrap();
     let mut upload = connect();
-    upload.write_all(b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n").unwrap();
+    upload
+        .write_all(b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n")
+        .unwrap();
     // The body exceeds the socket buffers.
     assert!(upload.write_all(&vec![0; 48 << 20]).is_err());
 
     // With one byte per record, a head of 4 KB takes 92 KB.
-    let head = format!("GET /health/live HTTP/1.1\r\nhost: {}\r\n\r\n", "x".repeat(4_000));
+    let head = format!(
+        "GET /health/live HTTP/1.1\r\nhost: {}\r\n\r\n",
+        "x".repeat(4_000)
+    );
     for (record_bytes, is_served) in [(100, true), (1, false)] {
         let mut stream = connect();
-        let sent = head.as_bytes().chunks(record_bytes).try_for_each(|it| stream.write_all(it));
-        assert_eq!(sent.and_then(|()| stream.read_exact(&mut [0])).is_ok(), is_served);
+        let sent = head
+            .as_bytes()
+            .chunks(record_bytes)
+            .try_for_each(|it| stream.write_all(it));
+        assert_eq!(
+            sent.and_then(|()| stream.read_exact(&mut [0])).is_ok(),
+            is_served
+        );
     }
 
     // A large first request continues after its credentials are verified.
@@ -344,7 +356,8 @@ fn web_pages_cannot_use_an_open_broker() {
 #[test]
 fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
     let [mut secured, other] = [(); 2].map(|()| Setup::standalone().cores(1).start());
-    let salt = |secured: &Secured| failed_login(secured, "SCRAM-SHA-256", "n,,n=unknown,r=1".into());
+    let salt =
+        |secured: &Secured| failed_login(secured, "SCRAM-SHA-256", "n,,n=unknown,r=1".into());
     let original = salt(&secured);
     assert_ne!(salt(&other), original);
     secured.create_user("default", "alice", "admin");

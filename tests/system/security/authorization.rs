@@ -425,13 +425,13 @@ fn revocation_ends_waiting_fetches_and_the_control_lease_ends_sessions() {
         &Null,
     );
     assert_eq!(health.json().unwrap()["status"], "unavailable");
-assert!(secured.metrics(0).contains("credentials_stale"));
-let report = secured.cli(OPERATOR, "cluster health").output().unwrap();
-assert!(report.stdout.starts_with(b"unavailable"), "{report:?}");
-for path in ["/v1/users", "/v1/tenants", "/v1/topics", "/v1/cluster"] {
-let response = secured.request(0, &secured.user(OPERATOR), "GET", path, &Null);
-assert_eq!(response.json().unwrap()["type"], "credentials_stale");
-}
+    assert!(secured.metrics(0).contains("credentials_stale"));
+    let report = secured.cli(OPERATOR, "cluster health").output().unwrap();
+    assert!(report.stdout.starts_with(b"unavailable"), "{report:?}");
+    for path in ["/v1/users", "/v1/tenants", "/v1/topics", "/v1/cluster"] {
+        let response = secured.request(0, &secured.user(OPERATOR), "GET", path, &Null);
+        assert_eq!(response.json().unwrap()["type"], "credentials_stale");
+    }
     let ready = secured.request(0, &secured.anonymous(), "GET", "/health/ready", &Null);
     assert!(ready.status == 503 && !ready.json().unwrap().to_string().contains("quorum"));
     secured.cluster.start_stopped().unwrap();

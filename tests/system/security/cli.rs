@@ -345,7 +345,10 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
 #[test]
 fn credentials_are_not_sent_to_an_advertised_address_in_plaintext() {
     // The resolver maps this host to loopback, but the CLI does not recognize it as local.
-    let secured = Setup::standalone().cores(1).flag("--advertised-host", "127.1").start();
+    let secured = Setup::standalone()
+        .cores(1)
+        .flag("--advertised-host", "127.1")
+        .start();
     secured.create_topic(OPERATOR, "orders", 1);
     let shell = Shell::new(Some(&secured.profile(OPERATOR)));
     shell.run("sed -i '/^tls/d' admin.toml");

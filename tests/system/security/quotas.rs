@@ -11,7 +11,8 @@ use corelog_tests::access::Access;
 use corelog_tests::{http, kafka, wait};
 use corelog_wire::{
     CreatableTopic, CreateTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
-    HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
+    HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData, ProduceRequest,
+    TopicProduceData,
 };
 use serde_json::{Value, json};
 
@@ -158,8 +159,8 @@ fn rates_hold_on_one_broker() {
         topic_changes_are_paced,
         pipelined_requests_wait_for_the_in_flight_quota,
         cpu_time_is_throttled_except_for_heartbeats,
-floods_wait_for_the_cpu_time_of_recompression,
-user_without_write_access_reserves_no_ingress,
+        floods_wait_for_the_cpu_time_of_recompression,
+        user_without_write_access_reserves_no_ingress,
     ];
     in_parallel(cases, |case| case(&secured));
 }
@@ -389,12 +390,25 @@ fn cpu_time_is_throttled_except_for_heartbeats(secured: &Secured) {
 fn floods_wait_for_the_cpu_time_of_recompression(secured: &Secured) {
     let tenant = Tenant::new(secured, "floods", json!({"request_cpu_percent": 1}));
     let settings = json!({"compression.type": "zstd", "compression.zstd.level": "19"});
-    assert_eq!(tenant.post(0, "/v1/topics", json!({"name": "slow", "settings": settings})).status, 201);
+    assert_eq!(
+        tenant
+            .post(
+                0,
+                "/v1/topics",
+                json!({"name": "slow", "settings": settings})
+            )
+            .status,
+        201
+    );
     // Compressing this text takes more than ten seconds of the quota.
-    let text: String = (0..120_000_u64).map(|it| (it * it % 9_999_991).to_string()).collect();
+    let text: String = (0..120_000_u64)
+        .map(|it| (it * it % 9_999_991).to_string())
+        .collect();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.append(0, None, Some(text.as_bytes()), &[]).unwrap();
-    let result = tenant.kafka(0).produce("slow", 0, builder.build().unwrap().freeze());
+    let result = tenant
+        .kafka(0)
+        .produce("slow", 0, builder.build().unwrap().freeze());
     assert_eq!(result.unwrap().error_code, ErrorCode::NONE);
 
     let floods: Vec<fn(&mut kafka::Connection, &Access)> = vec![
@@ -403,10 +417,12 @@ fn floods_wait_for_the_cpu_time_of_recompression(secured: &Secured) {
         |kafka, _| drop(kafka.request(&JoinGroupRequest::default(), 5).unwrap()),
     ];
     wait::until("the debt is known", || tenant.publish(0, 1).status == 429);
-    in_parallel(floods, |request| assert_limited(12, 2, || {
-        let mut kafka = tenant.kafka(0);
-        (0..12).for_each(|_| request(&mut kafka, &tenant.access));
-    }));
+    in_parallel(floods, |request| {
+        assert_limited(12, 2, || {
+            let mut kafka = tenant.kafka(0);
+            (0..12).for_each(|_| request(&mut kafka, &tenant.access));
+        })
+    });
 }
 
 fn user_without_write_access_reserves_no_ingress(secured: &Secured) {
@@ -525,9 +541,12 @@ fn connections_are_limited(secured: &Secured) {
     secured.set_quotas("connections", &json!({"connections": 2}));
     tenant.wait_for_usage("connections", "used", |it| it == 2);
     assert_names_quota(&tenant.publish(2, 1), 429, "connections", 2);
-let connect = || kafka::Connection::open_as(&secured.broker(2).kafka_address(), &tenant.access);
-let error = connect().map(drop).unwrap_err().to_string();
-assert!(error.contains("connections exceeded: the limit is 2 and the usage is "), "{error}");
+    let connect = || kafka::Connection::open_as(&secured.broker(2).kafka_address(), &tenant.access);
+    let error = connect().map(drop).unwrap_err().to_string();
+    assert!(
+        error.contains("connections exceeded: the limit is 2 and the usage is "),
+        "{error}"
+    );
     let deleted = secured.request(
         2,
         &tenant.access,

@@ -212,8 +212,14 @@ fn stale_broker_serves_only_anonymous_clients_and_diagnostics() {
         check(login(&image, "root"), READ_ORDERS),
         Err(Rejection::CredentialsStale)
     );
-    assert_eq!(check(login(&image, "root"), Action::AlterCluster), Err(Rejection::CredentialsStale));
-assert_eq!(check(login(&image, "root"), Action::DescribeCluster), Ok(()));
+    assert_eq!(
+        check(login(&image, "root"), Action::AlterCluster),
+        Err(Rejection::CredentialsStale)
+    );
+    assert_eq!(
+        check(login(&image, "root"), Action::DescribeCluster),
+        Ok(())
+    );
     assert_eq!(check(Principal::anonymous(), READ_ORDERS), Ok(()));
 }
 

@@ -9,7 +9,9 @@ use super::{apply_all, config, sequential_ids};
 use crate::ids::*;
 use crate::metadata::recovery::RecoveryRequest;
 use crate::metadata::*;
-use crate::tenant::{DecoyKey, Author, Priority, Quota, RegistryChange, Role, ScramMechanism, TenantPatch};
+use crate::tenant::{
+    Author, DecoyKey, Priority, Quota, RegistryChange, Role, ScramMechanism, TenantPatch,
+};
 use crate::time::Wall;
 
 /// A valid history with every record of the initial feature level. It ends by deleting its topic.
@@ -212,7 +214,7 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
         },
     ));
     records.push(RegistryChange::InitializeDecoyKey(DecoyKey([9; 16])).into());
-(records, image)
+    (records, image)
 }
 
 #[test]

@@ -4,7 +4,8 @@ use crate::broker::DiskThresholds;
 use crate::ids::{BrokerId, CoreIndex, TenantId};
 use crate::metadata::Image;
 use crate::quota::{
-    Allowance, BrokerQuotas, DiskPressure, GroupSession, QuotaView, Rate, UsageTable, in_flight_share,
+    Allowance, BrokerQuotas, DiskPressure, GroupSession, QuotaView, Rate, UsageTable,
+    in_flight_share,
 };
 use crate::rejection::Rejection;
 use crate::tenant::{Priority, Quota, Tenant};
@@ -89,6 +90,11 @@ fn allowance_covers_heartbeats_but_not_floods() {
         assert!(allowance.take(100, now) <= now);
     }
     let now = at(2_000_000);
-    assert_eq!((0..1_000).take_while(|_| allowance.take(100, now) <= now).count(), 100);
+    assert_eq!(
+        (0..1_000)
+            .take_while(|_| allowance.take(100, now) <= now)
+            .count(),
+        100
+    );
     assert_eq!(allowance.take(1 << 20, now), now.plus_ms(9_000));
 }

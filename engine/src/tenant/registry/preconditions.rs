@@ -87,7 +87,7 @@ impl Registry {
                 self.check_operators(name, self.require_user(name, Some(*tenant))?, None)
             }
             RegistryChange::CreateAcls { tenant, acls } => self.check_new_acls(*tenant, acls),
-RegistryChange::InitializeDecoyKey(_) => Ok(()),
+            RegistryChange::InitializeDecoyKey(_) => Ok(()),
             RegistryChange::CreateInitialOperator { .. } if self.has_operator() => Ok(()),
             RegistryChange::CreateInitialOperator { credentials } => self.check_new_user(
                 INITIAL_OPERATOR,
@@ -135,7 +135,7 @@ RegistryChange::InitializeDecoyKey(_) => Ok(()),
             RegistryChange::CreateTenant { .. }
             | RegistryChange::AlterTenant { .. }
             | RegistryChange::DeleteTenant { .. }
-| RegistryChange::InitializeDecoyKey(_)
+            | RegistryChange::InitializeDecoyKey(_)
             | RegistryChange::CreateInitialOperator { .. } => false,
         }
     }

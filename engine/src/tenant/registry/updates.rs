@@ -66,7 +66,10 @@ impl Registry {
                     it.acls.remove(acl);
                 }
             }),
-RegistryChange::InitializeDecoyKey(key) => { self.decoy_key.get_or_insert(*key); None }
+            RegistryChange::InitializeDecoyKey(key) => {
+                self.decoy_key.get_or_insert(*key);
+                None
+            }
             RegistryChange::CreateInitialOperator { .. } if self.has_operator() => None,
             RegistryChange::CreateInitialOperator { credentials } => Some(self.create_user(
                 INITIAL_OPERATOR,
