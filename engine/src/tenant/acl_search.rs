@@ -3,12 +3,15 @@
 //! Invariants:
 //! 1. An operation is allowed only if an ACL allows it and none denies it.
 //! 2. A search does not allocate, and uses the order of the set to skip unrelated ACLs.
+//! 3. A search looks up at most [`ACL_PREFIX_DEPTH_MAX`] + 2 prefixes for the user, and as many for `*`.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 use core::borrow::Borrow;
 use core::cmp::Ordering;
 use core::ops::Bound;
 
+use super::limits::ACL_PREFIX_DEPTH_MAX;
 use super::{Acl, AclOperation, PatternType, Permission, ResourceType};
 
 /// Matches every user, host or resource name.
@@ -144,13 +147,40 @@ impl<'a> AclSearch<'a> {
     }
 }
 
+/// Finds a prefix ACL that violates invariant 3. `sorted` must be in ascending order.
+///
+/// A search takes one step for each distinct length that a name has in common with smaller prefixes,
+/// so `a0`, `aa0`, `aaa0` cost as much as `a`, `aa`, `aaa`. Deleting ACLs never adds a step.
+pub(super) fn find_too_deep<'a>(sorted: impl Iterator<Item = &'a Acl>) -> Option<&'a Acl> {
+    let mut prefixes = sorted.filter(|acl| acl.pattern_type == PatternType::Prefixed);
+    let mut previous = prefixes.next()?;
+    let mut lengths = Vec::new();
+    prefixes.find(|&acl| {
+        let previous = core::mem::replace(&mut previous, acl);
+        if (&previous.user, previous.resource_type) != (&acl.user, acl.resource_type) {
+            lengths.clear();
+        } else if previous.resource != acl.resource {
+            let common = common_prefix(&acl.resource, &previous.resource).len();
+            lengths.retain(|length| *length < common);
+            lengths.extend((common > 0).then_some(common));
+        }
+        lengths.len() >= ACL_PREFIX_DEPTH_MAX
+    })
+}
+
 fn names_one_resource(acl: &Acl) -> bool {
     acl.pattern_type == PatternType::Literal && acl.resource != WILDCARD
 }
 
 fn common_prefix<'a>(text: &'a str, other: &str) -> &'a str {
-    let common = text.chars().zip(other.chars()).take_while(|(a, b)| a == b);
-    &text[..common.map(|(character, _)| character.len_utf8()).sum()]
+    let (a, b) = (text.as_bytes(), other.as_bytes());
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let mut length = 8 * words.take_while(|(a, b)| a == b).count();
+    length += a[length..].iter().zip(&b[length..]).take_while(|(a, b)| a == b).count();
+    while !text.is_char_boundary(length) {
+        length -= 1;
+    }
+    &text[..length]
 }
 
 /// The user, resource type, pattern type and resource name of an ACL.
@@ -270,6 +300,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn common_prefix_ends_at_the_first_different_character(common in "[aé]{0,30}", rest in "a{0,20}") {
+            let [a, b] = ['é', 'è'].map(|it| alloc::format!("{common}{it}{rest}"));
+            prop_assert_eq!(common_prefix(&a, &b), &common);
+        }
+
         #[test]
         fn search_finds_the_same_acls_as_a_scan(
             acls in proptest::collection::btree_set(acl(), SCAN_ACLS_MAX + 1..150),

@@ -24,6 +24,9 @@ pub const ACLS_MAX: usize = 200_000;
 /// Maximum ACLs that one change creates.
 pub const ACLS_PER_CHANGE_MAX: usize = 1_000;
 
+/// Maximum nesting of the prefix ACLs of one user and resource type. It bounds the cost of a check.
+pub const ACL_PREFIX_DEPTH_MAX: usize = 12;
+
 /// Maximum filters in one request to delete ACLs.
 pub const ACL_FILTERS_MAX: usize = 256;
 

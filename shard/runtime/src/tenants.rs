@@ -11,6 +11,9 @@ use corelog_engine::ids::TenantId;
 
 use crate::{clock, tasks};
 
+/// The number of request entries after which [`consume_budget`] yields.
+pub const ENTRIES_PER_POLL: usize = 256;
+
 thread_local! {
     /// The owner of the running task.
     static OWNER: Cell<Share> = const { Cell::new(Share::SYSTEM) };
@@ -18,6 +21,8 @@ thread_local! {
     static PAYER: Cell<Option<Share>> = const { Cell::new(None) };
     /// The end of the running task's time slice, if it has one.
     static SLICE_END_NS: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The calls to [`consume_budget`] in the current poll.
+    static ENTRIES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Moves the running task to a tenant, starting with the current poll. Tasks that it spawns do not
@@ -59,6 +64,25 @@ pub async fn yield_if_due() {
     }
 }
 
+/// Counts one entry of a request, and yields after [`ENTRIES_PER_POLL`] of them. It also yields
+/// without contention, because the core notices another tenant only between polls.
+pub async fn consume_budget() {
+    if ENTRIES.replace(ENTRIES.get() + 1) >= ENTRIES_PER_POLL {
+        ENTRIES.set(0);
+        tasks::yield_now().await;
+    }
+}
+
+/// Collects a lazy iterator, calling [`consume_budget`] for each item.
+pub async fn collect_yielding<T>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut collected = Vec::with_capacity(items.size_hint().0);
+    for item in items {
+        collected.push(item);
+        consume_budget().await;
+    }
+    collected
+}
+
 pub(super) fn is_yield_due() -> bool {
     SLICE_END_NS
         .get()
@@ -73,6 +97,7 @@ pub(super) fn run_as(
 ) -> (Share, Option<Share>) {
     OWNER.set(owner);
     PAYER.set(None);
+    ENTRIES.set(0);
     SLICE_END_NS.set(slice_end_ns);
     poll();
     SLICE_END_NS.set(None);

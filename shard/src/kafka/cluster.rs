@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_runtime::tenants::{ENTRIES_PER_POLL,collect_yielding,consume_budget};
 use corelog_engine::admission::GroupAccess;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
@@ -37,12 +38,8 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     let requested: Vec<MetadataRequestTopic> =
         unique_by(listed_topics, topic_key).cloned().collect();
     let auto_create = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
-    let missing: Vec<WireString> = if auto_create {
-        missing_topics(&call, &requested)
-    } else {
-        Vec::new()
-    };
-    if missing.is_empty() {
+    let needs_creation = |topic| auto_create && missing_topic(&call, topic).is_some();
+    if requested.len() <= ENTRIES_PER_POLL && !requested.iter().any(needs_creation) {
         let topics = requested
             .iter()
             .map(|topic| describe(&call, topic, with_operations))
@@ -51,7 +48,9 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     }
     Pending::deferred(async move {
         let mut rejections = BTreeMap::new();
-        for name in missing {
+        for topic in requested.iter().filter(|_| auto_create) {
+consume_budget().await;
+let Some(name) = missing_topic(&call, topic) else { continue };
             match create(&call, &name).await {
                 Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
                 Err(rejection) => {
@@ -71,7 +70,7 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
                 None => describe(&call, requested, with_operations),
             }
         };
-        let topics = requested.iter().map(topic).collect();
+        let topics = collect_yielding(requested.iter().map(topic)).await;
         call.respond(&metadata_response(&call, &request, topics))
     })
 }
@@ -131,17 +130,10 @@ fn topic_entry(
     cluster::metadata_topic(catalog, &view, call.addressing, topic, with_operations)
 }
 
-fn missing_topics(call: &Call, requested: &[MetadataRequestTopic]) -> Vec<WireString> {
-    call.service.catalog(|catalog| {
-        let names = requested.iter().filter_map(|topic| topic.name.clone());
-        let missing = names.filter(|name| {
-            matches!(
-                catalog.unaudited().topic(name),
-                Err(Rejection::UnknownTopicOrPartition)
-            ) && check_topic_name(name).is_ok()
-        });
-        missing.collect()
-    })
+fn missing_topic(call: &Call, requested: &MetadataRequestTopic) -> Option<WireString> {
+    let name = requested.name.as_ref()?;
+    let error = call.service.catalog(|catalog| catalog.unaudited().topic(name).err())?;
+    (error == Rejection::UnknownTopicOrPartition && check_topic_name(name).is_ok()).then(|| name.clone())
 }
 
 async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
@@ -196,7 +188,7 @@ pub(super) fn describe_topic_partitions(
 /// FindCoordinator: returns the broker that coordinates each group.
 pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> Pending {
     let kind = CoordinatorKind::from_code(request.key_type);
-    let find = |key: &WireString| {
+    let find = move |call: &Call, key: &WireString| {
         let found = call.service.catalog(|catalog| {
             if kind == CoordinatorKind::Group {
                 call.service.require_group(GroupAccess::Describe, key)?;
@@ -205,13 +197,14 @@ pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> P
         });
         cluster::coordinator_entry(key.clone(), found)
     };
-    let response = if call.version >= KEY_LIST_FROM {
-        FindCoordinatorResponse {
-            coordinators: request.coordinator_keys.iter().map(find).collect(),
+    if call.version < KEY_LIST_FROM {
+        return call.ready(&cluster::single_coordinator_response(find(&call, &request.key)));
+    }
+    Pending::deferred(async move {
+        let found = request.coordinator_keys.iter().map(|key| find(&call, key));
+        call.respond(&FindCoordinatorResponse {
+            coordinators: collect_yielding(found).await,
             ..FindCoordinatorResponse::default()
-        }
-    } else {
-        cluster::single_coordinator_response(find(&request.key))
-    };
-    call.ready(&response)
+        })
+    })
 }

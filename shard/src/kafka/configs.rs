@@ -1,5 +1,6 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
+use corelog_runtime::tenants::{collect_yielding,consume_budget};
 use corelog_engine::admission::{Action, INTERNAL_PREFIX, TopicAccess};
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
@@ -27,7 +28,7 @@ use super::call::Call;
 const HTTP_ADDRESS: &str = "corelog.http";
 
 /// DescribeConfigs: returns the settings of topics and of this broker.
-pub(super) fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(super) async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let detail = DescribeConfigsOptions {
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
@@ -37,7 +38,7 @@ pub(super) fn describe(call: &Call, request: DescribeConfigsRequest) -> Describe
     });
     let results = resources.map(|resource| describe_resource(call, resource, detail));
     DescribeConfigsResponse {
-        results: results.collect(),
+        results: collect_yielding(results).await,
         ..DescribeConfigsResponse::default()
     }
 }
@@ -217,6 +218,7 @@ async fn alter_each<R>(
 ) -> Vec<AlterConfigsResourceResponse> {
     let mut responses = Vec::new();
     for (resource, uniqueness) in reject_duplicates(resources, &resource_key) {
+consume_budget().await;
         let (kind, name) = resource_key(resource);
         let outcome = async {
             uniqueness?;

@@ -87,7 +87,7 @@ pub(super) async fn handle_request(
         ApiKey::DeleteTopics => deferred(call, body, topics::delete)?,
         ApiKey::InitProducerId => deferred(call, body, offsets::init_producer_id)?,
         ApiKey::OffsetForLeaderEpoch => deferred(call, body, offsets::offset_for_leader_epoch)?,
-        ApiKey::DescribeConfigs => immediate(call, body, configs::describe)?,
+        ApiKey::DescribeConfigs => deferred(call, body, configs::describe)?,
         ApiKey::AlterConfigs => deferred(call, body, configs::alter_configs)?,
         ApiKey::IncrementalAlterConfigs => {
             deferred(call, body, configs::incremental_alter_configs)?

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_engine::admission::TopicAccess;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, Fetched};
@@ -54,7 +55,7 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
             rotation,
             delivery: Delivery::ZeroCopy,
         };
-        let resolved: Vec<_> = requested.iter().map(|it| resolve(&call, it)).collect();
+        let resolved = collect_yielding(requested.iter().map(|it| resolve(&call, it))).await;
         let fetched = call.service.fetch(&resolved, &parameters).await;
         if let Some(Err(error)) = fetched.partitions.first()
             && matches!(error.rejection, Rejection::Throttled(_))
@@ -63,6 +64,7 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
         }
         let mut response = FetchResponseBuilder::new(session.id);
         for (entry, result) in requested.iter().zip(fetched.partitions) {
+consume_budget().await;
             let data = match result {
                 Ok(fetched) => {
                     let preferred = preferred_read_replica(&call, entry, &fetched);

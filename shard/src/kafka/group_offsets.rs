@@ -1,5 +1,6 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
+use corelog_runtime::tenants::{collect_yielding};
 use corelog_engine::admission::GroupAccess;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::request::OffsetFetch;
@@ -47,7 +48,7 @@ pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFet
         call.service
             .catalog(|catalog| plan.response(catalog, result))
     });
-    offset_fetch_response(groups.collect(), &shapes, call.version)
+    offset_fetch_response(collect_yielding(groups).await, &shapes, call.version)
 }
 
 /// OffsetDelete (KIP-496). Describes the group first, because offsets of subscribed topics must not

@@ -1,5 +1,6 @@
 //! Consumer group membership and administration.
 
+use corelog_runtime::tenants::{collect_yielding,consume_budget};
 use corelog_engine::operation::{DeleteGroup, DescribeGroup, GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::groups::{self, JoiningClient, group_error_code, result_code};
@@ -104,7 +105,7 @@ pub(super) async fn describe(
         groups::describe_result(name.clone(), call.version, result, operations)
     });
     DescribeGroupsResponse {
-        groups: groups.collect(),
+        groups: collect_yielding(groups).await,
         ..DescribeGroupsResponse::default()
     }
 }
@@ -116,10 +117,10 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
     for result in call.service.list_groups().await {
         match result {
             Ok(listed) => {
-                let matching = listed
-                    .into_iter()
-                    .filter(|group| groups::matches_filters(&request, group));
-                response.groups.extend(matching.map(groups::listed_group));
+for group in listed {
+consume_budget().await;
+if groups::matches_filters(&request, &group) { response.groups.push(groups::listed_group(group)); }
+}
             }
             Err(rejection) => response.error_code = group_error_code(rejection),
         }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::admission::TopicAccess;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::query::DescribeProducers;
@@ -105,6 +106,7 @@ pub(super) async fn describe_producers(
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in topic.partition_indexes {
+consume_budget().await;
             let found = match active_producers(call, &topic.name, index).await {
                 Ok(found) if found.len() > remaining => Err(DetailedRejection::new(
                     Rejection::InvalidRequest,

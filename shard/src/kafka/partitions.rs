@@ -1,5 +1,6 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
+use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::admission::TopicAccess;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DeleteRecords;
@@ -21,6 +22,7 @@ pub(super) async fn create(
 ) -> CreatePartitionsResponse {
     let mut response = CreatePartitionsResponse::default();
     for (topic, uniqueness) in reject_duplicates(&request.topics, |topic| &topic.name) {
+consume_budget().await;
         let outcome = match uniqueness {
             Ok(()) => add_partitions(call, topic, request.validate_only).await,
             Err(rejection) => Err(rejection),

@@ -1,6 +1,7 @@
 //! Produce.
 
 use bytes::Bytes;
+use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
@@ -44,6 +45,7 @@ pub(super) async fn produce(
     } = plan;
     let mut submitted = Vec::with_capacity(partitions.len());
     for planned in partitions {
+consume_budget().await;
         let (topic, index) = (planned.topic, planned.index);
         let Some(key) = topics.get(topic) else {
             continue;
@@ -108,6 +110,7 @@ async fn build_response(
         outcome,
     } in submitted
     {
+consume_budget().await;
         let outcome = match outcome {
             Ok(pending) => pending.response().await,
             Err(error) => Err(error),

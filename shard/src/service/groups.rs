@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_runtime::tenants::{collect_yielding};
 use corelog_engine::admission::{Action, GroupAccess, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
@@ -121,16 +122,18 @@ impl Service {
     pub async fn list_groups(&self) -> Vec<Result<Vec<GroupListing>, Rejection>> {
         let responses = self.call_coordinators(GroupAction::List).await;
         let sees_all = self.permits(Action::ListGroups);
-        let filter = |response: Result<GroupResponse, Rejection>| {
-            let GroupResponse::Listed(mut groups) = response? else {
-                return Err(Rejection::CoordinatorUnavailable);
-            };
-            groups.retain(|it| {
-                sees_all || self.permits(Action::Group(GroupAccess::Describe, &it.group))
+        let is_visible = |it: &GroupListing| sees_all || self.permits(Action::Group(GroupAccess::Describe, &it.group));
+        let mut results = Vec::new();
+        for response in responses {
+            results.push(match response {
+                Ok(GroupResponse::Listed(groups)) => {
+                    let visible = groups.into_iter().map(|it| is_visible(&it).then_some(it));
+                    Ok(collect_yielding(visible).await.into_iter().flatten().collect())
+                }
+                other => other.and(Err(Rejection::CoordinatorUnavailable)),
             });
-            Ok(groups)
-        };
-        responses.into_iter().map(filter).collect()
+        }
+        results
     }
 
     /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corelog_runtime::tenants::{collect_yielding};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
@@ -237,7 +238,7 @@ pub(super) async fn fan_out<T, F: Future>(
     let mut requests = items.into_iter().map(send);
     let mut responses = Vec::new();
     loop {
-        let in_flight: Vec<F> = requests.by_ref().take(limit).collect();
+        let in_flight: Vec<F> = collect_yielding(requests.by_ref().take(limit)).await;
         if in_flight.is_empty() {
             return responses;
         }
@@ -263,5 +264,12 @@ mod tests {
             }
         }));
         assert_eq!((responses, peak.get()), (Vec::from_iter(0..10), 4));
+    }
+
+    #[test]
+    fn fan_out_yields_although_every_response_is_ready() {
+        use futures_lite::future::{block_on, poll_once};
+        let all = super::fan_out(4, 0..10_000, std::future::ready);
+        assert_eq!(block_on(poll_once(all)), None);
     }
 }

@@ -7,6 +7,7 @@ use super::Registry;
 use crate::ids::TenantId;
 use crate::metadata::DetailedRejection;
 use crate::rejection::Rejection;
+use crate::tenant::acl_search::find_too_deep;
 use crate::tenant::limits::*;
 use crate::tenant::validation::{check_distinct, check_range, check_user, invalid};
 use crate::tenant::{
@@ -213,7 +214,15 @@ impl Registry {
         let existing = &self.existing(tenant)?.acls;
         check_range("number of ACLs", acls.len(), 0..=ACLS_PER_CHANGE_MAX).map_err(invalid)?;
         acls.iter().try_for_each(Acl::validate)?;
-        let added = BTreeSet::from_iter(acls.iter().filter(|acl| !existing.contains(*acl))).len();
+        let new = BTreeSet::from_iter(acls.iter().filter(|acl| !existing.contains(*acl)).cloned());
+        if let Some(Acl { user, resource, .. }) = find_too_deep(existing.union(&new)) {
+            let detail = format!(
+                "the prefix ACLs of user {user} nest or branch more than {ACL_PREFIX_DEPTH_MAX} levels deep at \
+                 {resource}; use fewer prefixes, or literal names"
+            );
+            return Err(DetailedRejection::new(Rejection::MetadataLimitReached, detail));
+        }
+        let added = new.len();
         check_count(
             "ACLs per tenant",
             existing.len() + added,
