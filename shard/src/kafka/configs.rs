@@ -74,13 +74,19 @@ fn describe_broker(
         Some([key]) if key.as_str() == HTTP_ADDRESS => Action::DescribeBrokers,
         _ => Action::DescribeBrokerConfigs,
     };
-    let settings = call
-        .service
-        .catalog_for(action, |catalog| broker_settings(call, catalog.placement()))?;
     let local_id = call.shard.settings().broker.get().to_string();
-    let requested_id = resource.resource_name.parse();
-    let requested_id = requested_id.map(|node| call.addressing.broker(node).to_string());
-    if requested_id.is_ok_and(|requested_id| requested_id == local_id) {
+    // Other spellings of an id, such as `01`, would each add all settings to the response.
+    let is_local = |placement: Placement<'_>| {
+        let name = resource.resource_name.as_str();
+        name == local_id
+            || call.addressing.nodes(placement).iter().any(|node| {
+                node.id.to_string() == name && call.addressing.broker(node.id).to_string() == local_id
+            })
+    };
+    let settings = call.service.catalog_for(action, |catalog| {
+        is_local(catalog.placement()).then(|| broker_settings(call, catalog.placement()))
+    })?;
+    if let Some(settings) = settings {
         return Ok(broker_configs(resource, settings, detail));
     }
     if resource.resource_name.is_empty() {

@@ -5,7 +5,7 @@ use std::{fs, thread};
 
 use corelog_tests::wait;
 use corelog_wire::{
-    DeleteTopicState, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition,
+    DeleteTopicState, AlterConfigsRequest, AlterConfigsResource, DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition,
     FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, OffsetFetchRequest,
     OffsetFetchRequestGroup, Uuid, WireString,
 };
@@ -245,6 +245,10 @@ fn repeated_request_entries_do_not_multiply_the_response() {
         groups: vec![group; 2]
     });
     assert_eq!(shop.request(&offsets, 8).unwrap().groups.len(), 1);
+    let resources = ["1", "01", "+1", "1000001"].map(|id| message!(DescribeConfigsResource { resource_type: 4_i8, resource_name: id }));
+    let configs = message!(DescribeConfigsRequest { resources: resources });
+    let results = shop.request(&configs, 4).unwrap().results;
+    assert_eq!(results.iter().filter(|it| !it.configs.is_empty()).count(), 1);
 }
 
 #[test]
