@@ -1,9 +1,9 @@
 //! The connection limit of one core, with a reserve for health and admin requests.
 //!
 //! The purpose of a connection is unknown when it is accepted. Above the limit it therefore gets a reserve
-//! slot, in which only admin requests are served. When the reserve is full, its least recently used
-//! connection is closed, so idle clients cannot lock an operator out. Each protocol has its own reserve,
-//! so reconnecting Kafka clients cannot displace HTTP health checks.
+//! slot, in which only admin requests are served. When the reserve is full, the tenant that has the most
+//! of it loses its least recently used connection, so idle clients cannot lock an operator out. Each protocol
+//! has its own reserve, so reconnecting Kafka clients cannot displace HTTP health checks.
 //!
 //! If authentication is required, a new connection is pending: it takes neither kind of slot, and can only
 //! displace other pending connections. The oldest one of the source that has the most is closed first.
@@ -14,11 +14,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
 use corelog_control::pending::source_of;
+use corelog_engine::ids::TenantId;
 
 use crate::mesh::Protocol;
 use crate::quotas::ConnectionPermit;
@@ -30,7 +31,10 @@ const PENDING_MAX: usize = 1024;
 /// A source and a protocol.
 type Source = (IpAddr, usize);
 
-/// The eviction signals of the pending connections, by source and order of arrival.
+/// The tenant of a connection, or `None` for operators.
+type Owner = Option<TenantId>;
+
+/// The eviction signals of pending or reserve connections, by source and order of arrival.
 #[derive(Debug)]
 pub(crate) struct PendingConnections<S = Source> {
     by_source: BTreeMap<S, BTreeMap<u64, Rc<StopSignal>>>,
@@ -98,7 +102,7 @@ pub struct ConnectionLimit {
     reserve_max: usize,
     regular: Cell<usize>,
     /// Eviction signals by protocol, least recently used first.
-    reserve: [RefCell<VecDeque<Rc<StopSignal>>>; 2],
+    reserve: [RefCell<PendingConnections<Owner>>; 2],
     pending: RefCell<PendingConnections>,
 }
 
@@ -109,6 +113,8 @@ pub struct ConnectionSlot {
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,
+owner: Cell<Owner>,
+reserved: Cell<Option<(Owner, u64)>>,
     pending: Cell<Option<(Source, u64)>>,
     eviction: Rc<StopSignal>,
 }
@@ -147,6 +153,8 @@ impl ConnectionLimit {
             limit: Rc::clone(self),
             protocol: protocol as usize,
             is_regular: Cell::new(false),
+owner: Cell::new(None),
+reserved: Cell::new(None),
             tenant: Cell::new(None),
             pending: Cell::new(None),
             eviction: Rc::default(),
@@ -161,7 +169,9 @@ impl ConnectionSlot {
     }
 
     /// Moves a pending connection that has authenticated to a regular or reserve slot.
-    pub fn promote(&self) {
+    /// `tenant` is `None` for an operator.
+pub fn promote(&self, tenant: Option<TenantId>) {
+self.owner.set(tenant);
         if let Some(key) = self.pending.take() {
             self.limit.pending.borrow_mut().remove(key);
             self.admit(true);
@@ -184,12 +194,9 @@ impl ConnectionSlot {
             return true;
         }
         let mut reserve = limit.reserve[self.protocol].borrow_mut();
-        reserve.push_back(Rc::clone(&self.eviction));
-        if reserve.len() > limit.reserve_max
-            && let Some(oldest) = reserve.pop_front()
-        {
-            oldest.trigger();
-        }
+let key = reserve.insert(self.owner.get(), Rc::clone(&self.eviction));
+self.reserved.set(Some(key));
+reserve.shrink_to(limit.reserve_max);
         is_admin
     }
 
@@ -199,8 +206,7 @@ impl ConnectionSlot {
     }
 
     fn leave_reserve(&self) {
-        let mut reserve = self.limit.reserve[self.protocol].borrow_mut();
-        reserve.retain(|other| !Rc::ptr_eq(other, &self.eviction));
+if let Some(key) = self.reserved.take() { self.limit.reserve[self.protocol].borrow_mut().remove(key); }
     }
 }
 
@@ -226,8 +232,8 @@ mod tests {
         let accept =
             |address: &str| limit.accept_pending(Protocol::Kafka, address.parse().unwrap());
         let [regular, reserve, pending] = ["10.0.0.1"; 3].map(accept);
-        regular.promote();
-        reserve.promote();
+        regular.promote(None);
+        reserve.promote(None);
         let flood: Vec<_> = (0..100)
             .map(|host| accept(&format!("2001:db8::{host}")))
             .collect();
@@ -250,5 +256,20 @@ mod tests {
         assert!(!newest.admit(false));
         drop(regular);
         assert!(newest.admit(false));
+    }
+
+    #[test]
+    fn tenant_that_floods_the_reserve_displaces_only_itself() {
+        let limit = ConnectionLimit::new(0, 4);
+        let log_in = |tenant: Option<u32>| {
+            let slot = limit.accept_pending(Protocol::Kafka, [10, 0, 0, 1].into());
+            slot.promote(tenant.map(TenantId));
+            slot
+        };
+        let is_open = |slot: &ConnectionSlot| !slot.eviction.is_triggered();
+        let quiet = [None, Some(1)].map(log_in);
+        let flood = [Some(2); 10].map(log_in);
+        assert!(quiet.iter().all(is_open));
+        assert_eq!(flood.iter().position(is_open), Some(8));
     }
 }

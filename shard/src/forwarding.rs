@@ -7,7 +7,8 @@
 //! 1. Every accepted request gets exactly one response: the leader's, or a local error when the
 //!    connection closes. A publish that was sent without a response is reported as having an
 //!    unknown outcome.
-//! 2. The send queue and the number of pending requests are bounded.
+//! 2. The send queue and the number of pending requests are bounded, and one tenant cannot
+//!    exhaust either for the others.
 //! 3. A request carries the client's principal, and the receiver's service layer authorizes it again.
 
 use std::cell::RefCell;
@@ -17,7 +18,8 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use corelog_control::handshake::ConnectionKind;
-use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::fairness::SharedLimit;
+use corelog_engine::ids::{BrokerId, CoreIndex, TenantId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
@@ -44,13 +46,57 @@ pub type Owner = (BrokerId, CoreIndex);
 /// The send queue and pending requests of one connection.
 #[derive(Debug)]
 struct LeaderConnection {
-    frames: Sender<Bytes>,
-    pending: RefCell<HashMap<RequestId, LocalReply<RequestResult>>>,
+    frames: Sender<(TenantId, Bytes)>,
+    frame_limit: RefCell<SharedLimit>,
+    pending: RefCell<HashMap<RequestId, (TenantId, LocalReply<RequestResult>)>>,
+    pending_limit: RefCell<SharedLimit>,
 }
 
 impl LeaderConnection {
+    fn new() -> (Rc<Self>, Receiver<(TenantId, Bytes)>) {
+        // The total of a shared limit stays below five fourths.
+        let (frames, queue) = bounded(QUEUED_FRAMES_MAX * 5 / 4);
+        let connection = Self {
+            frames,
+            frame_limit: RefCell::new(SharedLimit::new(QUEUED_FRAMES_MAX)),
+            pending: RefCell::default(),
+            pending_limit: RefCell::new(SharedLimit::new(REQUESTS_MAX)),
+        };
+        (Rc::new(connection), queue)
+    }
+
+    /// Queues a frame, or returns false if the tenant has used its share of the queue.
+    fn enqueue(&self, tenant: TenantId, frame: Bytes) -> bool {
+        let mut limit = self.frame_limit.borrow_mut();
+        let is_queued = limit.fits(tenant, 1) && self.frames.try_send((tenant, frame)).is_ok();
+        if is_queued {
+            limit.add(tenant, 1);
+        }
+        is_queued
+    }
+
+    /// Queues a request, or returns `None` if the tenant has reached a limit.
+    fn submit(&self, tenant: TenantId, id: RequestId, frame: Bytes) -> Option<LocalReplyReceiver<RequestResult>> {
+        let mut limit = self.pending_limit.borrow_mut();
+        (limit.fits(tenant, 1) && self.enqueue(tenant, frame)).then(|| {
+            limit.add(tenant, 1);
+            let (reply, receiver) = local_reply();
+            self.pending.borrow_mut().insert(id, (tenant, reply));
+            receiver
+        })
+    }
+
+    fn complete(&self, id: RequestId, result: RequestResult) {
+        let pending = self.pending.borrow_mut().remove(&id);
+        if let Some((tenant, reply)) = pending {
+            self.pending_limit.borrow_mut().release(tenant, 1);
+            // The caller may have been canceled.
+            drop(reply.send(result));
+        }
+    }
+
     fn fail_pending(&self, rejection: Rejection) {
-        for (_, reply) in self.pending.borrow_mut().drain() {
+        for (_, (_, reply)) in self.pending.borrow_mut().drain() {
             drop(reply.send(Err(rejection)));
         }
     }
@@ -76,11 +122,7 @@ impl Forwarder {
     ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
         let mut connections = self.0.borrow_mut();
         let connection = connections.entry(owner).or_insert_with(|| {
-            let (frames, queue) = bounded(QUEUED_FRAMES_MAX);
-            let connection = Rc::new(LeaderConnection {
-                frames,
-                pending: RefCell::default(),
-            });
+let (connection, queue) = LeaderConnection::new();
             let (shard, identity) = (Rc::clone(shard), identity.clone());
             spawn_local(run_connection(
                 shard,
@@ -99,16 +141,9 @@ impl Forwarder {
         };
         let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
-        let is_full = connection.pending.borrow().len() >= REQUESTS_MAX;
-        if is_full || connection.frames.try_send(frame).is_err() {
-            shard
-                .counters
-                .record_rejection(AdmissionRejection::LinkFull);
-            return Err(Rejection::Overloaded);
-        }
-        let (reply, receiver) = local_reply();
-        connection.pending.borrow_mut().insert(id, reply);
-        Ok(receiver)
+connection.submit(principal.tenant_id, id, frame).ok_or_else(|| {
+shard.counters.record_rejection(AdmissionRejection::LinkFull);
+Rejection::Overloaded })
     }
 
     /// Requests an immediate response to a waiting fetch.
@@ -116,12 +151,12 @@ impl Forwarder {
         let connections = self.0.borrow();
         let connection = connections
             .get(&owner)
-            .filter(|connection| connection.pending.borrow().contains_key(&id));
+            .and_then(|it| Some((it, it.pending.borrow().get(&id)?.0)));
         let frame =
             forward::encode_request(ForwardedRequest::CompleteEarly(id), shard.now().monotonic);
-        if let (Some(connection), Ok(frame)) = (connection, frame) {
+        if let (Some((connection, tenant)), Ok(frame)) = (connection, frame) {
             // If the queue is full, the fetch completes at its own deadline.
-            let _ = connection.frames.try_send(frame);
+            connection.enqueue(tenant, frame);
         }
     }
 
@@ -143,7 +178,7 @@ async fn run_connection(
     identity: PeerIdentity,
     owner: Owner,
     connection: Rc<LeaderConnection>,
-    frames: Receiver<Bytes>,
+    frames: Receiver<(TenantId, Bytes)>,
 ) {
     let lane = ConnectionKind::Requests { core: owner.1 };
     let connected = timeout(CONNECT_TIMEOUT, connect(&shard, &identity, owner.0, lane)).await;
@@ -165,10 +200,11 @@ async fn exchange_frames(
     shard: &Rc<Shard>,
     stream: &Stream,
     connection: &Rc<LeaderConnection>,
-    frames: &Receiver<Bytes>,
+    frames: &Receiver<(TenantId, Bytes)>,
 ) -> io::Error {
     let sending = async {
-        while let Ok(frame) = frames.recv().await {
+        while let Ok((tenant, frame)) = frames.recv().await {
+connection.frame_limit.borrow_mut().release(tenant, 1);
             if let Err(error) = stream.write_all_parts(&mut [frame]).await {
                 return error;
             }
@@ -183,13 +219,7 @@ async fn exchange_frames(
                 Err(error) => Err(error),
             };
             match decoded {
-                Ok(ForwardedResponse { id, result }) => {
-                    let reply = connection.pending.borrow_mut().remove(&id);
-                    if let Some(reply) = reply {
-                        // The caller may have been canceled.
-                        drop(reply.send(result));
-                    }
-                }
+                Ok(ForwardedResponse { id, result }) => connection.complete(id, result),
                 Err(error) => return error,
             }
         }
@@ -253,4 +283,27 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
     };
     write_task.cancel().await;
     Err(close_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_tenant_exhausts_neither_the_queue_nor_the_pending_requests() {
+        for (is_sending, limit) in [(false, QUEUED_FRAMES_MAX), (true, REQUESTS_MAX)] {
+            let (connection, queue) = LeaderConnection::new();
+            let submit = |tenant, id| {
+                if is_sending && !queue.is_empty() {
+                    let (sender, _) = futures_lite::future::block_on(queue.recv()).unwrap();
+                    connection.frame_limit.borrow_mut().release(sender, 1);
+                }
+                connection.submit(TenantId(tenant), RequestId(id), Bytes::new()).is_some()
+            };
+            assert_eq!((0..9_000).filter(|id| submit(1, *id)).count(), limit);
+            connection.complete(RequestId(0), Err(Rejection::NotLeader));
+            assert_eq!(submit(1, 0), is_sending);
+            assert!(submit(2, 9_000));
+        }
+    }
 }

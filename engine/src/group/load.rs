@@ -49,7 +49,7 @@ impl Coordinator {
         self.discount = GroupLoad::default();
     }
 
-    /// The groups and bytes of all tenants except `tenant` in this coordinator.
+    /// The usage of all tenants except `tenant` in this coordinator.
     pub fn foreign_load(&self, tenant: TenantId) -> GroupLoad {
         if !self.is_serving() {
             return GroupLoad::default();
@@ -58,7 +58,7 @@ impl Coordinator {
         GroupLoad {
             groups: self.groups.len() - own.groups,
             bytes: self.bytes - own.bytes,
-            requests: 0,
+            requests: self.outstanding.foreign_requests(tenant),
         }
     }
 
@@ -68,5 +68,6 @@ impl Coordinator {
     pub fn set_foreign_load(&mut self, foreign: GroupLoad) {
         self.discount.groups = foreign.groups / 5;
         self.discount.bytes = foreign.bytes / 5;
+self.discount.requests = foreign.requests / 5;
     }
 }

@@ -105,13 +105,13 @@ impl Coordinator {
     /// [`Coordinator::finish_loading`] is called.
     pub fn new(settings: Settings, now: Now) -> Self {
         Self {
+outstanding: PendingOperations::new(&settings),
             settings,
             status: Status::Loading,
             clock: ExpiryClock::new(now),
             groups: BTreeMap::new(),
             tenant_loads: BTreeMap::new(),
             wakes: BTreeSet::new(),
-            outstanding: PendingOperations::default(),
             modified: ModifiedKeys::default(),
             snapshots: SnapshotSchedule::default(),
             purging_topics: BTreeSet::new(),
@@ -176,7 +176,7 @@ impl Coordinator {
             let response = Err(rejection);
             return out.push(GroupEffect::Reply { id, response });
         }
-        self.outstanding.register(id);
+        self.outstanding.register(id, request.tenant());
         let name = GroupId::new(request.tenant(), &request.group);
         self.wake_if_due(&name, now, out);
         if let Some(listing) = self.listing(name.tenant, &request.action) {
@@ -389,7 +389,7 @@ impl Coordinator {
             return Err(Rejection::InvalidGroupId);
         }
         let waiting = self.other_load.requests + self.outstanding.requests_waiting();
-        if waiting >= self.settings.requests_waiting_max {
+        if waiting.saturating_sub(self.discount.requests) >= self.settings.requests_waiting_max {
             return Err(Rejection::CoordinatorUnavailable);
         }
         match &request.action {

@@ -16,7 +16,8 @@ use super::expiry::ExpiryClock;
 use super::id::GroupId;
 use super::record::StoredOffset;
 use super::{AppendToken, GroupEffect, GroupEffects, GroupRecord, Settings};
-use crate::ids::{Generation, PartitionId, TopicId};
+use crate::fairness::{Share, SharedLimit};
+use crate::ids::{Generation, PartitionId, TenantId, TopicId};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, Join, RequestId};
 use crate::time::Now;
@@ -72,26 +73,48 @@ pub(super) struct PendingAppend {
 }
 
 /// Pending requests and in-flight appends.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct PendingOperations {
-    /// For a parked join or sync, the value is its group.
-    requests: BTreeMap<RequestId, Option<GroupId>>,
+    /// The tenant of each request, and the group of a parked join or sync.
+    requests: BTreeMap<RequestId, (TenantId, Option<GroupId>)>,
+    request_usage: SharedLimit,
     appends: BTreeMap<AppendToken, PendingAppend>,
+    append_limit: SharedLimit,
+    append_bytes_limit: SharedLimit,
     append_bytes: usize,
     next_token: u64,
     last_committed: Option<AppendToken>,
 }
 
 impl PendingOperations {
+    pub(super) fn new(settings: &Settings) -> Self {
+        Self {
+            requests: BTreeMap::new(),
+            request_usage: SharedLimit::new(settings.requests_waiting_max),
+            appends: BTreeMap::new(),
+            append_limit: SharedLimit::new(settings.appends_waiting_max),
+            append_bytes_limit: SharedLimit::new(settings.append_bytes_waiting_max),
+            append_bytes: 0,
+            next_token: 0,
+            last_committed: None,
+        }
+    }
+
     /// Registers a request that needs a response.
-    pub(super) fn register(&mut self, id: RequestId) {
-        let previous = self.requests.insert(id, None);
+    pub(super) fn register(&mut self, id: RequestId, tenant: TenantId) {
+self.request_usage.add(tenant, 1);
+let previous = self.requests.insert(id, (tenant, None));
         assert!(previous.is_none(), "request id is already in use");
     }
 
     /// The number of pending requests.
     pub(super) fn requests_waiting(&self) -> usize {
         self.requests.len()
+    }
+
+    /// The number of pending requests of all tenants except `tenant`.
+    pub(super) fn foreign_requests(&self, tenant: TenantId) -> usize {
+        self.requests.len() - self.request_usage.used(tenant)
     }
 
     /// The size of the in-flight appends, in bytes.
@@ -101,7 +124,7 @@ impl PendingOperations {
 
     /// Records the group in which a request is waiting.
     pub(super) fn park(&mut self, id: RequestId, group: &GroupId) {
-        if let Some(entry) = self.requests.get_mut(&id) {
+        if let Some((_, entry)) = self.requests.get_mut(&id) {
             *entry = Some(group.clone());
         }
     }
@@ -114,19 +137,21 @@ impl PendingOperations {
     /// Unregisters a request without responding. Returns `None` if it was not pending, and
     /// otherwise the group in which it was parked, if any.
     pub(super) fn cancel(&mut self, id: RequestId) -> Option<Option<GroupId>> {
-        self.requests.remove(&id)
+let (tenant, group) = self.requests.remove(&id)?;
+self.request_usage.release(tenant, 1);
+Some(group)
     }
 
     /// Fails all pending requests with `rejection` and discards all in-flight appends.
     pub(super) fn reject_all(&mut self, rejection: Rejection, out: &mut GroupEffects) {
-        for id in core::mem::take(&mut self.requests).into_keys() {
+        for (id, (tenant, _)) in core::mem::take(&mut self.requests) {
+self.request_usage.release(tenant, 1);
             out.push(GroupEffect::Reply {
                 id,
                 response: Err(rejection),
             });
         }
-        self.appends.clear();
-        self.append_bytes = 0;
+while let Some(&token) = self.appends.keys().next() { self.take_append(token, false); }
     }
 
     /// Removes and returns a completed append.
@@ -142,6 +167,9 @@ impl PendingOperations {
             panic_unknown_append(token)
         };
         self.append_bytes -= append.bytes;
+let tenant = tenant_of(append.group.as_ref());
+self.append_limit.release(tenant, 1);
+self.append_bytes_limit.release(tenant, append.bytes);
         append
     }
 
@@ -151,6 +179,11 @@ impl PendingOperations {
             .values()
             .any(|append| matches!(append.change, Change::Offsets { .. }))
     }
+}
+
+/// The tenant that an append is charged to.
+fn tenant_of(group: Option<&GroupId>) -> TenantId {
+    group.map_or(Share::SYSTEM.tenant, |group| group.tenant)
 }
 
 #[allow(clippy::panic)]
@@ -173,7 +206,7 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// Responds to a request, unless it was canceled.
     pub(super) fn reply(&mut self, id: RequestId, response: Result<GroupResponse, Rejection>) {
-        if self.outstanding.requests.remove(&id).is_some() {
+        if self.outstanding.cancel(id).is_some() {
             self.out.push(GroupEffect::Reply { id, response });
         }
     }
@@ -207,14 +240,16 @@ impl Context<'_> {
             return Err(Rejection::RecordListTooLarge);
         }
         let pending = &mut *self.outstanding;
-        if pending.appends.len() >= self.settings.appends_waiting_max
-            || pending.append_bytes.saturating_add(bytes) > self.settings.append_bytes_waiting_max
+let tenant = tenant_of(group);
+if !pending.append_limit.fits(tenant, 1) || !pending.append_bytes_limit.fits(tenant, bytes)
         {
             return Err(Rejection::CoordinatorUnavailable);
         }
         let token = AppendToken(pending.next_token);
         pending.next_token += 1;
         pending.append_bytes += bytes;
+pending.append_limit.add(tenant, 1);
+pending.append_bytes_limit.add(tenant, bytes);
         let append = PendingAppend {
             group: group.cloned(),
             change,

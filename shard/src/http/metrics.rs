@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Names begin with `corelog_` and end with their unit; counters end with `_total`.
 //! 2. Cardinality is bounded. Per-partition series are exported only below 1,000 partitions, and
-//!    otherwise only the per-topic totals. Topics and group lags are limited to 1,000 each.
+//!    otherwise only the per-topic totals. Topics are limited to 1,000, and group lags to 1,250.
 
 mod authentication;
 mod exposition;

@@ -69,3 +69,26 @@ fn one_group_cannot_take_the_memory_of_other_tenants() {
     harness.commit("g", Some(&fences[0]), 1).unwrap();
     assert_eq!(harness.coordinator.foreign_load(TenantId(1)), foreign);
 }
+
+#[test]
+fn one_tenant_cannot_fill_the_queues_of_a_coordinator() {
+    for settings in [
+        Settings { requests_waiting_max: 10, ..Settings::default() },
+        Settings { appends_waiting_max: 10, ..Settings::default() },
+        Settings { append_bytes_waiting_max: 2_000, ..Settings::default() },
+    ] {
+        let mut harness = Harness::with_settings(settings);
+        harness.auto_commit = false;
+        let is_accepted = |harness: &mut Harness, tenant| {
+            harness.tenant = Some(TenantId(tenant));
+            let foreign = harness.coordinator.foreign_load(TenantId(tenant));
+            harness.coordinator.set_foreign_load(foreign);
+            let id = harness.send("g", commit(None, partition(1, 0), 1));
+            harness.is_waiting(id)
+        };
+        assert!(!(0..1_000).all(|_| is_accepted(&mut harness, 1)));
+        assert!(is_accepted(&mut harness, 2));
+        harness.commit_all();
+        assert!(is_accepted(&mut harness, 1));
+    }
+}

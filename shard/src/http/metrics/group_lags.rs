@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TopicId};
+use corelog_engine::fairness::SharedLimit;
+use corelog_engine::ids::{TenantId, CoreIndex, Offset, PartitionId, TopicId};
 use corelog_net::http::group::unread_offsets;
 use corelog_runtime::timeout;
 
@@ -17,10 +18,10 @@ use super::exposition::Labels;
 use crate::mesh::CoreReport;
 use crate::service::{Positions, Routing, Service};
 
-/// Maximum number of groups queried, ordered by tenant id and name.
+/// Maximum number of groups queried.
 const GROUPS_MAX: usize = 1_000;
 
-/// Maximum number of (group, topic) series.
+/// The [`SharedLimit`] on (group, topic) series.
 const LAGS_MAX: usize = 1_000;
 
 /// Lags that are not collected within this time are omitted.
@@ -48,9 +49,9 @@ pub(super) async fn group_lags(
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
     let mut samples = Vec::new();
     let collect_all = async {
-        let mut groups = service.coordinated_groups().await;
-        groups.sort_unstable();
-        for (tenant, group) in groups.into_iter().take(GROUPS_MAX) {
+let mut series = SharedLimit::new(LAGS_MAX);
+for (tenant, group) in select_groups(service.coordinated_groups().await) {
+if !series.fits(tenant, 1) { continue; }
             let positions = service
                 .positions_in(tenant, &group)
                 .await
@@ -62,9 +63,8 @@ pub(super) async fn group_lags(
                         .topic(topic)
                         .map(|it| (it.tenant.clone(), it.name.clone()))
                 });
-                if samples.len() == LAGS_MAX {
-                    return;
-                }
+                if !series.fits(tenant, 1) { break; }
+series.add(tenant, usize::from(name.is_ok()));
                 if let Ok((tenant, name)) = name {
                     samples.push((
                         vec![
@@ -81,6 +81,15 @@ pub(super) async fn group_lags(
     // On timeout, return the samples collected so far.
     let _ = timeout(COLLECT_TIMEOUT, collect_all).await;
     samples
+}
+
+/// Selects the groups to query: round robin over the tenants, and by name within a tenant.
+fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)> {
+    groups.sort_unstable();
+    let by_tenant = groups.chunk_by(|a, b| a.0 == b.0);
+    let mut ranked = Vec::from_iter(by_tenant.flat_map(|groups| (0..GROUPS_MAX).zip(groups)));
+    ranked.sort_unstable();
+    ranked.into_iter().take(GROUPS_MAX).map(|(_, group)| group.clone()).collect()
 }
 
 /// Queries the leaders of partitions without a local replica, once per partition and scrape.
@@ -155,5 +164,12 @@ mod tests {
             lags,
             BTreeMap::from([(TopicId([1; 16]), 13), (TopicId([3; 16]), 4)])
         );
+    }
+
+    #[test]
+    fn groups_of_one_tenant_do_not_displace_those_of_another() {
+        let flood = (0..2 * GROUPS_MAX).map(|index| (TenantId(1), index.to_string()));
+        let selected = select_groups(flood.chain([(TenantId(2), "g".into())]).collect());
+        assert_eq!((selected.len(), selected[1].0), (GROUPS_MAX, TenantId(2)));
     }
 }
