@@ -8,7 +8,7 @@ use super::RandomId;
 use super::placement::BrokerLoads;
 use super::topics::{
     Placement, TopicDefaults, TopicPlan, check_brokers, check_disk, check_expected_tag,
-    check_settings_size, durability, find_topic, internal_topic_error,
+    check_segment_settings, check_settings_size, durability, find_topic, internal_topic_error,
 };
 use crate::disk::DiskLevel;
 use crate::ids::TopicId;
@@ -85,6 +85,7 @@ pub fn change_topic(
     };
     let partitions = topic.partition_count() + added.len() as u32;
     check_settings_size(&topic.tenant, &settings, partitions as usize)?;
+check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {

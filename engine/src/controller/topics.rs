@@ -15,7 +15,7 @@ use crate::limits::{
     TOPICS_MAX,
 };
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
-use crate::metadata::settings::{Partitioner, TopicSettings};
+use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{
     DEFAULT_TENANT, DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
@@ -181,6 +181,7 @@ pub fn create_topic(
     settings.durability = durability(&settings, replication_factor)?;
     image.check_partition_quota(&request.tenant, placement.partition_count())?;
     check_settings_size(&request.tenant, &settings, placement.partition_count())?;
+check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
@@ -378,6 +379,24 @@ pub(super) fn check_settings_size(
          shorten the lists of throttled replicas"
     );
     Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
+}
+
+/// Limits the rate at which a tenant creates files, which no quota counts. The tenant `default` is
+/// exempt, and the broker's defaults are always valid.
+pub(super) fn check_segment_settings(tenant: &str, settings: &TopicSettings, defaults: &TopicSettings) -> Result<(), DetailedRejection> {
+    const BYTES_MIN: u64 = 1 << 20;
+    const AGE_MS_MIN: u64 = 600_000;
+    let age_ms = |it: &TopicSettings| it.segment_ms.saturating_sub(it.integer(Setting::SegmentJitterMs) as u64);
+    for (name, value, min) in [
+        ("segment.bytes", settings.segment_bytes, BYTES_MIN.min(defaults.segment_bytes)),
+        ("segment.ms minus segment.jitter.ms", age_ms(settings), AGE_MS_MIN.min(age_ms(defaults))),
+    ] {
+        if value < min && tenant != DEFAULT_TENANT {
+            let detail = format!("{name} is {value}, but must be at least {min} in tenant {tenant}");
+            return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn check_disk(disk: DiskLevel) -> Result<(), DetailedRejection> {

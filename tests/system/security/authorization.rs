@@ -473,3 +473,19 @@ fn receiving_broker_authorizes_forwarded_requests() {
         &[json!({ "event": "denial", "user": "anonymous", "operation": "write" })],
     );
 }
+
+#[test]
+fn only_the_default_tenant_can_configure_tiny_segments() {
+    let secured = two_tenants(Setup::standalone());
+    for (name, value) in [("segment.ms", "599999"), ("segment.bytes", "1048575"), ("segment.jitter.ms", "604800000")] {
+        let change = json!({ "settings": { name: value } });
+        let create = json!({ "name": name, "settings": { name: value } });
+        for (method, path, body) in [("POST", "/v1/topics", &create), ("PATCH", "/v1/topics/orders", &change)] {
+            let response = secured.request(0, &secured.user("shop"), method, path, body);
+            assert_eq!(response.json().unwrap()["type"], "invalid_config");
+        }
+        secured.change("POST", "/v1/topics", &create);
+    }
+    let smallest = json!({ "settings": { "segment.ms": "600000", "segment.bytes": "1048576" } });
+    secured.call("shop", "PATCH", "/v1/topics/orders", &smallest);
+}
