@@ -13,7 +13,7 @@ use core::fmt;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use values::{
-    CommitBound, OffsetRange, QuotaUse, ReplicaCount, SequenceGap, StaleEpoch, StaleGeneration,
+    CommitBound, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap, StaleEpoch, StaleGeneration,
 };
 
 /// Whether, and when, the same request may succeed.
@@ -147,7 +147,7 @@ rejections! {
     /// The principal is not authorized to access this group.
     GroupAuthorizationFailed, 30, 403, "group_authorization_failed", Never, "the principal is not authorized to access the group";
     /// The principal is not authorized for this cluster or tenant operation.
-    ClusterAuthorizationFailed, 31, 403, "cluster_authorization_failed", Never, "the principal is not authorized for this cluster or tenant operation";
+    ClusterAuthorizationFailed(RequiredRole), 31, 403, "cluster_authorization_failed", Never, "the principal is not authorized for this cluster or tenant operation";
     /// The broker's users and ACLs may be out of date. Kafka clients retry LEADER_NOT_AVAILABLE.
     CredentialsStale, 5, 503, "credentials_stale", AfterRefresh, "the broker cannot confirm the principal's permissions because its metadata may be out of date; retry, or use another broker";
     /// A record timestamp is outside the allowed range.

@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 
 use super::Rejection;
 use crate::ids::{Generation, Offset, Producer, ProducerEpoch, Sequence};
-use crate::tenant::Quota;
+use crate::tenant::{Quota, Role};
 
 impl Rejection {
     /// The error for an `offset` outside `log_start_offset..=high_watermark`.
@@ -30,6 +30,17 @@ impl Rejection {
 
     pub(crate) fn stale_generation(actual: Generation, current: Generation) -> Self {
         Self::IllegalGeneration(Some(StaleGeneration { actual, current }))
+    }
+}
+
+/// The role needed for an operation that no ACL can grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RequiredRole(#[n(0)] pub Role);
+
+impl fmt::Display for RequiredRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let role = match self.0 { Role::User => "user", Role::Admin => "admin", Role::Operator => "operator" };
+        write!(f, "the principal is not authorized for this operation, which requires the role {role}")
     }
 }
 

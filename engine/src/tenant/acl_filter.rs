@@ -1,6 +1,8 @@
 //! Filters that select the ACLs to describe or delete (KIP-140, KIP-290).
 
+use alloc::format;
 use alloc::string::String;
+use core::fmt;
 
 use super::{Acl, AclOperation, PatternType, Permission, ResourceType};
 
@@ -51,4 +53,57 @@ impl AclFilter {
             (_, Some(name)) => acl.resource == name,
         }
     }
+}
+
+/// The specified fields as `name=value` pairs, with quoted strings.
+impl fmt::Display for AclFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quoted = |text: &String| format!("{:?}", format!("{text:.512}"));
+        let pattern = match self.pattern {
+            PatternFilter::Exact(pattern) => snake_case(pattern),
+            other => snake_case(other),
+        };
+        let mut separator = "";
+        for (name, value) in [
+            ("permission", self.permission.map(snake_case)),
+            ("operation", self.operation.map(snake_case)),
+            ("user", self.user.as_ref().map(quoted)),
+            ("host", self.host.as_ref().map(quoted)),
+            ("resource_type", self.resource_type.map(snake_case)),
+            ("pattern_type", Some(pattern)),
+            ("resource", self.resource.as_ref().map(quoted)),
+        ] {
+            if let Some(value) = value {
+                write!(f, "{separator}{name}={value}")?;
+                separator = " ";
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The same format as that of [`AclFilter`].
+impl fmt::Display for Acl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let filter = AclFilter {
+            user: Some(self.user.clone()),
+            resource_type: Some(self.resource_type),
+            pattern: PatternFilter::Exact(self.pattern_type),
+            resource: Some(self.resource.clone()),
+            host: Some(self.host.clone()),
+            operation: Some(self.operation),
+            permission: Some(self.permission),
+        };
+        write!(f, "{filter}")
+    }
+}
+
+/// The name of an enum variant in snake case.
+fn snake_case(variant: impl fmt::Debug) -> String {
+    let mut name = String::new();
+    for letter in format!("{variant:?}").chars() {
+        name.extend((letter.is_uppercase() && !name.is_empty()).then_some('_'));
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
 }

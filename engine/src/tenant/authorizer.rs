@@ -16,7 +16,7 @@ use super::{
 use crate::admission::INTERNAL_PREFIX;
 use crate::ids::TenantId;
 use crate::metadata::OFFSETS_TOPIC;
-use crate::rejection::Rejection;
+use crate::rejection::{Rejection, RequiredRole};
 
 /// The name of the only resource of type [`ResourceType::Cluster`].
 const CLUSTER_RESOURCE: &str = "kafka-cluster";
@@ -93,7 +93,7 @@ impl<'a> Authorizer<'a> {
             (true, _) => Ok(()),
             (false, Action::Topic(..)) => Err(Rejection::TopicAuthorizationFailed),
             (false, Action::Group(..)) => Err(Rejection::GroupAuthorizationFailed),
-            (false, _) => Err(Rejection::ClusterAuthorizationFailed),
+            (false, _) => Err(Rejection::ClusterAuthorizationFailed(self.required_role(action).map(RequiredRole))),
         }
     }
 
@@ -122,6 +122,16 @@ impl<'a> Authorizer<'a> {
             all.into_iter()
                 .filter(|it| self.has_on_cluster(Describe) && self.has_on_cluster(*it)),
         )
+    }
+
+    /// The role to name in a denial, if no ACL can grant `action`.
+    fn required_role(&self, action: Action<'_>) -> Option<Role> {
+        match action {
+            Action::Tenant(_, tenant) if tenant != self.principal.tenant => Some(Role::Operator),
+            Action::Tenant(TenantAccess::AlterUsers, _) => Some(Role::Admin),
+            Action::AlterTenants | Action::DescribeCluster | Action::AlterCluster => Some(Role::Operator),
+            _ => None,
+        }
     }
 
     fn allows(&self, action: Action<'_>) -> bool {

@@ -138,7 +138,7 @@ routes! {
     /// Change settings or add partitions.
     change_topic: PATCH "/v1/topics/{topic}" => ChangeTopic { topic: String }, PATCH_BODY,
     [if_match().request::<topics::ChangeTopicBody>().optional()
-        .tagged_response::<topics::TopicView>(200).forwarded().errors(&[404, 507])];
+        .tagged_response::<topics::TopicView>(200).forwarded().errors(&[404, 409, 507])];
 
     /// Delete a topic and its messages.
     delete_topic: DELETE "/v1/topics/{topic}" => DeleteTopic { topic: String }, NO_BODY,

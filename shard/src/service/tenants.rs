@@ -116,7 +116,7 @@ impl Service {
         acls.iter().try_for_each(Acl::validate)?;
         let resources = acls
             .iter()
-            .map(|acl| format!("tenant {name:.128}: {acl:?}"))
+            .map(|acl| format!("tenant {name:.128}: {acl}"))
             .collect();
         let committed = self.change_registry(false, move |registry| {
             let (tenant, acls) = (registry.require_tenant(&name)?.id, acls.clone());
@@ -137,7 +137,7 @@ impl Service {
         check_count("ACL filters", filters.len(), ACL_FILTERS_MAX)?;
         let resources = filters
             .iter()
-            .map(|filter| format!("tenant {name:.128}: {filter:?}"))
+            .map(|filter| format!("tenant {name:.128}: {filter}"))
             .collect();
         let filters = Arc::new(filters);
         let shared = Arc::clone(&filters);
@@ -192,7 +192,7 @@ impl Service {
                 Rejection::Overloaded | Rejection::MetadataLimitReached => {
                     AdmissionRejection::RegistryLimit
                 }
-                Rejection::ClusterAuthorizationFailed => AdmissionRejection::Unauthorized,
+                Rejection::ClusterAuthorizationFailed(_) => AdmissionRejection::Unauthorized,
                 _ => return,
             });
         })
@@ -228,7 +228,7 @@ fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedReje
 fn describe_patch(name: &str, patch: &TenantPatch) -> String {
     let mut text = format!("tenant {name:.128}");
     text.extend(patch.weight.map(|it| format!(" weight={it}")));
-    text.extend(patch.priority.map(|it| format!(" priority={it:?}")));
+    text.extend(patch.priority.map(|it| format!(" priority={it:?}").to_lowercase()));
     text.extend(patch.pool.iter().map(|it| format!(" pool={it:.128}")));
     text.extend(patch.quotas.iter().map(|(quota, limit)| match limit {
         Some(limit) => format!(" {}={limit}", quota.name()),

@@ -55,8 +55,16 @@ impl Service {
         if changes_settings || !adds_partitions {
             self.authorize_topic(TopicAccess::AlterConfigs, change.topic)?;
         }
+        if change.replaces_settings {
+            resource += ", all settings replaced";
+        }
+        // The entry is truncated, so one long value could otherwise hide the later settings.
         for (name, value) in &change.settings {
-            resource += &format!(", {name}={}", value.as_deref().unwrap_or("default"));
+            resource += &format!(", {name}={:.256}", value.as_deref().unwrap_or("default").trim());
+        }
+        for edit in &change.list_edits {
+            let sign = if edit.appends { '+' } else { '-' };
+            resource += &format!(", {}{sign}={:.256}", edit.name, edit.items.trim());
         }
         let alteration = async {
             if adds_partitions {

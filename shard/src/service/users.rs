@@ -26,7 +26,7 @@ impl Service {
         let role = self.registry(|registry| registry.role(&self.principal));
         let anonymous = self.is_operator().then_some(Role::Operator);
         role.or(anonymous)
-            .ok_or(Rejection::ClusterAuthorizationFailed)
+            .ok_or(Rejection::ClusterAuthorizationFailed(None))
     }
 
     /// The users that the principal can see, ordered by name.
@@ -210,7 +210,7 @@ impl Service {
 /// The user and its changes without secrets, for the audit log.
 fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
     let mut text = format!("user {name:.128}");
-    text.extend(patch.role.map(|role| format!(" role={role:?}")));
+    text.extend(patch.role.map(|role| format!(" role={role:?}").to_lowercase()));
     text.extend(
         patch
             .set_credentials

@@ -489,3 +489,21 @@ fn only_the_default_tenant_can_configure_tiny_segments() {
     let smallest = json!({ "settings": { "segment.ms": "600000", "segment.bytes": "1048576" } });
     secured.call("shop", "PATCH", "/v1/topics/orders", &smallest);
 }
+
+#[test]
+fn audit_entries_describe_list_edits_replacements_and_acls() {
+    let secured = two_tenants(Setup::standalone());
+    let mut shop = secured.kafka(0, &secured.user("shop"));
+    let append = message!(IncrementalAlterableConfig { name: "cleanup.policy", config_operation: 2_i8, value: WireString::from("delete") });
+    let edit = message!(IncrementalAlterConfigsResource { resource_type: 2_i8, resource_name: "orders", configs: [append] });
+    shop.request(&message!(IncrementalAlterConfigsRequest { resources: [edit] }), 1).unwrap();
+    let reset = message!(AlterConfigsResource { resource_type: 2_i8, resource_name: "orders" });
+    shop.request(&message!(AlterConfigsRequest { resources: [reset] }), 1).unwrap();
+    secured.allow("shop", "bob", "read", "topic", "a b");
+    let resources = [
+        "topic shop/orders, cleanup.policy+=delete",
+        "topic shop/orders, all settings replaced",
+        r#"tenant shop: permission=allow operation=read user="bob" host="*" resource_type=topic pattern_type=literal resource="a b""#,
+    ];
+    assert_audited(&secured, &resources.map(|it| json!({ "resource": it })));
+}

@@ -24,7 +24,7 @@ use crate::time::{Monotonic, Wall};
 
 const DEFAULT: TenantId = TenantId::ZERO;
 pub(super) const SHOP: TenantId = TenantId(1);
-const DENIED: Result<(), Rejection> = Err(Rejection::ClusterAuthorizationFailed);
+const DENIED: Result<(), Rejection> = Err(Rejection::ClusterAuthorizationFailed(None));
 
 pub(super) fn credential() -> ScramCredential {
     ScramCredential {

@@ -48,7 +48,7 @@ impl Registry {
     /// Checks that the author may make the change and that it preserves the registry's invariants.
     pub(crate) fn check(&self, author: Option<&Author>, change: &RegistryChange) -> Checked {
         if author.is_some_and(|author| !self.is_permitted(author, change)) {
-            return Err(Rejection::ClusterAuthorizationFailed.into());
+            return Err(Rejection::ClusterAuthorizationFailed(None).into());
         }
         check_count("credential versions", self.last_version.0, u64::MAX - 1)?;
         match change {
