@@ -146,14 +146,29 @@ impl<'a> Catalog<'a> {
             (self.authorize)(access, name)
                 .inspect_err(|rejection| (self.on_denial)(Action::Topic(access, name), *rejection))
         };
-        let spans_tenants =
-            self.has_other_tenants && !matches!(access, TopicAccess::Read | TopicAccess::Write);
+        let spans_tenants = self.has_other_tenants;
+        // An operator gets the metadata of such a topic, so its client would retry an unknown topic forever.
+        let check_tenant = |tenant: &str, name: &str| {
+            if !matches!(access, TopicAccess::Read | TopicAccess::Write)
+                || tenant == self.tenant
+                || self.image.registry().tenant_named(tenant).is_none()
+            {
+                return Ok(());
+            }
+            let rejection = Rejection::TopicAuthorizationFailed;
+            (self.on_denial)(
+                Action::Topic(access, &format!("{tenant}/{name}")),
+                rejection,
+            );
+            Err(rejection)
+        };
         match topic.into() {
             TopicRef::Name(name) => {
                 let qualified = spans_tenants.then(|| name.split_once('/')).flatten();
                 let (tenant, name) = qualified
                     .filter(|(tenant, _)| *tenant != self.tenant)
                     .unwrap_or((self.tenant, name));
+                check_tenant(tenant, name)?;
                 check(name)?;
                 let topic = self.image.topic_named(tenant, name);
                 topic.ok_or(Rejection::UnknownTopicOrPartition)
@@ -164,6 +179,7 @@ impl<'a> Catalog<'a> {
                     .topic(id)
                     .filter(|it| spans_tenants || it.tenant == self.tenant);
                 let topic = topic.ok_or(Rejection::UnknownTopicId)?;
+                check_tenant(&topic.tenant, &topic.name)?;
                 check(&topic.name).map(|()| topic)
             }
         }

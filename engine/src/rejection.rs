@@ -13,7 +13,8 @@ use core::fmt;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use values::{
-    CommitBound, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap, StaleEpoch, StaleGeneration,
+    CommitBound, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap, StaleEpoch,
+    StaleGeneration,
 };
 
 /// Whether, and when, the same request may succeed.

@@ -113,8 +113,8 @@ pub struct ConnectionSlot {
     limit: Rc<ConnectionLimit>,
     protocol: usize,
     is_regular: Cell<bool>,
-owner: Cell<Owner>,
-reserved: Cell<Option<(Owner, u64)>>,
+    owner: Cell<Owner>,
+    reserved: Cell<Option<(Owner, u64)>>,
     pending: Cell<Option<(Source, u64)>>,
     eviction: Rc<StopSignal>,
 }
@@ -153,8 +153,8 @@ impl ConnectionLimit {
             limit: Rc::clone(self),
             protocol: protocol as usize,
             is_regular: Cell::new(false),
-owner: Cell::new(None),
-reserved: Cell::new(None),
+            owner: Cell::new(None),
+            reserved: Cell::new(None),
             tenant: Cell::new(None),
             pending: Cell::new(None),
             eviction: Rc::default(),
@@ -170,8 +170,8 @@ impl ConnectionSlot {
 
     /// Moves a pending connection that has authenticated to a regular or reserve slot.
     /// `tenant` is `None` for an operator.
-pub fn promote(&self, tenant: Option<TenantId>) {
-self.owner.set(tenant);
+    pub fn promote(&self, tenant: Option<TenantId>) {
+        self.owner.set(tenant);
         if let Some(key) = self.pending.take() {
             self.limit.pending.borrow_mut().remove(key);
             self.admit(true);
@@ -194,9 +194,9 @@ self.owner.set(tenant);
             return true;
         }
         let mut reserve = limit.reserve[self.protocol].borrow_mut();
-let key = reserve.insert(self.owner.get(), Rc::clone(&self.eviction));
-self.reserved.set(Some(key));
-reserve.shrink_to(limit.reserve_max);
+        let key = reserve.insert(self.owner.get(), Rc::clone(&self.eviction));
+        self.reserved.set(Some(key));
+        reserve.shrink_to(limit.reserve_max);
         is_admin
     }
 
@@ -206,7 +206,9 @@ reserve.shrink_to(limit.reserve_max);
     }
 
     fn leave_reserve(&self) {
-if let Some(key) = self.reserved.take() { self.limit.reserve[self.protocol].borrow_mut().remove(key); }
+        if let Some(key) = self.reserved.take() {
+            self.limit.reserve[self.protocol].borrow_mut().remove(key);
+        }
     }
 }
 

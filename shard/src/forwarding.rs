@@ -76,7 +76,12 @@ impl LeaderConnection {
     }
 
     /// Queues a request, or returns `None` if the tenant has reached a limit.
-    fn submit(&self, tenant: TenantId, id: RequestId, frame: Bytes) -> Option<LocalReplyReceiver<RequestResult>> {
+    fn submit(
+        &self,
+        tenant: TenantId,
+        id: RequestId,
+        frame: Bytes,
+    ) -> Option<LocalReplyReceiver<RequestResult>> {
         let mut limit = self.pending_limit.borrow_mut();
         (limit.fits(tenant, 1) && self.enqueue(tenant, frame)).then(|| {
             limit.add(tenant, 1);
@@ -122,7 +127,7 @@ impl Forwarder {
     ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
         let mut connections = self.0.borrow_mut();
         let connection = connections.entry(owner).or_insert_with(|| {
-let (connection, queue) = LeaderConnection::new();
+            let (connection, queue) = LeaderConnection::new();
             let (shard, identity) = (Rc::clone(shard), identity.clone());
             spawn_local(run_connection(
                 shard,
@@ -141,9 +146,14 @@ let (connection, queue) = LeaderConnection::new();
         };
         let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
-connection.submit(principal.tenant_id, id, frame).ok_or_else(|| {
-shard.counters.record_rejection(AdmissionRejection::LinkFull);
-Rejection::Overloaded })
+        connection
+            .submit(principal.tenant_id, id, frame)
+            .ok_or_else(|| {
+                shard
+                    .counters
+                    .record_rejection(AdmissionRejection::LinkFull);
+                Rejection::Overloaded
+            })
     }
 
     /// Requests an immediate response to a waiting fetch.
@@ -204,7 +214,7 @@ async fn exchange_frames(
 ) -> io::Error {
     let sending = async {
         while let Ok((tenant, frame)) = frames.recv().await {
-connection.frame_limit.borrow_mut().release(tenant, 1);
+            connection.frame_limit.borrow_mut().release(tenant, 1);
             if let Err(error) = stream.write_all_parts(&mut [frame]).await {
                 return error;
             }
@@ -298,7 +308,9 @@ mod tests {
                     let (sender, _) = futures_lite::future::block_on(queue.recv()).unwrap();
                     connection.frame_limit.borrow_mut().release(sender, 1);
                 }
-                connection.submit(TenantId(tenant), RequestId(id), Bytes::new()).is_some()
+                connection
+                    .submit(TenantId(tenant), RequestId(id), Bytes::new())
+                    .is_some()
             };
             assert_eq!((0..9_000).filter(|id| submit(1, *id)).count(), limit);
             connection.complete(RequestId(0), Err(Rejection::NotLeader));

@@ -133,7 +133,7 @@ fn parse_addresses(flag: &str, text: &str, default_port: u16) -> Result<Vec<Stri
 }
 
 /// Rejects `TENANT/TOPIC`. An operator receives the metadata of such a topic but cannot access its
-/// records, so a producer or consumer would keep retrying.
+/// records, and the broker's denial does not give the remedy.
 fn check_own_topic(topic: &str) -> Result<(), Failure> {
     if !topic.contains('/') {
         return Ok(());

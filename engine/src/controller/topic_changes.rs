@@ -85,7 +85,7 @@ pub fn change_topic(
     };
     let partitions = topic.partition_count() + added.len() as u32;
     check_settings_size(&topic.tenant, &settings, partitions as usize)?;
-check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
+    check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {

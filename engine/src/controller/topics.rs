@@ -181,7 +181,7 @@ pub fn create_topic(
     settings.durability = durability(&settings, replication_factor)?;
     image.check_partition_quota(&request.tenant, placement.partition_count())?;
     check_settings_size(&request.tenant, &settings, placement.partition_count())?;
-check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
+    check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
@@ -383,16 +383,32 @@ pub(super) fn check_settings_size(
 
 /// Limits the rate at which a tenant creates files, which no quota counts. The tenant `default` is
 /// exempt, and the broker's defaults are always valid.
-pub(super) fn check_segment_settings(tenant: &str, settings: &TopicSettings, defaults: &TopicSettings) -> Result<(), DetailedRejection> {
+pub(super) fn check_segment_settings(
+    tenant: &str,
+    settings: &TopicSettings,
+    defaults: &TopicSettings,
+) -> Result<(), DetailedRejection> {
     const BYTES_MIN: u64 = 1 << 20;
     const AGE_MS_MIN: u64 = 600_000;
-    let age_ms = |it: &TopicSettings| it.segment_ms.saturating_sub(it.integer(Setting::SegmentJitterMs) as u64);
+    let age_ms = |it: &TopicSettings| {
+        it.segment_ms
+            .saturating_sub(it.integer(Setting::SegmentJitterMs) as u64)
+    };
     for (name, value, min) in [
-        ("segment.bytes", settings.segment_bytes, BYTES_MIN.min(defaults.segment_bytes)),
-        ("segment.ms minus segment.jitter.ms", age_ms(settings), AGE_MS_MIN.min(age_ms(defaults))),
+        (
+            "segment.bytes",
+            settings.segment_bytes,
+            BYTES_MIN.min(defaults.segment_bytes),
+        ),
+        (
+            "segment.ms minus segment.jitter.ms",
+            age_ms(settings),
+            AGE_MS_MIN.min(age_ms(defaults)),
+        ),
     ] {
         if value < min && tenant != DEFAULT_TENANT {
-            let detail = format!("{name} is {value}, but must be at least {min} in tenant {tenant}");
+            let detail =
+                format!("{name} is {value}, but must be at least {min} in tenant {tenant}");
             return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
         }
     }

@@ -68,6 +68,6 @@ impl Coordinator {
     pub fn set_foreign_load(&mut self, foreign: GroupLoad) {
         self.discount.groups = foreign.groups / 5;
         self.discount.bytes = foreign.bytes / 5;
-self.discount.requests = foreign.requests / 5;
+        self.discount.requests = foreign.requests / 5;
     }
 }

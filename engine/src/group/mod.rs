@@ -105,7 +105,7 @@ impl Coordinator {
     /// [`Coordinator::finish_loading`] is called.
     pub fn new(settings: Settings, now: Now) -> Self {
         Self {
-outstanding: PendingOperations::new(&settings),
+            outstanding: PendingOperations::new(&settings),
             settings,
             status: Status::Loading,
             clock: ExpiryClock::new(now),

@@ -102,8 +102,8 @@ impl PendingOperations {
 
     /// Registers a request that needs a response.
     pub(super) fn register(&mut self, id: RequestId, tenant: TenantId) {
-self.request_usage.add(tenant, 1);
-let previous = self.requests.insert(id, (tenant, None));
+        self.request_usage.add(tenant, 1);
+        let previous = self.requests.insert(id, (tenant, None));
         assert!(previous.is_none(), "request id is already in use");
     }
 
@@ -137,21 +137,23 @@ let previous = self.requests.insert(id, (tenant, None));
     /// Unregisters a request without responding. Returns `None` if it was not pending, and
     /// otherwise the group in which it was parked, if any.
     pub(super) fn cancel(&mut self, id: RequestId) -> Option<Option<GroupId>> {
-let (tenant, group) = self.requests.remove(&id)?;
-self.request_usage.release(tenant, 1);
-Some(group)
+        let (tenant, group) = self.requests.remove(&id)?;
+        self.request_usage.release(tenant, 1);
+        Some(group)
     }
 
     /// Fails all pending requests with `rejection` and discards all in-flight appends.
     pub(super) fn reject_all(&mut self, rejection: Rejection, out: &mut GroupEffects) {
         for (id, (tenant, _)) in core::mem::take(&mut self.requests) {
-self.request_usage.release(tenant, 1);
+            self.request_usage.release(tenant, 1);
             out.push(GroupEffect::Reply {
                 id,
                 response: Err(rejection),
             });
         }
-while let Some(&token) = self.appends.keys().next() { self.take_append(token, false); }
+        while let Some(&token) = self.appends.keys().next() {
+            self.take_append(token, false);
+        }
     }
 
     /// Removes and returns a completed append.
@@ -167,9 +169,9 @@ while let Some(&token) = self.appends.keys().next() { self.take_append(token, fa
             panic_unknown_append(token)
         };
         self.append_bytes -= append.bytes;
-let tenant = tenant_of(append.group.as_ref());
-self.append_limit.release(tenant, 1);
-self.append_bytes_limit.release(tenant, append.bytes);
+        let tenant = tenant_of(append.group.as_ref());
+        self.append_limit.release(tenant, 1);
+        self.append_bytes_limit.release(tenant, append.bytes);
         append
     }
 
@@ -240,16 +242,16 @@ impl Context<'_> {
             return Err(Rejection::RecordListTooLarge);
         }
         let pending = &mut *self.outstanding;
-let tenant = tenant_of(group);
-if !pending.append_limit.fits(tenant, 1) || !pending.append_bytes_limit.fits(tenant, bytes)
+        let tenant = tenant_of(group);
+        if !pending.append_limit.fits(tenant, 1) || !pending.append_bytes_limit.fits(tenant, bytes)
         {
             return Err(Rejection::CoordinatorUnavailable);
         }
         let token = AppendToken(pending.next_token);
         pending.next_token += 1;
         pending.append_bytes += bytes;
-pending.append_limit.add(tenant, 1);
-pending.append_bytes_limit.add(tenant, bytes);
+        pending.append_limit.add(tenant, 1);
+        pending.append_bytes_limit.add(tenant, bytes);
         let append = PendingAppend {
             group: group.cloned(),
             change,

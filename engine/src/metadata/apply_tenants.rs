@@ -2,11 +2,16 @@
 
 use alloc::format;
 use alloc::string::ToString;
+use alloc::vec::Vec;
 
 use super::{Applied, ApplyError, DetailedRejection, FeatureLevel, Image, MetadataRecord};
+use crate::catalog::qualified_name;
 use crate::ids::TenantId;
 use crate::rejection::Rejection;
 use crate::tenant::{Author, Quota, RegistryChange};
+
+/// Maximum topics named in the error for deleting a tenant that has topics.
+const LISTED_TOPICS_MAX: usize = 20;
 
 /// A change without an author, which has the rights of an operator.
 impl From<RegistryChange> for MetadataRecord {
@@ -46,10 +51,17 @@ impl Image {
         }
         if let RegistryChange::DeleteTenant { tenant } = change
             && let Some(tenant) = self.registry.tenant(*tenant)
-            && let Some(topic) = self.topics_of(&tenant.name).next()
+            && let count @ 1.. = self.topics_of(&tenant.name).count()
         {
-            let (tenant, topic) = (&tenant.name, &topic.name);
-            let detail = format!("tenant {tenant} has topics, such as {topic}; delete them first");
+            let names = self
+                .topics_of(&tenant.name)
+                .take(LISTED_TOPICS_MAX)
+                .map(qualified_name);
+            let detail = format!(
+                "tenant {} has {count} topic(s); run `corelog topic delete` for each of these, and retry: {}",
+                tenant.name,
+                Vec::from_iter(names).join(" ")
+            );
             return Err(DetailedRejection::new(Rejection::TenantNotEmpty, detail));
         }
         Ok(())

@@ -176,7 +176,11 @@ fn common_prefix<'a>(text: &'a str, other: &str) -> &'a str {
     let (a, b) = (text.as_bytes(), other.as_bytes());
     let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
     let mut length = 8 * words.take_while(|(a, b)| a == b).count();
-    length += a[length..].iter().zip(&b[length..]).take_while(|(a, b)| a == b).count();
+    length += a[length..]
+        .iter()
+        .zip(&b[length..])
+        .take_while(|(a, b)| a == b)
+        .count();
     while !text.is_char_boundary(length) {
         length -= 1;
     }

@@ -93,7 +93,9 @@ impl<'a> Authorizer<'a> {
             (true, _) => Ok(()),
             (false, Action::Topic(..)) => Err(Rejection::TopicAuthorizationFailed),
             (false, Action::Group(..)) => Err(Rejection::GroupAuthorizationFailed),
-            (false, _) => Err(Rejection::ClusterAuthorizationFailed(self.required_role(action).map(RequiredRole))),
+            (false, _) => Err(Rejection::ClusterAuthorizationFailed(
+                self.required_role(action).map(RequiredRole),
+            )),
         }
     }
 
@@ -129,7 +131,9 @@ impl<'a> Authorizer<'a> {
         match action {
             Action::Tenant(_, tenant) if tenant != self.principal.tenant => Some(Role::Operator),
             Action::Tenant(TenantAccess::AlterUsers, _) => Some(Role::Admin),
-            Action::AlterTenants | Action::DescribeCluster | Action::AlterCluster => Some(Role::Operator),
+            Action::AlterTenants | Action::DescribeCluster | Action::AlterCluster => {
+                Some(Role::Operator)
+            }
             _ => None,
         }
     }

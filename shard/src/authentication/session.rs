@@ -183,8 +183,9 @@ impl Session {
                     .authenticated
                     .borrow_mut()
                     .insert(self.id, Rc::downgrade(self));
-let tenant = service.principal().tenant_id;
-self.slot.promote((!service.is_operator()).then_some(tenant));
+                let tenant = service.principal().tenant_id;
+                self.slot
+                    .promote((!service.is_operator()).then_some(tenant));
                 if let Some(stream) = self.limited.take() {
                     stream.limit_reads(None);
                 }

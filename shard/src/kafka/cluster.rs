@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use corelog_runtime::tenants::{ENTRIES_PER_POLL,collect_yielding,consume_budget};
 use corelog_engine::admission::GroupAccess;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
@@ -11,6 +10,7 @@ use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::cluster::{self, CoordinatorKind};
 use corelog_net::kafka::{TopicKey, describe_partitions, node_id, unique_by};
+use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};
 use corelog_wire::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse,
@@ -49,8 +49,10 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     Pending::deferred(async move {
         let mut rejections = BTreeMap::new();
         for topic in requested.iter().filter(|_| auto_create) {
-consume_budget().await;
-let Some(name) = missing_topic(&call, topic) else { continue };
+            consume_budget().await;
+            let Some(name) = missing_topic(&call, topic) else {
+                continue;
+            };
             match create(&call, &name).await {
                 Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
                 Err(rejection) => {
@@ -132,8 +134,11 @@ fn topic_entry(
 
 fn missing_topic(call: &Call, requested: &MetadataRequestTopic) -> Option<WireString> {
     let name = requested.name.as_ref()?;
-    let error = call.service.catalog(|catalog| catalog.unaudited().topic(name).err())?;
-    (error == Rejection::UnknownTopicOrPartition && check_topic_name(name).is_ok()).then(|| name.clone())
+    let error = call
+        .service
+        .catalog(|catalog| catalog.unaudited().topic(name).err())?;
+    (error == Rejection::UnknownTopicOrPartition && check_topic_name(name).is_ok())
+        .then(|| name.clone())
 }
 
 async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
@@ -198,7 +203,10 @@ pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> P
         cluster::coordinator_entry(key.clone(), found)
     };
     if call.version < KEY_LIST_FROM {
-        return call.ready(&cluster::single_coordinator_response(find(&call, &request.key)));
+        return call.ready(&cluster::single_coordinator_response(find(
+            &call,
+            &request.key,
+        )));
     }
     Pending::deferred(async move {
         let found = request.coordinator_keys.iter().map(|key| find(&call, key));

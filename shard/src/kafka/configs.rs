@@ -1,6 +1,5 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
-use corelog_runtime::tenants::{collect_yielding,consume_budget};
 use corelog_engine::admission::{Action, INTERNAL_PREFIX, TopicAccess};
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
@@ -14,6 +13,7 @@ use corelog_net::kafka::configs::{
     incremental_alter_configs_change, topic_configs,
 };
 use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, error_code, reject_duplicates, unique_by};
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
@@ -28,7 +28,10 @@ use super::call::Call;
 const HTTP_ADDRESS: &str = "corelog.http";
 
 /// DescribeConfigs: returns the settings of topics and of this broker.
-pub(super) async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(super) async fn describe(
+    call: &Call,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
     let detail = DescribeConfigsOptions {
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
@@ -80,7 +83,8 @@ fn describe_broker(
         let name = resource.resource_name.as_str();
         name == local_id
             || call.addressing.nodes(placement).iter().any(|node| {
-                node.id.to_string() == name && call.addressing.broker(node.id).to_string() == local_id
+                node.id.to_string() == name
+                    && call.addressing.broker(node.id).to_string() == local_id
             })
     };
     let settings = call.service.catalog_for(action, |catalog| {
@@ -224,7 +228,7 @@ async fn alter_each<R>(
 ) -> Vec<AlterConfigsResourceResponse> {
     let mut responses = Vec::new();
     for (resource, uniqueness) in reject_duplicates(resources, &resource_key) {
-consume_budget().await;
+        consume_budget().await;
         let (kind, name) = resource_key(resource);
         let outcome = async {
             uniqueness?;

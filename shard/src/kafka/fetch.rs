@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_engine::admission::TopicAccess;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, Fetched};
@@ -12,6 +11,7 @@ use corelog_net::kafka::fetch::{
     requested_partitions, session_error,
 };
 use corelog_net::kafka::fetch_session::SessionAction;
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{ErrorCode, FetchPartitionData, FetchRequest};
 
 use super::call::{Call, Pending, ResponseAction};
@@ -64,7 +64,7 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
         }
         let mut response = FetchResponseBuilder::new(session.id);
         for (entry, result) in requested.iter().zip(fetched.partitions) {
-consume_budget().await;
+            consume_budget().await;
             let data = match result {
                 Ok(fetched) => {
                     let preferred = preferred_read_replica(&call, entry, &fetched);

@@ -1,6 +1,5 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
-use corelog_runtime::tenants::{collect_yielding};
 use corelog_engine::admission::GroupAccess;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::request::OffsetFetch;
@@ -8,6 +7,7 @@ use corelog_net::kafka::group_offsets::{
     CommitPlan, OffsetFetchTopics, commit_error_response, offset_fetch_plans, offset_fetch_response,
 };
 use corelog_net::kafka::offset_deletion::{self, OffsetDeletePlan};
+use corelog_runtime::tenants::collect_yielding;
 use corelog_wire::{
     OffsetCommitRequest, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
     OffsetFetchResponse,

@@ -1,10 +1,10 @@
 //! Consumer group membership and administration.
 
-use corelog_runtime::tenants::{collect_yielding,consume_budget};
 use corelog_engine::operation::{DeleteGroup, DescribeGroup, GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::groups::{self, JoiningClient, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
@@ -117,10 +117,12 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
     for result in call.service.list_groups().await {
         match result {
             Ok(listed) => {
-for group in listed {
-consume_budget().await;
-if groups::matches_filters(&request, &group) { response.groups.push(groups::listed_group(group)); }
-}
+                for group in listed {
+                    consume_budget().await;
+                    if groups::matches_filters(&request, &group) {
+                        response.groups.push(groups::listed_group(group));
+                    }
+                }
             }
             Err(rejection) => response.error_code = group_error_code(rejection),
         }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::admission::TopicAccess;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::query::DescribeProducers;
@@ -11,6 +10,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::logs::describe_log_dir;
 use corelog_net::kafka::{error_code, error_code_and_message};
 use corelog_runtime::directory;
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
@@ -106,7 +106,7 @@ pub(super) async fn describe_producers(
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in topic.partition_indexes {
-consume_budget().await;
+            consume_budget().await;
             let found = match active_producers(call, &topic.name, index).await {
                 Ok(found) if found.len() > remaining => Err(DetailedRejection::new(
                     Rejection::InvalidRequest,

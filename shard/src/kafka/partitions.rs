@@ -1,6 +1,5 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
-use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::admission::TopicAccess;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DeleteRecords;
@@ -8,6 +7,7 @@ use corelog_net::kafka::partitions::{
     create_partitions_change, create_partitions_result, delete_before_offset, delete_records_result,
 };
 use corelog_net::kafka::reject_duplicates;
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, DeleteRecordsRequest,
     DeleteRecordsResponse, DeleteRecordsTopicResult,
@@ -22,7 +22,7 @@ pub(super) async fn create(
 ) -> CreatePartitionsResponse {
     let mut response = CreatePartitionsResponse::default();
     for (topic, uniqueness) in reject_duplicates(&request.topics, |topic| &topic.name) {
-consume_budget().await;
+        consume_budget().await;
         let outcome = match uniqueness {
             Ok(()) => add_partitions(call, topic, request.validate_only).await,
             Err(rejection) => Err(rejection),

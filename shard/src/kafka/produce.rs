@@ -1,7 +1,6 @@
 //! Produce.
 
 use bytes::Bytes;
-use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
@@ -10,6 +9,7 @@ use corelog_net::kafka::produce::{
     PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
 };
 use corelog_net::kafka::{Node, TopicKey};
+use corelog_runtime::tenants::consume_budget;
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::connection::Connection;
@@ -45,7 +45,7 @@ pub(super) async fn produce(
     } = plan;
     let mut submitted = Vec::with_capacity(partitions.len());
     for planned in partitions {
-consume_budget().await;
+        consume_budget().await;
         let (topic, index) = (planned.topic, planned.index);
         let Some(key) = topics.get(topic) else {
             continue;
@@ -110,7 +110,7 @@ async fn build_response(
         outcome,
     } in submitted
     {
-consume_budget().await;
+        consume_budget().await;
         let outcome = match outcome {
             Ok(pending) => pending.response().await,
             Err(error) => Err(error),

@@ -1,9 +1,9 @@
 //! Topic administration: CreateTopics, DeleteTopics.
 
-use corelog_runtime::tenants::{consume_budget};
 use corelog_engine::admission::{Action, TopicAccess};
 use corelog_net::kafka::topics::{create_error, create_result, delete_result, topic_request};
 use corelog_net::kafka::{TopicKey, reject_duplicates};
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
     DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, ErrorCode, Uuid, WireString,
@@ -18,7 +18,7 @@ const DELETE_BY_ID_FROM: i16 = 6;
 pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut response = CreateTopicsResponse::default();
     for (topic, uniqueness) in reject_duplicates(&request.topics, |topic| &topic.name) {
-consume_budget().await;
+        consume_budget().await;
         response.topics.push(match uniqueness {
             Ok(()) => create_one(call, topic, request.validate_only).await,
             Err(rejection) => create_error(topic.name.clone(), &rejection),
@@ -67,7 +67,7 @@ pub(super) async fn delete(call: &Call, request: DeleteTopicsRequest) -> DeleteT
 }
 
 async fn delete_one(call: &Call, name: Option<WireString>, id: Uuid) -> DeletableTopicResult {
-consume_budget().await;
+    consume_budget().await;
     let key = match &name {
         Some(name) => TopicKey::Name(name.clone()),
         None => TopicKey::new(&WireString::default(), id, true),

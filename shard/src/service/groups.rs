@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_runtime::tenants::{collect_yielding};
 use corelog_engine::admission::{Action, GroupAccess, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
@@ -13,6 +12,7 @@ use corelog_engine::request::{
     Commit, GroupAction, GroupListing, GroupRequest, GroupResponse, OffsetFetch, Request, Response,
 };
 use corelog_net::http::offsets::check_within_log;
+use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::zip;
 
 use super::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
@@ -122,13 +122,19 @@ impl Service {
     pub async fn list_groups(&self) -> Vec<Result<Vec<GroupListing>, Rejection>> {
         let responses = self.call_coordinators(GroupAction::List).await;
         let sees_all = self.permits(Action::ListGroups);
-        let is_visible = |it: &GroupListing| sees_all || self.permits(Action::Group(GroupAccess::Describe, &it.group));
+        let is_visible = |it: &GroupListing| {
+            sees_all || self.permits(Action::Group(GroupAccess::Describe, &it.group))
+        };
         let mut results = Vec::new();
         for response in responses {
             results.push(match response {
                 Ok(GroupResponse::Listed(groups)) => {
                     let visible = groups.into_iter().map(|it| is_visible(&it).then_some(it));
-                    Ok(collect_yielding(visible).await.into_iter().flatten().collect())
+                    Ok(collect_yielding(visible)
+                        .await
+                        .into_iter()
+                        .flatten()
+                        .collect())
                 }
                 other => other.and(Err(Rejection::CoordinatorUnavailable)),
             });

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use corelog_runtime::tenants::{collect_yielding};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::sleep;
+use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::or;
 
 use super::Service;

@@ -228,7 +228,11 @@ fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedReje
 fn describe_patch(name: &str, patch: &TenantPatch) -> String {
     let mut text = format!("tenant {name:.128}");
     text.extend(patch.weight.map(|it| format!(" weight={it}")));
-    text.extend(patch.priority.map(|it| format!(" priority={it:?}").to_lowercase()));
+    text.extend(
+        patch
+            .priority
+            .map(|it| format!(" priority={it:?}").to_lowercase()),
+    );
     text.extend(patch.pool.iter().map(|it| format!(" pool={it:.128}")));
     text.extend(patch.quotas.iter().map(|(quota, limit)| match limit {
         Some(limit) => format!(" {}={limit}", quota.name()),

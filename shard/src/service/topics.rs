@@ -60,7 +60,10 @@ impl Service {
         }
         // The entry is truncated, so one long value could otherwise hide the later settings.
         for (name, value) in &change.settings {
-            resource += &format!(", {name}={:.256}", value.as_deref().unwrap_or("default").trim());
+            resource += &format!(
+                ", {name}={:.256}",
+                value.as_deref().unwrap_or("default").trim()
+            );
         }
         for edit in &change.list_edits {
             let sign = if edit.appends { '+' } else { '-' };

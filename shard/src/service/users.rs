@@ -84,7 +84,8 @@ impl Service {
     ) -> Result<(), DetailedRejection> {
         let tenant = self.authorize_tenant(TenantAccess::AlterUsers, tenant)?;
         self.authorize_user_change(name, Some(role))?;
-        let resource = format!("user {name:.128} tenant={tenant:.128} role={role:?}");
+        let resource = format!("user {name:.128} tenant={tenant:.128}")
+            + &format!(" role={role:?}").to_lowercase();
         let name = name.to_owned();
         let committed = self.change_registry(false, move |registry| {
             Ok(RegistryChange::CreateUser {
@@ -210,7 +211,11 @@ impl Service {
 /// The user and its changes without secrets, for the audit log.
 fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
     let mut text = format!("user {name:.128}");
-    text.extend(patch.role.map(|role| format!(" role={role:?}").to_lowercase()));
+    text.extend(
+        patch
+            .role
+            .map(|role| format!(" role={role:?}").to_lowercase()),
+    );
     text.extend(
         patch
             .set_credentials

@@ -5,9 +5,11 @@ use std::{fs, thread};
 
 use corelog_tests::wait;
 use corelog_wire::{
-    DeleteTopicState, AlterConfigsRequest, AlterConfigsResource, DescribeConfigsRequest, DescribeConfigsResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode, FetchPartition,
-    FetchRequest, FetchTopic, MetadataRequest, MetadataRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestGroup, Uuid, WireString,
+    AlterConfigsRequest, AlterConfigsResource, DeleteTopicState, DeleteTopicsRequest,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeGroupsRequest, ErrorCode,
+    FetchPartition, FetchRequest, FetchTopic, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig, MetadataRequest,
+    MetadataRequestTopic, OffsetFetchRequest, OffsetFetchRequestGroup, Uuid, WireString,
 };
 use serde_json::Value::{self, Null};
 use serde_json::json;
@@ -150,16 +152,31 @@ fn names_and_ids_are_scoped_by_tenant() {
     assert_eq!(topics.len(), 1);
     let mut fetch = fetch_request("", 0, 0);
     (fetch.topics[0].topic_id, fetch.session_epoch) = (topics[0].topic_id, 0);
-    for other in [&mut bank, &mut operator] {
+    let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    for (other, by_id, by_name) in [
+        (
+            &mut bank,
+            ErrorCode::UNKNOWN_TOPIC_ID,
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        ),
+        (&mut operator, denied, denied),
+    ] {
         assert_eq!(
             other.request(&fetch, 13).unwrap().responses[0].partitions[0].error_code,
-            ErrorCode::UNKNOWN_TOPIC_ID
+            by_id
         );
         assert_eq!(
             other.fetch("shop/orders", 0, 0).unwrap().error_code,
-            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            by_name
         );
     }
+    assert_eq!(
+        operator
+            .produce("shop/orders", 0, batch(1, 1))
+            .unwrap()
+            .error_code,
+        denied
+    );
     let by_id = message!(DeleteTopicState {
         name: None,
         topic_id: topics[0].topic_id
@@ -245,10 +262,20 @@ fn repeated_request_entries_do_not_multiply_the_response() {
         groups: vec![group; 2]
     });
     assert_eq!(shop.request(&offsets, 8).unwrap().groups.len(), 1);
-    let resources = ["1", "01", "+1", "1000001"].map(|id| message!(DescribeConfigsResource { resource_type: 4_i8, resource_name: id }));
-    let configs = message!(DescribeConfigsRequest { resources: resources });
+    let resources = ["1", "01", "+1", "1000001"].map(|id| {
+        message!(DescribeConfigsResource {
+            resource_type: 4_i8,
+            resource_name: id
+        })
+    });
+    let configs = message!(DescribeConfigsRequest {
+        resources: resources
+    });
     let results = shop.request(&configs, 4).unwrap().results;
-    assert_eq!(results.iter().filter(|it| !it.configs.is_empty()).count(), 1);
+    assert_eq!(
+        results.iter().filter(|it| !it.configs.is_empty()).count(),
+        1
+    );
 }
 
 #[test]
@@ -477,10 +504,17 @@ fn receiving_broker_authorizes_forwarded_requests() {
 #[test]
 fn only_the_default_tenant_can_configure_tiny_segments() {
     let secured = two_tenants(Setup::standalone());
-    for (name, value) in [("segment.ms", "599999"), ("segment.bytes", "1048575"), ("segment.jitter.ms", "604800000")] {
+    for (name, value) in [
+        ("segment.ms", "599999"),
+        ("segment.bytes", "1048575"),
+        ("segment.jitter.ms", "604800000"),
+    ] {
         let change = json!({ "settings": { name: value } });
         let create = json!({ "name": name, "settings": { name: value } });
-        for (method, path, body) in [("POST", "/v1/topics", &create), ("PATCH", "/v1/topics/orders", &change)] {
+        for (method, path, body) in [
+            ("POST", "/v1/topics", &create),
+            ("PATCH", "/v1/topics/orders", &change),
+        ] {
             let response = secured.request(0, &secured.user("shop"), method, path, body);
             assert_eq!(response.json().unwrap()["type"], "invalid_config");
         }
@@ -494,11 +528,27 @@ fn only_the_default_tenant_can_configure_tiny_segments() {
 fn audit_entries_describe_list_edits_replacements_and_acls() {
     let secured = two_tenants(Setup::standalone());
     let mut shop = secured.kafka(0, &secured.user("shop"));
-    let append = message!(IncrementalAlterableConfig { name: "cleanup.policy", config_operation: 2_i8, value: WireString::from("delete") });
-    let edit = message!(IncrementalAlterConfigsResource { resource_type: 2_i8, resource_name: "orders", configs: [append] });
-    shop.request(&message!(IncrementalAlterConfigsRequest { resources: [edit] }), 1).unwrap();
-    let reset = message!(AlterConfigsResource { resource_type: 2_i8, resource_name: "orders" });
-    shop.request(&message!(AlterConfigsRequest { resources: [reset] }), 1).unwrap();
+    let append = message!(IncrementalAlterableConfig {
+        name: "cleanup.policy",
+        config_operation: 2_i8,
+        value: WireString::from("delete")
+    });
+    let edit = message!(IncrementalAlterConfigsResource {
+        resource_type: 2_i8,
+        resource_name: "orders",
+        configs: [append]
+    });
+    shop.request(
+        &message!(IncrementalAlterConfigsRequest { resources: [edit] }),
+        1,
+    )
+    .unwrap();
+    let reset = message!(AlterConfigsResource {
+        resource_type: 2_i8,
+        resource_name: "orders"
+    });
+    shop.request(&message!(AlterConfigsRequest { resources: [reset] }), 1)
+        .unwrap();
     secured.allow("shop", "bob", "read", "topic", "a b");
     let resources = [
         "topic shop/orders, cleanup.policy+=delete",
@@ -506,4 +556,20 @@ fn audit_entries_describe_list_edits_replacements_and_acls() {
         r#"tenant shop: permission=allow operation=read user="bob" host="*" resource_type=topic pattern_type=literal resource="a b""#,
     ];
     assert_audited(&secured, &resources.map(|it| json!({ "resource": it })));
+}
+
+#[test]
+fn errors_name_the_required_role_and_the_topics_to_delete() {
+    let secured = two_tenants(Setup::standalone());
+    secured.create_user("shop", "bob", "user");
+    secured.create_topic("shop", "returns", 1);
+    for (user, path, expected) in [
+        ("bob", "/v1/users/shop", "requires the role admin"),
+        ("shop", "/v1/tenants/shop", "requires the role operator"),
+        (OPERATOR, "/v1/tenants/shop", "shop/orders shop/returns"),
+    ] {
+        let response = secured.request(0, &secured.user(user), "DELETE", path, &Null);
+        let problem = response.json().unwrap().to_string();
+        assert!(problem.contains(expected), "{problem}");
+    }
 }

@@ -73,9 +73,18 @@ fn one_group_cannot_take_the_memory_of_other_tenants() {
 #[test]
 fn one_tenant_cannot_fill_the_queues_of_a_coordinator() {
     for settings in [
-        Settings { requests_waiting_max: 10, ..Settings::default() },
-        Settings { appends_waiting_max: 10, ..Settings::default() },
-        Settings { append_bytes_waiting_max: 2_000, ..Settings::default() },
+        Settings {
+            requests_waiting_max: 10,
+            ..Settings::default()
+        },
+        Settings {
+            appends_waiting_max: 10,
+            ..Settings::default()
+        },
+        Settings {
+            append_bytes_waiting_max: 2_000,
+            ..Settings::default()
+        },
     ] {
         let mut harness = Harness::with_settings(settings);
         harness.auto_commit = false;

@@ -509,16 +509,32 @@ fn stored_bytes_grow_only_by_ingress_while_reports_have_surplus_partitions() {
 
 #[test]
 fn depth_of_prefix_acls_is_limited() {
-    let prefix = |user, name: &str| Acl { pattern_type: PatternType::Prefixed, ..acl(user, name) };
+    let prefix = |user, name: &str| Acl {
+        pattern_type: PatternType::Prefixed,
+        ..acl(user, name)
+    };
     for suffix in ["", "0"] {
         let mut image = fixture();
         let mut create = |acls| apply(&mut image, create_acls(SHOP, acls));
         let level = |user, depth| prefix(user, &("a".repeat(depth) + suffix));
-        create((2..=ACL_PREFIX_DEPTH_MAX + 1).map(|it| level("bob", it)).collect()).unwrap();
+        create(
+            (2..=ACL_PREFIX_DEPTH_MAX + 1)
+                .map(|it| level("bob", it))
+                .collect(),
+        )
+        .unwrap();
         for depth in [1, 100] {
-            assert_eq!(create(vec![level("bob", depth)]), Err(Rejection::MetadataLimitReached));
+            assert_eq!(
+                create(vec![level("bob", depth)]),
+                Err(Rejection::MetadataLimitReached)
+            );
             create(vec![level("carol", depth)]).unwrap();
         }
-        create((0..1_000).map(|it| prefix("bob", &format!("team-{it}"))).collect()).unwrap();
+        create(
+            (0..1_000)
+                .map(|it| prefix("bob", &format!("team-{it}")))
+                .collect(),
+        )
+        .unwrap();
     }
 }

@@ -220,7 +220,10 @@ impl Registry {
                 "the prefix ACLs of user {user} nest or branch more than {ACL_PREFIX_DEPTH_MAX} levels deep at \
                  {resource}; use fewer prefixes, or literal names"
             );
-            return Err(DetailedRejection::new(Rejection::MetadataLimitReached, detail));
+            return Err(DetailedRejection::new(
+                Rejection::MetadataLimitReached,
+                detail,
+            ));
         }
         let added = new.len();
         check_count(

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
-use corelog_engine::ids::{TenantId, CoreIndex, Offset, PartitionId, TopicId};
+use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
 use corelog_net::http::group::unread_offsets;
 use corelog_runtime::timeout;
 
@@ -49,9 +49,11 @@ pub(super) async fn group_lags(
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
     let mut samples = Vec::new();
     let collect_all = async {
-let mut series = SharedLimit::new(LAGS_MAX);
-for (tenant, group) in select_groups(service.coordinated_groups().await) {
-if !series.fits(tenant, 1) { continue; }
+        let mut series = SharedLimit::new(LAGS_MAX);
+        for (tenant, group) in select_groups(service.coordinated_groups().await) {
+            if !series.fits(tenant, 1) {
+                continue;
+            }
             let positions = service
                 .positions_in(tenant, &group)
                 .await
@@ -63,8 +65,10 @@ if !series.fits(tenant, 1) { continue; }
                         .topic(topic)
                         .map(|it| (it.tenant.clone(), it.name.clone()))
                 });
-                if !series.fits(tenant, 1) { break; }
-series.add(tenant, usize::from(name.is_ok()));
+                if !series.fits(tenant, 1) {
+                    break;
+                }
+                series.add(tenant, usize::from(name.is_ok()));
                 if let Ok((tenant, name)) = name {
                     samples.push((
                         vec![
@@ -89,7 +93,11 @@ fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)>
     let by_tenant = groups.chunk_by(|a, b| a.0 == b.0);
     let mut ranked = Vec::from_iter(by_tenant.flat_map(|groups| (0..GROUPS_MAX).zip(groups)));
     ranked.sort_unstable();
-    ranked.into_iter().take(GROUPS_MAX).map(|(_, group)| group.clone()).collect()
+    ranked
+        .into_iter()
+        .take(GROUPS_MAX)
+        .map(|(_, group)| group.clone())
+        .collect()
 }
 
 /// Queries the leaders of partitions without a local replica, once per partition and scrape.
