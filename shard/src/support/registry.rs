@@ -187,10 +187,9 @@ mod tests {
         let level = MetadataRecord::FeatureLevel {
             level: FeatureLevel::TENANTS,
         };
-        control
-            .propose(vec![level, operator.clone()])
-            .await
-            .unwrap();
+        for record in [level, operator.clone()] {
+            control.propose(vec![record]).await.unwrap();
+        }
 
         // A subscriber that does not read stalls the state machine.
         let (subscription, proposer) = (control.subscribe(), control.clone());

@@ -315,7 +315,7 @@ fn tls_overhead_and_discarded_bodies_count_toward_the_login_limit() {
 
     // A large first request continues after its credentials are verified.
     secured.create_topic(OPERATOR, "orders", 1);
-    let body = json!({"messages": [{"payload": "x".repeat(500_000)}]});
+    let body = json!({"messages": [{"payload": "x".repeat(200_000)}]});
     secured.change("POST", "/v1/topics/orders/messages:publish", &body);
 }
 

@@ -347,7 +347,7 @@ fn credentials_are_not_sent_to_an_advertised_address_in_plaintext() {
     // The resolver maps this host to loopback, but the CLI does not recognize it as local.
     let secured = Setup::standalone()
         .cores(1)
-        .flag("--advertised-host", "127.1")
+        .flag("--advertised-host", "LOCALHOST")
         .start();
     secured.create_topic(OPERATOR, "orders", 1);
     let shell = Shell::new(Some(&secured.profile(OPERATOR)));
