@@ -4,10 +4,6 @@
 use crate::disk::DiskLevel;
 use crate::rejection::Rejection;
 
-pub use crate::tenant::{
-    Action, DEFAULT_TENANT, GroupAccess, Principal, TenantAccess, TopicAccess,
-};
-
 /// Name prefix of internal topics.
 pub const INTERNAL_PREFIX: &str = "__";
 

@@ -5,7 +5,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 pub mod randomness;
-mod quotas;
 pub mod data_directory;
 pub mod io_limits;
 pub mod disk;
@@ -26,6 +25,7 @@ mod acceptor;
 mod links;
 pub mod tls;
 pub mod authentication;
+mod quotas;
 pub mod shard;
 mod service;
 pub mod kafka;

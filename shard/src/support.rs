@@ -5,12 +5,12 @@
 pub(crate) mod certificates;
 mod cleanup;
 mod controller;
+mod disk_monitor;
 mod health_monitor;
 mod initial_operator;
 mod metadata_events;
-mod registry;
-mod disk_monitor;
 mod quotas;
+mod registry;
 pub(crate) mod startup;
 pub(crate) mod token_keys;
 

@@ -17,9 +17,8 @@ use crate::limits::{
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
-use crate::metadata::{
-    DEFAULT_TENANT, DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
-};
+use crate::metadata::{DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag};
+use crate::tenant::{DEFAULT_TENANT};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::Replica;
-use crate::admission::TopicAccess;
+use crate::tenant::{TopicAccess};
 use crate::ids::PartitionId;
 use crate::operation::PartitionOperation;
 use crate::producer::ActiveProducer;

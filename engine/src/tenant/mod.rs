@@ -1,21 +1,20 @@
 //! Tenants and their users, ACLs and quotas, as stored in the metadata image.
 
+pub mod limits;
 mod acl;
+mod acl_filter;
+mod acl_search;
 mod quota;
 mod user;
 mod registry;
-mod acl_filter;
 mod change;
-pub mod limits;
 mod validation;
+mod action;
+mod authorizer;
 
 pub use self::acl::{Acl, AclOperation, PatternType, Permission, ResourceType};
 pub use self::acl_filter::{AclFilter, PatternFilter};
 pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};
-mod action;
-mod acl_search;
-mod authorizer;
-
 pub use self::action::{Action, GroupAccess, TenantAccess, TopicAccess};
 pub(crate) use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};

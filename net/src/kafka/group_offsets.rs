@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
 use corelog_engine::operation::PartitionResults;

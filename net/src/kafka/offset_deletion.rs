@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::operation::{DeleteOffsets, PartitionResults};

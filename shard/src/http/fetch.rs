@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::metadata::Topic;

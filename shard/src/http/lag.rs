@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::admission::{Action, TopicAccess};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};

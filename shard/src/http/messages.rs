@@ -1,6 +1,6 @@
 //! `/v1/topics/{topic}/messages:delete`, and reading a single message by partition and offset.
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::operation::DeleteRecords;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};

@@ -14,13 +14,13 @@
 //! 3. No client input can cause a panic.
 
 mod authentication;
-mod dispatch;
 mod body;
 mod cluster;
 mod connection;
 mod context;
+mod decoder;
+mod dispatch;
 mod fetch;
-mod write_buffer;
 mod groups;
 mod health;
 mod lag;
@@ -29,10 +29,10 @@ mod metrics;
 mod offsets;
 mod producers;
 mod publish;
-mod decoder;
 mod tenants;
-mod users;
 mod throttle;
 mod topics;
+mod users;
+mod write_buffer;
 
 pub use connection::serve;

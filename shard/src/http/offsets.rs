@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribeGroup;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::{Action, TopicAccess};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;

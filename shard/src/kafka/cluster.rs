@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::GroupAccess;
+use corelog_engine::tenant::{GroupAccess};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
 use corelog_engine::metadata::Topic;

@@ -1,6 +1,7 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
-use corelog_engine::admission::{Action, INTERNAL_PREFIX, TopicAccess};
+use corelog_engine::admission::{INTERNAL_PREFIX};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
 use corelog_engine::limits::INLINE_BYTES_MAX;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, Fetched};
 use corelog_net::kafka::TopicKey;

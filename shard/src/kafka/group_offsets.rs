@@ -1,6 +1,6 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
-use corelog_engine::admission::GroupAccess;
+use corelog_engine::tenant::{GroupAccess};
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::request::OffsetFetch;
 use corelog_net::kafka::group_offsets::{

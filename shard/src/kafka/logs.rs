@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::query::DescribeProducers;
 use corelog_engine::producer::ActiveProducer;

@@ -11,7 +11,6 @@
 //! Each group of APIs has its own module. `corelog_net::kafka` converts between Kafka messages and
 //! engine requests.
 
-mod response_queue;
 mod call;
 mod cluster;
 mod configs;
@@ -30,6 +29,7 @@ mod partitions;
 mod produce;
 mod quorum;
 mod replicas;
+mod response_queue;
 mod sasl;
 mod tenants;
 mod throttle;

@@ -1,6 +1,6 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DeleteRecords;
 use corelog_net::kafka::partitions::{

@@ -3,7 +3,7 @@
 
 use std::iter::zip;
 
-use corelog_engine::admission::Action;
+use corelog_engine::tenant::{Action};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::PartitionId;

@@ -1,6 +1,6 @@
 //! Topic administration: CreateTopics, DeleteTopics.
 
-use corelog_engine::admission::{Action, TopicAccess};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::kafka::topics::{create_error, create_result, delete_result, topic_request};
 use corelog_net::kafka::{TopicKey, reject_duplicates};
 use corelog_runtime::tenants::consume_budget;

@@ -2,13 +2,12 @@
 
 use std::fmt::Display;
 
-use corelog_engine::admission::{Action, GroupAccess, Principal, TopicAccess};
+use corelog_engine::tenant::{Action, GroupAccess, Principal, TopicAccess, AccessPolicy, Authorizer};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupRequest, Request};
-use corelog_engine::tenant::{AccessPolicy, Authorizer};
 
 use super::Service;
 use crate::counters::AdmissionRejection;

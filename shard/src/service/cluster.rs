@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corelog_control::QuorumDescription;
-use corelog_engine::admission::{Action, TopicAccess};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};

@@ -16,7 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::admission::TopicAccess;
+use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Fetch, FetchPartition, FetchRejection, Fetched, Request, RequestResult, Response, ResponseLimit,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::admission::{Action, GroupAccess, TopicAccess};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{GroupOperation, PartitionResults};

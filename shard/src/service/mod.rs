@@ -28,7 +28,8 @@ mod cluster;
 
 use std::rc::Rc;
 
-use corelog_engine::admission::{Principal, RequestClass, TopicAccess, admit};
+use corelog_engine::admission::{RequestClass, admit};
+use corelog_engine::tenant::{Principal, TopicAccess};
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::PartitionId;

@@ -1,7 +1,8 @@
 //! Produce: validates each batch on the receiving core, then sends it to the partition's leader.
 
 use bytes::Bytes;
-use corelog_engine::admission::{Action, RequestClass, TopicAccess};
+use corelog_engine::admission::{RequestClass};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };

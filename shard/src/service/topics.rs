@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use corelog_engine::admission::{Action, RequestClass, TopicAccess};
+use corelog_engine::admission::{RequestClass};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::ids::{PartitionIndex, TopicId};
 use corelog_engine::metadata::{DetailedRejection, TopicTag};

@@ -1,12 +1,9 @@
 //! Administration of users. Except for operators, a user of another tenant acts as unknown.
 
-use corelog_engine::admission::{Action, TenantAccess};
+use corelog_engine::tenant::{Action, TenantAccess, RegistryChange, Role, ScramCredential, User, UserDescription, UserPatch};
 use corelog_engine::ids::TenantId;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::{
-    RegistryChange, Role, ScramCredential, User, UserDescription, UserPatch,
-};
 
 use super::Service;
 use crate::authentication::hash_password;

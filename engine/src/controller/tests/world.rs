@@ -14,10 +14,8 @@ use crate::controller::{
 use crate::controller::{BrokerStart, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
-use crate::metadata::{
-    Applied, DEFAULT_TENANT, DetailedRejection, FeatureRange, Image, Leadership, MetadataRecord,
-    Partition, VoterSet,
-};
+use crate::metadata::{Applied, DetailedRejection, FeatureRange, Image, Leadership, MetadataRecord, Partition, VoterSet};
+use crate::tenant::{DEFAULT_TENANT};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now, Wall};
 

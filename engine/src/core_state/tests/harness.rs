@@ -16,10 +16,8 @@ use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
 use crate::log::tests::disk::Disk;
-use crate::metadata::{
-    DEFAULT_TENANT, Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
-    ReplicaAssignment, TopicCreated, TopicSettings,
-};
+use crate::metadata::{Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings};
+use crate::tenant::{DEFAULT_TENANT};
 use crate::rejection::Rejection;
 use crate::request::{
     Commit, CommittedOffset, Fetch, FetchPartition, GroupAction, GroupRequest, GroupResponse,

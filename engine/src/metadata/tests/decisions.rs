@@ -14,9 +14,8 @@ use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, ProducerId, TopicId};
 use crate::limits::{OFFSETS_TOPIC_PARTITIONS, TOPIC_PARTITIONS_MAX};
 use crate::metadata::settings::{RETENTION_MS_DEFAULT, Setting, TimestampType};
-use crate::metadata::{
-    DEFAULT_TENANT, DetailedRejection, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner,
-};
+use crate::metadata::{DetailedRejection, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner};
+use crate::tenant::{DEFAULT_TENANT};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 

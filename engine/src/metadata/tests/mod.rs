@@ -14,7 +14,8 @@ mod recovery;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{DEFAULT_TENANT, DetailedRejection, Image, MetadataRecord};
+use super::{DetailedRejection, Image, MetadataRecord};
+use crate::tenant::{DEFAULT_TENANT};
 use crate::controller::{
     BrokerStart, TopicDefaults, TopicPlan, TopicRequest, create_topic, start_broker,
 };

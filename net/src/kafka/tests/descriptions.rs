@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex};
-use corelog_engine::metadata::DEFAULT_TENANT;
+use corelog_engine::tenant::{DEFAULT_TENANT};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupState, MemberDescription, PartitionDescription,

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{BrokerId, LeaderEpoch, PartitionId};
-use corelog_engine::metadata::{DEFAULT_TENANT, DetailedRejection};
+use corelog_engine::metadata::{DetailedRejection};
+use corelog_engine::tenant::{DEFAULT_TENANT};
 use corelog_engine::request::RequestId;
 
 use super::consumers::Consumer;
