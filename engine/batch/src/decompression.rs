@@ -24,12 +24,8 @@ const ZSTD_WINDOW_LOG_MIN: u32 = 23;
 /// The zstd library's default limit.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
-/// Returns the largest Zstandard window, in bytes, that is accepted with this output limit. A
-/// [`Decompressor`] may use this much memory in addition to its output.
-pub fn zstd_window_bytes_max(output_bytes_max: usize) -> usize {
-    1 << zstd_window_log(output_bytes_max)
-}
-
+/// The base-2 logarithm of the largest Zstandard window that is accepted with this output limit. A
+/// [`Decompressor`] may allocate the window in addition to its output.
 pub(crate) fn zstd_window_log(output_bytes_max: usize) -> u32 {
     let log = usize::BITS - output_bytes_max.saturating_sub(1).leading_zeros();
     log.clamp(ZSTD_WINDOW_LOG_MIN, ZSTD_WINDOW_LOG_MAX)

@@ -47,7 +47,7 @@ mod deep_validation;
 
 pub use build::{BatchBuilder, BatchOptions, BuildError, Compression, recompress};
 pub use checksum::CrcShift;
-pub use decompression::{DecompressStatus, Decompressor, decompress, zstd_window_bytes_max};
+pub use decompression::{DecompressStatus, Decompressor, decompress};
 pub use deep_validation::{VerifiedTotals, verify_all};
 pub use error::{BatchError, BatchErrorKind, BodyError, RecordError};
 pub use header::{

@@ -107,11 +107,6 @@ impl Network {
         self.failed_links.clear();
     }
 
-    /// Whether all links work.
-    pub fn is_fully_connected(&self) -> bool {
-        self.failed_links.is_empty()
-    }
-
     /// Holds messages that match `predicate` until [`Network::release`].
     pub fn hold(&mut self, predicate: impl Fn(&Envelope) -> bool + 'static) {
         self.hold_filter = Some(MessageFilter(Box::new(predicate)));
