@@ -6,10 +6,12 @@ use super::source::{SourceFile, code_only};
 const FAULTS: &str = "docs/faults.md";
 
 /// The sections whose rows must reference tests.
-const SECTIONS: [&str; 3] = [
+const SECTIONS: [&str; 5] = [
     "Log and disk",
     "Offsets, time, retention",
     "Producers, groups, input",
+    "Quotas",
+    "Authentication and authorization",
 ];
 
 /// Cell prefixes that exempt a row: the fault needs a cluster, or its test is deferred for a stated
