@@ -108,27 +108,13 @@ impl TlsFiles {
             .map(|(certificate, key)| {
                 let ca = file("tls_client_ca_file", &options.client_ca_file);
                 let build = move |files: &FileSet| files.listener_config(mode, client_auth);
-                Watched::load(
-                    FileSet {
-                        certificate,
-                        key,
-                        ca,
-                    },
-                    Box::new(build),
-                )
+                Watched::load(certificate, key, ca, Box::new(build))
             });
         let peer_host = peer_host.filter(|_| peer_mode != PeerTlsMode::Off);
         let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
             let ca = file("peer_tls_ca_file", &options.peer_ca_file);
             let build = move |files: &FileSet| files.peer_config(peer_mode, &host);
-            Watched::load(
-                FileSet {
-                    certificate,
-                    key,
-                    ca,
-                },
-                Box::new(build),
-            )
+            Watched::load(certificate, key, ca, Box::new(build))
         });
         Ok(Self {
             client: client.transpose()?,
@@ -180,7 +166,8 @@ struct Watched<T> {
 }
 
 impl<T> Watched<T> {
-    fn load(files: FileSet, build: Build<T>) -> Result<Self, String> {
+    fn load(certificate: PemFile, key: PemFile, ca: Option<PemFile>, build: Build<T>) -> Result<Self, String> {
+let files = FileSet { certificate, key, ca };
         Ok(Self {
             config: build(&files)?,
             status: FileStatus {
