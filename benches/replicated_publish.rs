@@ -23,10 +23,13 @@ use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
-use corelog_engine::metadata::{Image, LeaderAssigned, Leadership, MetadataRecord, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings};
-use corelog_engine::tenant::{DEFAULT_TENANT};
+use corelog_engine::metadata::{
+    Image, LeaderAssigned, Leadership, MetadataRecord, PartitionAssignment, Partitioner,
+    ReplicaAssignment, TopicCreated, TopicSettings,
+};
 use corelog_engine::partition::protocol::ReplicaReport;
 use corelog_engine::request::{Publish, Request, RequestId, Response};
+use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_engine::time::{Monotonic, Now, Wall};
 
 /// Counts allocations per thread.

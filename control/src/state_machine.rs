@@ -242,7 +242,9 @@ impl StateMachine {
         let first = self.shared.lock().last_applied.map_or(0, |it| it.index + 1);
         for (index, entry) in (first..).zip(self.database.entries(first..)?) {
             if entry.log_id.index != index {
-                return Err(format!("the metadata log is corrupt: entry {index} is missing"));
+                return Err(format!(
+                    "the metadata log is corrupt: entry {index} is missing"
+                ));
             }
             self.shared
                 .apply(entry)

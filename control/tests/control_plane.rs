@@ -12,8 +12,8 @@ use corelog_engine::controller::{
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{FeatureLevel, FeatureRange, Image, MetadataRecord};
-use corelog_engine::tenant::{DEFAULT_TENANT};
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::DEFAULT_TENANT;
 
 const BROKER: BrokerId = BrokerId(1);
 

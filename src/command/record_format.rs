@@ -113,7 +113,11 @@ impl FromStr for RecordFormat {
                 Some('V' | 'S') => Part::ValueSize,
                 Some('h') => Part::Headers,
                 Some(literal @ ('%' | '{' | '}')) => Part::Text(literal.into()),
-                Some(other) => return Err(format!("unknown template field %{other}; --help lists the fields")),
+                Some(other) => {
+                    return Err(format!(
+                        "unknown template field %{other}; --help lists the fields"
+                    ));
+                }
                 None => return Err("the template ends with %; use %% for a percent sign".into()),
             };
             template = rest.as_str();

@@ -10,8 +10,8 @@
 //! 2. A replica moves only to a broker with a strictly better [`PoolFit`], so the moves terminate.
 
 use crate::ids::{BrokerId, PartitionId};
-use crate::metadata::{Image};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::Image;
+use crate::tenant::DEFAULT_TENANT;
 
 /// How well a broker suits a tenant, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -18,9 +18,9 @@ use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated}
 use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag};
-use crate::tenant::{DEFAULT_TENANT};
 use crate::rejection::Rejection;
 use crate::request::Durability;
+use crate::tenant::DEFAULT_TENANT;
 
 /// The defaults for new topics.
 #[derive(Clone, Debug, PartialEq, Eq)]

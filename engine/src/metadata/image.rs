@@ -15,14 +15,17 @@ use super::settings::{Partitioner, TopicSettings};
 use super::snapshot::core_count;
 use super::topic_name::normalized_name;
 use super::votes::{Leadership, Votes};
-use super::{BROKER_ADDRESSES_MAX, BROKERS_MAX, FeatureLevel, FeatureRange, OFFSETS_TOPIC, REPLICAS_TOTAL_MAX, STRING_BYTES_MAX};
-use crate::tenant::{DEFAULT_TENANT, Registry};
+use super::{
+    BROKER_ADDRESSES_MAX, BROKERS_MAX, FeatureLevel, FeatureRange, OFFSETS_TOPIC,
+    REPLICAS_TOTAL_MAX, STRING_BYTES_MAX,
+};
 use crate::encoding::{self, bounded, bounded_map};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex,
     ProducerId, TenantId, TopicId,
 };
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
+use crate::tenant::{DEFAULT_TENANT, Registry};
 
 /// The cluster metadata after a prefix of the metadata log has been applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

@@ -54,7 +54,6 @@ pub use settings::{
 
 pub use votes::{Leadership, VoterSet, Votes, commit_quorum, fence_quorum};
 
-
 /// The internal topic that stores groups and their offsets. The name is the same as in Kafka.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 

@@ -9,11 +9,11 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::Replica;
-use crate::tenant::{TopicAccess};
 use crate::ids::PartitionId;
 use crate::operation::PartitionOperation;
 use crate::producer::ActiveProducer;
 use crate::request::{Request, Response};
+use crate::tenant::TopicAccess;
 
 macro_rules! queries {
     ($(

@@ -14,10 +14,10 @@ mod authorizer;
 
 pub use self::acl::{Acl, AclOperation, PatternType, Permission, ResourceType};
 pub use self::acl_filter::{AclFilter, PatternFilter};
-pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};
 pub use self::action::{Action, GroupAccess, TenantAccess, TopicAccess};
 pub(crate) use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};
+pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};
 pub use self::quota::{Quota, Quotas};
 pub use self::registry::{Priority, Registry, Tenant};
 pub use self::user::{

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
 use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, CommittedOffset, OffsetToCommit};
+use corelog_engine::tenant::TopicAccess;
 use corelog_wire::{
     ErrorCode, OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic, OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, GroupState};
+use corelog_engine::tenant::TopicAccess;
 use corelog_wire::consumer_protocol::decode_subscription;
 use corelog_wire::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::metadata::Topic;
@@ -13,6 +12,7 @@ use corelog_engine::request::{
     FetchPartition, FetchRejection, Fetched, FindOffset, MemberFence, OffsetFetch, OffsetQuery,
     Sync,
 };
+use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_net::http::fetch::{
     FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response, plan_fetch,

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::Problem;
 use corelog_net::http::group::{LogStats, PartitionLag, unread_offsets};
 use corelog_runtime::timeout;

@@ -1,8 +1,8 @@
 //! `/v1/topics/{topic}/messages:delete`, and reading a single message by partition and offset.
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::operation::DeleteRecords;
+use corelog_engine::tenant::TopicAccess;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
 use corelog_net::http::single_message::{MessageFormat, message_response};
 use corelog_net::http::{HttpResponse, Problem, parse_body};

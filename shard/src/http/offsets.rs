@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribeGroup;
@@ -10,6 +9,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
 };
+use corelog_engine::tenant::TopicAccess;
 use corelog_net::http::offsets::{CommitBody, commit_response};
 use corelog_net::http::reset::{
     ResetBody, ResetOffset, ResetRequest, reset_out_of_range, reset_response,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;
@@ -11,6 +10,7 @@ use corelog_engine::metadata::settings::SettingDescription;
 use corelog_engine::metadata::{Replica, Topic, Votes};
 use corelog_engine::operation::DescribeReplicas;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::topics::{
     ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicInfo,
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,

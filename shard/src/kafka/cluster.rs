@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::tenant::{GroupAccess};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::GroupAccess;
 use corelog_net::kafka::cluster::{self, CoordinatorKind};
 use corelog_net::kafka::{TopicKey, describe_partitions, node_id, unique_by};
 use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};

@@ -1,12 +1,12 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
-use corelog_engine::admission::{INTERNAL_PREFIX};
-use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_engine::admission::INTERNAL_PREFIX;
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
     DescribeConfigsOptions, RESOURCE_BROKER, RESOURCE_TOPIC, alter_configs_change, alter_result,

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, Fetched};
+use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::fetch::{
     FetchOptions, FetchResponseBuilder, RequestedPartition, partition_data, partition_error,

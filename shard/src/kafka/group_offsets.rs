@@ -1,8 +1,8 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
-use corelog_engine::tenant::{GroupAccess};
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::request::OffsetFetch;
+use corelog_engine::tenant::GroupAccess;
 use corelog_net::kafka::group_offsets::{
     CommitPlan, OffsetFetchTopics, commit_error_response, offset_fetch_plans, offset_fetch_response,
 };

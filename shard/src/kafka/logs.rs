@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::query::DescribeProducers;
 use corelog_engine::producer::ActiveProducer;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::logs::describe_log_dir;
 use corelog_net::kafka::{error_code, error_code_and_message};
 use corelog_runtime::directory;

@@ -3,11 +3,11 @@
 
 use std::iter::zip;
 
-use corelog_engine::tenant::{Action};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{Image, Topic};
+use corelog_engine::tenant::Action;
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::replicas::{
     ElectionKind, election_command, election_result, ongoing_reassignment, reassignment_command,

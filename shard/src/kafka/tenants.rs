@@ -3,9 +3,9 @@
 //! As in Kafka, a request is authorized as a whole before its entries are validated. The service
 //! authorizes each operation again.
 
-use corelog_engine::tenant::{Action, TenantAccess};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::{Action, TenantAccess};
 use corelog_net::kafka::{
     acls, client_quotas, error_code_and_message, reject_duplicates, scram_credentials,
 };

@@ -2,12 +2,14 @@
 
 use std::fmt::Display;
 
-use corelog_engine::tenant::{Action, GroupAccess, Principal, TopicAccess, AccessPolicy, Authorizer};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupRequest, Request};
+use corelog_engine::tenant::{
+    AccessPolicy, Action, Authorizer, GroupAccess, Principal, TopicAccess,
+};
 
 use super::Service;
 use crate::counters::AdmissionRejection;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use corelog_control::QuorumDescription;
-use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
 use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::PartitionDescription;
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::channel::reply;
 use corelog_runtime::{sleep, timeout};

@@ -16,11 +16,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::tenant::{TopicAccess};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Fetch, FetchPartition, FetchRejection, Fetched, Request, RequestResult, Response, ResponseLimit,
 };
+use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{sleep, timeout};
 

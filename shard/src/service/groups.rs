@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{GroupOperation, PartitionResults};
@@ -11,6 +10,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, GroupAction, GroupListing, GroupRequest, GroupResponse, OffsetFetch, Request, Response,
 };
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
 use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::zip;

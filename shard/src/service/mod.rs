@@ -29,7 +29,6 @@ mod cluster;
 use std::rc::Rc;
 
 use corelog_engine::admission::{RequestClass, admit};
-use corelog_engine::tenant::{Principal, TopicAccess};
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::PartitionId;
@@ -37,6 +36,7 @@ use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::operation::{DescribePartition, PartitionOperation};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{PartitionDescription, Request};
+use corelog_engine::tenant::{Principal, TopicAccess};
 
 use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::counters::AdmissionRejection;

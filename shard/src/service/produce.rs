@@ -1,8 +1,7 @@
 //! Produce: validates each batch on the receiving core, then sends it to the partition's leader.
 
 use bytes::Bytes;
-use corelog_engine::admission::{RequestClass};
-use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_engine::admission::RequestClass;
 use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
@@ -13,6 +12,7 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Published, Request, Response};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_runtime::{tenants, yield_now};
 

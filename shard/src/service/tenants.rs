@@ -5,10 +5,13 @@
 
 use std::sync::Arc;
 
-use corelog_engine::tenant::{Action, TenantAccess, Acl, AclFilter, Author, Registry, RegistryChange, Role, Tenant, TenantPatch};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
+use corelog_engine::tenant::{
+    Acl, AclFilter, Action, Author, Registry, RegistryChange, Role, Tenant, TenantAccess,
+    TenantPatch,
+};
 
 use super::Service;
 use crate::counters::AdmissionRejection;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use corelog_engine::admission::{RequestClass};
-use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::ids::{PartitionIndex, TopicId};
 use corelog_engine::metadata::{DetailedRejection, TopicTag};
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_runtime::timeout;
 
 use super::{Routing, Service};

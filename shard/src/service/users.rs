@@ -1,9 +1,11 @@
 //! Administration of users. Except for operators, a user of another tenant acts as unknown.
 
-use corelog_engine::tenant::{Action, TenantAccess, RegistryChange, Role, ScramCredential, User, UserDescription, UserPatch};
 use corelog_engine::ids::TenantId;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::{
+    Action, RegistryChange, Role, ScramCredential, TenantAccess, User, UserDescription, UserPatch,
+};
 
 use super::Service;
 use crate::authentication::hash_password;

@@ -166,8 +166,17 @@ struct Watched<T> {
 }
 
 impl<T> Watched<T> {
-    fn load(certificate: PemFile, key: PemFile, ca: Option<PemFile>, build: Build<T>) -> Result<Self, String> {
-let files = FileSet { certificate, key, ca };
+    fn load(
+        certificate: PemFile,
+        key: PemFile,
+        ca: Option<PemFile>,
+        build: Build<T>,
+    ) -> Result<Self, String> {
+        let files = FileSet {
+            certificate,
+            key,
+            ca,
+        };
         Ok(Self {
             config: build(&files)?,
             status: FileStatus {

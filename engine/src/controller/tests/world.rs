@@ -14,9 +14,12 @@ use crate::controller::{
 use crate::controller::{BrokerStart, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
-use crate::metadata::{Applied, DetailedRejection, FeatureRange, Image, Leadership, MetadataRecord, Partition, VoterSet};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::{
+    Applied, DetailedRejection, FeatureRange, Image, Leadership, MetadataRecord, Partition,
+    VoterSet,
+};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
+use crate::tenant::DEFAULT_TENANT;
 use crate::time::{Monotonic, Now, Wall};
 
 /// Interval between broker heartbeats.

@@ -17,11 +17,15 @@ use crate::effect::{Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, TopicId};
 use crate::log::tests::disk::Disk;
 use crate::log::tests::rng::Rng;
-use crate::metadata::{ElectionStarted, Image, LeaderAssigned, Leadership, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings, VoterSet, fence_quorum};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::{
+    ElectionStarted, Image, LeaderAssigned, Leadership, MetadataRecord, OFFSETS_TOPIC,
+    PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings, VoterSet,
+    fence_quorum,
+};
 use crate::partition::Replica;
 use crate::partition::protocol::{PeerMessage, Promised, ReplicaReport};
 use crate::request::{RequestId, RequestResult};
+use crate::tenant::DEFAULT_TENANT;
 use crate::time::{Monotonic, Now, Wall};
 
 pub use clients::{publish, publish_as};

@@ -16,13 +16,16 @@ use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
 use crate::log::tests::disk::Disk;
-use crate::metadata::{Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::{
+    Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment,
+    TopicCreated, TopicSettings,
+};
 use crate::rejection::Rejection;
 use crate::request::{
     Commit, CommittedOffset, Fetch, FetchPartition, GroupAction, GroupRequest, GroupResponse,
     OffsetFetch, OffsetToCommit, Publish, Published, Request, RequestId, RequestResult, Response,
 };
+use crate::tenant::DEFAULT_TENANT;
 use crate::time::{Monotonic, Now, Wall};
 
 const BROKER: BrokerId = BrokerId(1);

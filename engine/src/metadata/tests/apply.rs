@@ -11,8 +11,10 @@ use crate::controller::{delete_topic, start_broker};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, ProducerId, TopicId,
 };
-use crate::metadata::{Applied, ApplyError, Image, Leadership, MetadataRecord, Replica, VoterSet, group_partition};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::{
+    Applied, ApplyError, Image, Leadership, MetadataRecord, Replica, VoterSet, group_partition,
+};
+use crate::tenant::DEFAULT_TENANT;
 
 fn check_invariants(image: &Image) {
     for (id, broker) in image.brokers() {

@@ -14,10 +14,12 @@ use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, ProducerId, TopicId};
 use crate::limits::{OFFSETS_TOPIC_PARTITIONS, TOPIC_PARTITIONS_MAX};
 use crate::metadata::settings::{RETENTION_MS_DEFAULT, Setting, TimestampType};
-use crate::metadata::{DetailedRejection, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::{
+    DetailedRejection, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner,
+};
 use crate::rejection::Rejection;
 use crate::request::Durability;
+use crate::tenant::DEFAULT_TENANT;
 
 fn expect_rejection(image: &Image, request: &crate::controller::TopicRequest) -> Rejection {
     plan(image, request, &mut sequential_ids())

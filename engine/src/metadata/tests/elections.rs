@@ -9,8 +9,12 @@ use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
     TopicId,
 };
-use crate::metadata::{Applied, ApplyError, ElectionStarted, Image, LeaderAssigned, Leadership, LossAccepted, MetadataRecord, Partition, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings, VoterSet};
-use crate::tenant::{DEFAULT_TENANT};
+use crate::metadata::{
+    Applied, ApplyError, ElectionStarted, Image, LeaderAssigned, Leadership, LossAccepted,
+    MetadataRecord, Partition, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,
+    TopicSettings, VoterSet,
+};
+use crate::tenant::DEFAULT_TENANT;
 
 const TOPIC: TopicId = TopicId([7; 16]);
 pub(super) const PARTITION: PartitionId = PartitionId {

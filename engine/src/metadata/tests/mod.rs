@@ -15,12 +15,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::{DetailedRejection, Image, MetadataRecord};
-use crate::tenant::{DEFAULT_TENANT};
 use crate::controller::{
     BrokerStart, TopicDefaults, TopicPlan, TopicRequest, create_topic, start_broker,
 };
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId};
+use crate::tenant::DEFAULT_TENANT;
 
 pub(crate) const BROKER: BrokerId = BrokerId(1);
 

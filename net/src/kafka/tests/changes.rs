@@ -1,9 +1,9 @@
 //! Tests for converting config, CreatePartitions and DeleteRecords requests.
 
 use corelog_engine::ids::Offset;
-use corelog_engine::metadata::{Topic};
-use corelog_engine::tenant::{DEFAULT_TENANT};
+use corelog_engine::metadata::Topic;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::{
     AlterableConfig, CreatePartitionsAssignment, CreatePartitionsTopic, IncrementalAlterableConfig,
 };

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex};
-use corelog_engine::tenant::{DEFAULT_TENANT};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupState, MemberDescription, PartitionDescription,
 };
+use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::consumer_protocol::encode_subscription;
 use corelog_wire::{
     DescribableLogDirTopic, DescribeTopicPartitionsRequest, DescribeTopicPartitionsRequestTopic,

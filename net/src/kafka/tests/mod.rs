@@ -17,7 +17,7 @@ use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
 use corelog_engine::metadata::{Address, Image, MetadataRecord, ReplicaAssignment};
-use corelog_engine::tenant::{DEFAULT_TENANT};
+use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::WireString;
 
 /// A cluster of one broker with an offsets topic.

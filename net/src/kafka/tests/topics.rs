@@ -1,9 +1,9 @@
 use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId};
-use corelog_engine::tenant::{DEFAULT_TENANT};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, FoundOffset, OffsetQuery};
+use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::{
     CreatableTopic, DescribeConfigsResource, ErrorCode, InitProducerIdRequest,
     ListOffsetsPartition, OffsetForLeaderPartition, Uuid,

@@ -1,8 +1,11 @@
 //! Cluster bootstrap and topic administration.
 
 use corelog_engine::ids::{BrokerId, CoreIndex, LogId, TopicId};
-use corelog_engine::metadata::{MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated};
-use corelog_engine::tenant::{DEFAULT_TENANT};
+use corelog_engine::metadata::{
+    MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment,
+    TopicCreated,
+};
+use corelog_engine::tenant::DEFAULT_TENANT;
 
 use super::plan::TopicPlan;
 use super::world::{SimEvent, World};

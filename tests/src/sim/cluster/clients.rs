@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{BrokerId, LeaderEpoch, PartitionId};
-use corelog_engine::metadata::{DetailedRejection};
-use corelog_engine::tenant::{DEFAULT_TENANT};
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::request::RequestId;
+use corelog_engine::tenant::DEFAULT_TENANT;
 
 use super::consumers::Consumer;
 use super::groups::Member;

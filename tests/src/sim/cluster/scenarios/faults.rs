@@ -2,8 +2,8 @@
 
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::{MetadataRecord};
-use corelog_engine::tenant::{DEFAULT_TENANT};
+use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::tenant::DEFAULT_TENANT;
 
 use super::Scenario;
 use super::script::is_append;
