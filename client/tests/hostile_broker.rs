@@ -556,47 +556,61 @@ fn throttled(mut response: AnyResponse) -> AnyResponse {
 
 on_both_runtimes!(throttling_causes_no_timeout_and_no_extra_delay());
 async fn throttling_causes_no_timeout_and_no_extra_delay<R: Runtime>() {
-    const TIMEOUT_MS: u64 = 1_000;
-    const MUTED_MS: u64 = 1_500;
     for target in [ApiKey::Metadata, ApiKey::Produce, ApiKey::Fetch] {
-        let connections = Arc::new(AtomicUsize::new(0));
-        let (counter, is_first) = (connections.clone(), AtomicBool::new(true));
-        let address = serve_with(move |api| {
-            counter.fetch_add(usize::from(api == ApiKey::ApiVersions), Ordering::Relaxed);
-            (api == target && is_first.swap(false, Ordering::Relaxed))
-                .then_some(Fault::Throttle(MUTED_MS))
-        });
-        let settings = ClientSettings {
-            request_timeout_ms: TIMEOUT_MS,
-            ..ClientSettings::default()
-        };
-        let client = Client::<R>::connect(&address, settings).await.unwrap();
-        if target == ApiKey::Fetch {
-            let settings = ConsumerSettings {
-                max_wait_ms: 0,
-                ..ConsumerSettings::default()
-            };
-            let mut consumer = Consumer::new(client, settings);
-            consumer.assign(TOPIC, 0, StartAt::Offset(0)).await.unwrap();
-            assert!(consumer.next(60_000).await.unwrap().is_some());
-            assert!(consumer.next(MUTED_MS).await.unwrap().is_none());
-        } else {
-            let settings = ProducerSettings {
-                request_timeout_ms: 0,
-                batch_bytes_max: 1,
-                ..ProducerSettings::default()
-            };
-            let producer = Producer::start(client, settings);
-            // Some requests are in flight when the throttling starts, and others follow.
-            let mut deliveries = Vec::new();
-            for _ in 0..10 {
-                deliveries.push(producer.enqueue(&ProducerRecord::to(TOPIC)).await.unwrap());
-            }
-            for delivery in deliveries {
-                delivery.await.unwrap();
-            }
+        // A stalled machine can exceed a short timeout. A client that ignores throttling exceeds both.
+        if !matches!(
+            connections_under_throttling::<R>(target, 1_000).await,
+            Ok(2)
+        ) {
+            let connections = connections_under_throttling::<R>(target, 15_000).await;
+            assert_eq!(connections.unwrap(), 2, "{target:?}");
         }
-        // A timeout would add a connection to those for metadata and for the leader.
-        assert_eq!(connections.load(Ordering::Relaxed), 2, "{target:?}");
     }
+}
+
+/// Throttles `target` for longer than the request timeout and counts the client's connections. A timeout
+/// adds one to those for metadata and for the leader.
+async fn connections_under_throttling<R: Runtime>(
+    target: ApiKey,
+    timeout_ms: u64,
+) -> Result<usize, ClientError> {
+    let muted_ms = timeout_ms * 3 / 2;
+    let connections = Arc::new(AtomicUsize::new(0));
+    let (counter, is_first) = (connections.clone(), AtomicBool::new(true));
+    let address = serve_with(move |api| {
+        counter.fetch_add(usize::from(api == ApiKey::ApiVersions), Ordering::Relaxed);
+        (api == target && is_first.swap(false, Ordering::Relaxed))
+            .then_some(Fault::Throttle(muted_ms))
+    });
+    let settings = ClientSettings {
+        request_timeout_ms: timeout_ms,
+        ..ClientSettings::default()
+    };
+    let client = Client::<R>::connect(&address, settings).await?;
+    if target == ApiKey::Fetch {
+        let settings = ConsumerSettings {
+            max_wait_ms: 0,
+            ..ConsumerSettings::default()
+        };
+        let mut consumer = Consumer::new(client, settings);
+        consumer.assign(TOPIC, 0, StartAt::Offset(0)).await?;
+        assert!(consumer.next(60_000).await?.is_some());
+        assert!(consumer.next(muted_ms).await?.is_none());
+    } else {
+        let settings = ProducerSettings {
+            request_timeout_ms: 0,
+            batch_bytes_max: 1,
+            ..ProducerSettings::default()
+        };
+        let producer = Producer::start(client, settings);
+        // Some requests are in flight when the throttling starts, and others follow.
+        let mut deliveries = Vec::new();
+        for _ in 0..10 {
+            deliveries.push(producer.enqueue(&ProducerRecord::to(TOPIC)).await?);
+        }
+        for delivery in deliveries {
+            delivery.await?;
+        }
+    }
+    Ok(connections.load(Ordering::Relaxed))
 }

@@ -271,9 +271,15 @@ fn check_snapshots(configure: fn(&mut ControlOptions)) {
                 .await
                 .unwrap();
         }
-        for _ in 0..9_000 {
+        for attempt in 1..9_000 {
             if control.retained_log_entries() <= 20 {
                 break;
+            }
+            // A purge stops at the last complete snapshot, so a slow snapshot needs another trigger.
+            if attempt % 100 == 0 {
+                create(&control, &format!("extra-{attempt}"), 2)
+                    .await
+                    .unwrap();
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }

@@ -376,12 +376,13 @@ fn broker_without_an_operator_is_not_ready() {
     .unwrap();
     broker.set_argument("--authentication", "required");
     broker.spawn().unwrap();
-    let response = wait::for_value("the broker listens", || {
+    let response = wait::for_value("the broker has started", || {
         broker
             .http()
             .ok()?
             .request("GET", "/health/ready", b"")
             .ok()
+            .filter(|it| !String::from_utf8_lossy(&it.body).contains("starting"))
     });
     assert_eq!(response.status, 503);
     assert!(String::from_utf8_lossy(&response.body).contains("no operator"));
@@ -391,7 +392,10 @@ fn broker_without_an_operator_is_not_ready() {
 fn end_of_the_control_lease_closes_idle_connections_and_rejects_logins() {
     let mut secured = Setup::zones().flag("--control-lease-ms", 5_000).start();
     let alice = secured.create_user("default", "alice", "admin");
-    let idle = raw_login(secured.broker(0), "alice");
+    let connect = || kafka::Connection::open_as(&secured.broker(0).kafka_address(), &alice).ok();
+    let idle = wait::for_value("the lease is valid", connect)
+        .into_socket()
+        .unwrap();
     for broker in &mut secured.cluster.brokers[1..] {
         broker.kill9().unwrap();
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{fs, thread};
 
-use corelog_tests::wait;
+use corelog_tests::{kafka, wait};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, DeleteTopicState, DeleteTopicsRequest,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeGroupsRequest, ErrorCode,
@@ -128,21 +128,23 @@ fn names_and_ids_are_scoped_by_tenant() {
             .commit("billing", "orders", 0, offset)
             .unwrap();
     }
-    let metrics = secured.metrics(0);
     for series in [
         r#"corelog_group_lag_records{tenant="shop",group="billing",topic="orders"} 1"#,
         r#"corelog_group_lag_records{tenant="bank",group="billing",topic="orders"} 0"#,
         r#"corelog_topic_retained_records{tenant="bank",topic="orders"} 1"#,
     ] {
-        assert!(metrics.contains(series), "{series}");
+        wait::until(series, || secured.metrics(0).contains(series));
     }
 
     secured.cluster.brokers[0].kill9().unwrap();
     secured.cluster.brokers[0].restart().unwrap();
     let [mut shop, mut bank, mut operator] =
         users.map(|user| secured.kafka(0, &secured.user(user)));
-    let offsets = [&mut shop, &mut bank, &mut operator]
-        .map(|it| it.committed("billing", "orders", 0).unwrap());
+    let offsets = [&mut shop, &mut bank, &mut operator].map(|it| {
+        wait::for_value("the offsets are loaded", || {
+            it.committed("billing", "orders", 0).ok()
+        })
+    });
     assert_eq!(offsets, [0, 1, 2]);
 
     let topics = shop
@@ -431,14 +433,21 @@ fn revoke_during_fetches(secured: &Secured, publishes: bool) {
 }
 
 #[test]
-fn revocation_ends_waiting_fetches_and_the_control_lease_ends_sessions() {
-    let mut secured = two_tenants(Setup::zones().flag("--control-lease-ms", 5_000));
+fn revocation_ends_waiting_fetches() {
+    let secured = two_tenants(Setup::zones());
     secured.create_user("shop", "bob", "user");
+    secured.cluster.wait_fully_replicated().unwrap();
     revoke_during_fetches(&secured, false);
     revoke_during_fetches(&secured, true);
+}
 
+#[test]
+fn control_lease_ends_sessions() {
+    let mut secured = two_tenants(Setup::zones().flag("--control-lease-ms", 5_000));
     let shop = secured.user("shop");
-    let mut connection = secured.kafka(0, &shop);
+    let mut connection = wait::for_value("the lease is valid", || {
+        kafka::Connection::open_as(&secured.broker(0).kafka_address(), &shop).ok()
+    });
     for broker in &mut secured.cluster.brokers[1..] {
         broker.kill9().unwrap();
     }
@@ -448,14 +457,16 @@ fn revocation_ends_waiting_fetches_and_the_control_lease_ends_sessions() {
             .is_ok_and(|it| it.status == 503 && it.json().unwrap()["type"] == "credentials_stale")
     });
     assert!(connection.request(&MetadataRequest::default(), 12).is_err());
-    let health = secured.request(
-        0,
-        &secured.user(OPERATOR),
-        "GET",
-        "/v1/cluster/health",
-        &Null,
-    );
-    assert_eq!(health.json().unwrap()["status"], "unavailable");
+    wait::until("the cluster is reported as unavailable", || {
+        let health = secured.request(
+            0,
+            &secured.user(OPERATOR),
+            "GET",
+            "/v1/cluster/health",
+            &Null,
+        );
+        health.json().unwrap()["status"] == "unavailable"
+    });
     assert!(secured.metrics(0).contains("credentials_stale"));
     let report = secured.cli(OPERATOR, "cluster health").output().unwrap();
     assert!(report.stdout.starts_with(b"unavailable"), "{report:?}");

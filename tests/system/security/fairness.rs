@@ -28,6 +28,7 @@ fn start(setup: Setup, partitions: usize) -> Secured {
         secured.create_user(name, name, "admin");
         secured.create_topic(name, "orders", partitions);
     }
+    secured.cluster.wait_fully_replicated().unwrap();
     secured
 }
 

@@ -9,7 +9,6 @@ use corelog_tests::power_cut::rng::SplitMix64;
 use corelog_tests::{http, wait};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{ApiVersionsRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest};
-use serde_json::Value;
 
 use super::authentication::{is_served, read_until_closed};
 use super::peer_tls::CHALLENGE_BYTES;
@@ -143,7 +142,12 @@ fn running_and_starting_brokers_withstand_floods_and_mutated_input() {
     wait::until("a probe survives a flood", || {
         survives_flood(&http, 0, b"GET /health/live HTTP/1.1\r\n\r\n")
     });
-    let get = |path| secured.request(0, &tls, "GET", path, &Value::Null);
+    let get = |path| {
+        wait::for_value("the startup server responds", || {
+            let mut connection = http::Connection::open_as(&http, &tls).ok()?;
+            connection.request("GET", path, b"").ok()
+        })
+    };
     assert_eq!(get("/health/live").status, 200);
     for path in ["/health/ready", "/metrics", "/v1/cluster/health"] {
         let response = get(path);

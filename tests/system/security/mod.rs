@@ -172,6 +172,7 @@ impl Setup {
         secured.wait_everywhere(OPERATOR, "/v1/cluster", |status| {
             status["brokers"].as_array().unwrap().len() == secured.cluster.brokers.len()
         });
+        secured.cluster.wait_fully_replicated().unwrap();
         secured
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use corelog_client::core::{
     ConsumerSettings, Credentials, GroupSettings, Mechanism, ProducerRecord, ProducerSettings,
@@ -14,6 +15,7 @@ use corelog_client::transport::{
     NewTopic, PatternType, Producer, ResourceType, Runtime, Tls, TlsSettings,
 };
 use corelog_tests::certificates::{Authority, Identity};
+use corelog_tests::wait;
 use corelog_wire::ErrorCode;
 
 use super::shop::{Shop, TENANT, token};
@@ -95,7 +97,8 @@ async fn exchange<R: Runtime>((producer, consumer): &mut (Producer<R>, Consumer<
 
 /// Publishes until a revocation or a quota takes effect.
 async fn publish_error<R: Runtime>(producer: &Producer<R>, topic: &str) -> PublishError {
-    for _ in 0..10_000 {
+    let start = Instant::now();
+    while start.elapsed() < wait::TIMEOUT {
         if let Err(error) = producer.publish(&ProducerRecord::to(topic)).await {
             return error;
         }

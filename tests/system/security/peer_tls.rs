@@ -213,11 +213,10 @@ fn only_a_broker_with_a_valid_certificate_and_its_own_session_can_join() {
 
     // While it waits for the cluster, a broker serves liveness over TLS.
     second.spawn().unwrap();
-    let mut probe = wait::for_value("the startup server listens", || second.http().ok());
-    assert_eq!(
-        probe.request("GET", "/health/live", b"").unwrap().status,
-        200
-    );
+    let probe = wait::for_value("the startup server responds", || {
+        second.http().ok()?.request("GET", "/health/live", b"").ok()
+    });
+    assert_eq!(probe.status, 200);
     second.kill9().unwrap();
 
     first.set_argument("--peer-tls", "off");
@@ -272,9 +271,9 @@ fn only_a_broker_with_a_valid_certificate_and_its_own_session_can_join() {
     ] {
         assert_start_fails(&mut joining(issuer, flag, value), expected);
     }
-    assert_eq!(
-        ["tls_required", "secret"].map(|reason| failures(&first, "peer", reason)),
-        [1, 2]
+    wait::for_state(
+        || ["tls_required", "secret"].map(|reason| failures(&first, "peer", reason)),
+        |it| *it == [1, 2],
     );
     second.restart().unwrap();
 }

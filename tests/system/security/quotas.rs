@@ -2,6 +2,7 @@
 //! progress. `engine/src/quota/tests/` checks lower bounds on a virtual clock.
 
 use std::io::Write;
+use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
 
@@ -32,7 +33,12 @@ struct Tenant<'a> {
 impl<'a> Tenant<'a> {
     fn new(secured: &'a Secured, name: &'a str, quotas: Value) -> Self {
         secured.create_tenant(name);
+        // Logins from one address are hashed in order, and the wait counts toward the login timeout.
+        static HASHING: Mutex<()> = Mutex::new(());
+        let guard = HASHING.lock();
         let access = secured.create_user(name, name, "admin");
+        secured.get(name, "/v1/whoami");
+        drop(guard);
         secured.create_topic(name, TOPIC, 3);
         secured.set_quotas(name, &quotas);
         Self {
@@ -43,12 +49,20 @@ impl<'a> Tenant<'a> {
     }
 
     fn kafka(&self, broker: usize) -> kafka::Connection {
-        self.secured.kafka(broker, &self.access)
+        let kafka = self.secured.kafka(broker, &self.access);
+        // A response may follow hundreds of paced operations.
+        kafka.set_read_timeout(wait::TIMEOUT).unwrap();
+        kafka
     }
 
     fn post(&self, broker: usize, path: &str, body: Value) -> http::Response {
-        self.secured
-            .request(broker, &self.access, "POST", path, &body)
+        wait::for_value("the leader or coordinator is available", || {
+            Some(
+                self.secured
+                    .request(broker, &self.access, "POST", path, &body),
+            )
+            .filter(|it| it.status != 503)
+        })
     }
 
     fn publish(&self, broker: usize, bytes: usize) -> http::Response {
@@ -531,12 +545,14 @@ fn groups_are_limited(secured: &Secured) {
     assert_names_quota(&joined, 409, "groups", 2);
     assert_eq!(commit("a").status, 200);
     tenant.wait_for_usage("groups", "rejections", |it| it == 4);
-    secured.request(0, &tenant.access, "DELETE", "/v1/groups/a", &Value::Null);
+    secured.call(tenant.name, "DELETE", "/v1/groups/a", &Value::Null);
     wait::until("a new group is accepted", || commit("c").status == 200);
 }
 
 fn connections_are_limited(secured: &Secured) {
     let tenant = Tenant::new(secured, "connections", json!({"connections": 1_000}));
+    // The connections that created the topic must not be mistaken for the idle ones.
+    tenant.wait_for_usage("connections", "used", |it| it == 0);
     let idle = [tenant.kafka(0), tenant.kafka(1)];
     secured.set_quotas("connections", &json!({"connections": 2}));
     tenant.wait_for_usage("connections", "used", |it| it == 2);

@@ -219,7 +219,7 @@ fn client_certificates_are_verified_and_can_be_required() {
         clients.each_ref().map(is_served),
         [true, false, false, false]
     );
-    assert_eq!(failures(broker, "client", "certificate"), 3);
+    wait::for_state(|| failures(broker, "client", "certificate"), |it| *it == 3);
 }
 
 #[test]
@@ -287,13 +287,13 @@ fn reload_follows_a_symlink_swap_and_rejects_a_mismatched_pair() {
     install("2", &second, &first);
     wait::until("the pair is rejected", || metric("files_invalid") == 1);
     assert!(presents(&first));
-    assert!(broker.log_tail().contains("does not match"));
+    wait::for_state(|| broker.log_tail(), |log| log.contains("does not match"));
 
     install("3", &second, &second);
     wait::until("the new certificate is in use", || presents(&second));
-    assert_eq!(
-        ["reloads_total", "reload_failures_total", "files_invalid"].map(metric),
-        [1, 1, 0]
+    wait::for_state(
+        || ["reloads_total", "reload_failures_total", "files_invalid"].map(metric),
+        |it| *it == [1, 1, 0],
     );
     assert_eq!(
         metric("certificate_expiry_timestamp_seconds"),

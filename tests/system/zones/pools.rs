@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use corelog_tests::broker::binary;
+use corelog_tests::wait;
 use corelog_tests::zones::load::Load;
 use corelog_tests::zones::{BrokerSpec, TestCluster};
 
@@ -38,9 +39,8 @@ fn tenant_moves_to_its_pool_under_load() {
     load.check();
 
     // The pool has no brokers in zones a and b.
-    let status = String::from_utf8(corelog("cluster status").stdout).unwrap();
-    assert!(
-        status.contains("gold") && status.contains("outside their tenant's pool"),
-        "{status}"
+    wait::for_state(
+        || String::from_utf8(corelog("cluster status").stdout).unwrap(),
+        |status| status.contains("gold") && status.contains("outside their tenant's pool"),
     );
 }

@@ -368,7 +368,11 @@ fn call_with_other_permissions(secured: &Secured, target: &Target) -> Vec<String
             &[grant],
         );
         for case in cases {
-            let errors = [0, 1, 2].map(|broker| caller.send(broker, case).unwrap().error);
+            // While a coordinator moves, every broker returns one of the coordinator errors 14 to 16.
+            let errors = wait::for_value(case.name, || {
+                Some([0, 1, 2].map(|broker| caller.send(broker, case).unwrap().error))
+                    .filter(|errors| !errors.iter().all(|error| matches!(error, 14..=16 | 503)))
+            });
             if errors.contains(&0) || !errors.contains(&case.denial(grant.0)) {
                 failures.push(format!("{} without {grant:?}: {errors:?}", case.name));
             }
@@ -456,7 +460,10 @@ fn every_api_and_route_enforces_its_permission() {
     );
     secured.cluster.wait_fully_replicated().unwrap();
     let target = Target::seed(&secured);
-    let before = state(&secured);
+    // A description omits the values of a broker that responds late.
+    let before = wait::for_value("the state is stable", || {
+        Some(state(&secured)).filter(|it| *it == state(&secured))
+    });
 
     let mut failures = call_with_other_permissions(&secured, &target);
     for user in [
@@ -468,7 +475,10 @@ fn every_api_and_route_enforces_its_permission() {
         failures.extend(call_without_permission(&secured, &target, user));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert_eq!(state(&secured), before);
+    wait::for_state(
+        || (state(&secured), &before),
+        |(after, before)| after == *before,
+    );
 
     call_with_permission(&secured, target);
     super::authorization::assert_audited(
