@@ -308,6 +308,27 @@ fn settings() -> ClientSettings {
     }
 }
 
+/// Timeouts are short only if the fault requires one, because a slow machine also triggers them.
+fn settings_for(fault: Fault) -> ClientSettings {
+    match fault {
+        Fault::NoResponse => settings(),
+        _ => ClientSettings {
+            retry_backoff_ms: 1,
+            ..ClientSettings::default()
+        },
+    }
+}
+
+/// Connects despite injected faults and short timeouts.
+async fn connect<R: Runtime>(address: &str, settings: ClientSettings) -> Client<R> {
+    for _ in 0..100 {
+        if let Ok(client) = Client::connect(address, settings.clone()).await {
+            return client;
+        }
+    }
+    panic!("cannot connect to {address}");
+}
+
 fn consumer_settings() -> ConsumerSettings {
     ConsumerSettings {
         max_wait_ms: 10,
@@ -337,11 +358,8 @@ async fn consumer_recovers_from_every_fault<R: Runtime>() {
     for fault in TRANSPORT_FAULTS {
         for target_api in [ApiKey::Fetch, ApiKey::Metadata] {
             let address = serve(target_api, fault, FAULT_COUNT);
-            let mut client = Client::<R>::connect(&address, settings()).await;
-            while client.is_err() {
-                client = Client::connect(&address, settings()).await;
-            }
-            let mut consumer = Consumer::new(client.unwrap(), consumer_settings());
+            let client = connect::<R>(&address, settings_for(fault)).await;
+            let mut consumer = Consumer::new(client, consumer_settings());
             consumer.assign(TOPIC, 0, StartAt::Offset(0)).await.unwrap();
             let mut records = 0;
             while records < RECORDS {
@@ -360,7 +378,7 @@ async fn consumer_recovers_from_every_fault<R: Runtime>() {
 on_both_runtimes!(records_are_enqueued_without_producer_id());
 async fn records_are_enqueued_without_producer_id<R: Runtime>() {
     let address = serve(ApiKey::InitProducerId, Fault::Disconnect, usize::MAX);
-    let client = Client::<R>::connect(&address, settings()).await.unwrap();
+    let client = connect::<R>(&address, settings()).await;
     let producer = Producer::start(client, ProducerSettings::default());
     let record = ProducerRecord {
         value: Some(b"value"),
@@ -384,7 +402,7 @@ async fn group_member_recovers_from_every_fault<R: Runtime>() {
         .flat_map(|fault| target_apis.map(|target_api| (*fault, target_api)))
     {
         let address = serve(target_api, fault, FAULT_COUNT);
-        let mut consumer = member::<R>(&address, settings()).await;
+        let mut consumer = member::<R>(&address, settings_for(fault)).await;
         // A malformed coordinator response returns an error, and the next call recovers.
         let mut errors = 0;
         let mut records = 0;
@@ -403,7 +421,7 @@ async fn commit_and_leave_follow_coordinator_change<R: Runtime>() {
     for fault in [Fault::Disconnect, Fault::NotCoordinator] {
         for target_api in [ApiKey::OffsetCommit, ApiKey::LeaveGroup] {
             let mut consumer =
-                member::<R>(&serve(target_api, fault, FAULT_COUNT), settings()).await;
+                member::<R>(&serve(target_api, fault, FAULT_COUNT), settings_for(fault)).await;
             while consumer.next(10).await.unwrap().is_none() {}
             consumer.commit().await.unwrap();
             consumer.leave().await.unwrap();
@@ -490,7 +508,7 @@ async fn broker_discovery_survives_repeated_cancellation<R: Runtime>() {
     let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
     let live = serve(ApiKey::Fetch, Fault::Disconnect, 0);
     let bootstrap = format!("{},{live}", unresponsive.local_addr().unwrap());
-    let mut client = Client::<R>::connect(&bootstrap, settings()).await.unwrap();
+    let mut client = connect::<R>(&bootstrap, settings()).await;
     let mut waits = 0;
     let mut responses = 0;
     while responses < 3 {
@@ -510,7 +528,7 @@ async fn broker_discovery_survives_repeated_cancellation<R: Runtime>() {
 }
 
 async fn member<R: Runtime>(address: &str, settings: ClientSettings) -> Consumer<R> {
-    let client = Client::<R>::connect(address, settings).await.unwrap();
+    let client = connect::<R>(address, settings).await;
     let mut consumer = Consumer::new(client, consumer_settings());
     let group = GroupSettings {
         rebalance_timeout_ms: 1,
@@ -526,7 +544,7 @@ on_both_runtimes!(producer_recovers_from_every_fault());
 async fn producer_recovers_from_every_fault<R: Runtime>() {
     for fault in TRANSPORT_FAULTS {
         let address = serve(ApiKey::Produce, fault, FAULT_COUNT);
-        let client = Client::<R>::connect(&address, settings()).await.unwrap();
+        let client = connect::<R>(&address, settings()).await;
         let producer_settings = ProducerSettings {
             retry_backoff_ms: 1,
             request_timeout_ms: 10,

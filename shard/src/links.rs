@@ -79,7 +79,9 @@ pub struct PeerIdentity {
 
 /// All links of one core.
 #[derive(Debug, Default)]
-pub struct Links(RefCell<HashMap<(BrokerId, CoreIndex), Rc<RefCell<SendQueue>>>>);
+pub struct Links(RefCell<SendQueues>);
+
+type SendQueues = HashMap<(BrokerId, CoreIndex), Rc<RefCell<SendQueue>>>;
 
 impl Links {
     /// Queues a message for a core of another broker. Delivery is not guaranteed.

@@ -175,7 +175,7 @@ fn values(from: u32, count: u32) -> Vec<Vec<u8>> {
         .collect()
 }
 
-fn create_topics(kafka: &mut kafka::Connection) {
+fn create_topics(kafka: &mut kafka::Connection, segment_bytes: &str) {
     let setting = |name: &str, value: &str| CreatableTopicConfig {
         name: name.into(),
         value: Some(value.into()),
@@ -186,7 +186,7 @@ fn create_topics(kafka: &mut kafka::Connection) {
         replication_factor: -1,
         configs: vec![
             setting("retention.ms", "-1"),
-            setting("segment.bytes", "262144"),
+            setting("segment.bytes", segment_bytes),
             setting("min.insync.replicas", "1"),
         ],
         ..CreatableTopic::default()
@@ -220,7 +220,7 @@ fn populate_directory(data: &Path) -> Manifest {
     let mut manifest = Manifest::default();
     let mut broker = start(data);
     let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
-    create_topics(&mut kafka);
+    create_topics(&mut kafka, "262144");
     let producer = kafka.init_producer().unwrap();
     let mut next_sequence = 0;
     for is_first_run in [true, false] {
@@ -302,7 +302,7 @@ fn populate_tenant(broker: &Broker) -> Manifest {
         assert!(response.unwrap().status < 300, "{path}");
     }
     let (mut manifest, mut kafka) = (Manifest::default(), connect_as(broker, "alice"));
-    create_topics(&mut kafka);
+    create_topics(&mut kafka, "1048576");
     let (id, epoch) = kafka.init_producer().unwrap();
     let records = batch(Codec::None, Some((id, epoch)), 0, &values(900, 2));
     manifest.publish(&mut kafka, "codecs", 0, records);

@@ -1,3 +1,5 @@
+#![allow(clippy::unwrap_used)]
+
 use alloc::vec::Vec;
 
 use super::queue::ACCOUNTS_MAX;

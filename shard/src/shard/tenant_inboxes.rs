@@ -25,7 +25,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queues of the tenants that recently sent requests under contention.
 #[derive(Default)]
-pub struct TenantInboxes(Rc<RefCell<BTreeMap<TenantId, Sender<(Share, ToCore)>>>>);
+pub struct TenantInboxes(Rc<RefCell<BTreeMap<TenantId, TenantSender>>>);
+
+type TenantSender = Sender<(Share, ToCore)>;
 
 impl TenantInboxes {
     /// Queues a tenant's message, or returns the message if the caller should handle it now.

@@ -14,6 +14,7 @@ pub struct ClusterFixture {
     pub bootstrap_servers: String,
 }
 
+#[allow(clippy::large_enum_variant, reason = "a test has one value")]
 enum Topology {
     Standalone(Broker),
     ThreeZones(TestCluster),

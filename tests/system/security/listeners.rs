@@ -81,10 +81,10 @@ fn fuzz(address: &str, access: &Access, rng: &mut SplitMix64) {
 }
 
 /// Whether an idle connection gets a response to `request` after another address has exceeded the
-/// listener's limit. The listener first sends `greeting_bytes`.
-fn survives_flood(address: &str, greeting_bytes: usize, request: &[u8]) -> bool {
+/// listener's limit. The listener first sends `preamble_bytes`.
+fn survives_flood(address: &str, preamble_bytes: usize, request: &[u8]) -> bool {
     let mut client = TcpStream::connect(address).unwrap();
-    client.read_exact(&mut vec![0; greeting_bytes]).unwrap();
+    client.read_exact(&mut vec![0; preamble_bytes]).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()

@@ -31,6 +31,7 @@ fn snapshot() -> Snapshot {
             (Counter::AuthenticationFailure("PLAIN", "invalid"), 1),
             (Counter::SessionClosed("revoked"), 1),
             (Counter::AnonymousRequest, 1),
+            (Counter::Reauthentication, 1),
             (Counter::CredentialVerification, 1),
             (Counter::KeySetLoadFailure, 1),
             (Counter::BudgetWait, 3),
