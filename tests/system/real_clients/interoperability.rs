@@ -99,8 +99,7 @@ fn check_disk(broker: &Broker, topic_id: &str, clients: usize) {
             let body = decompress(&batch_bytes, 1 << 20).unwrap();
             let first = records(&header, body).next().unwrap().unwrap();
             let key = String::from_utf8(first.key.unwrap().to_vec()).unwrap();
-            // Clients leave a small batch uncompressed if compression would enlarge it.
-            if key.starts_with("http") || header.record_count < 5 {
+            if key.starts_with("http") {
                 continue;
             }
             assert!(header.producer_id >= 0, "{key} is not idempotent");
@@ -113,6 +112,10 @@ fn check_disk(broker: &Broker, topic_id: &str, clients: usize) {
                 Codec::Lz4 => "lz4",
                 Codec::Zstd => "zstd",
             };
+            // Clients leave a small batch uncompressed if compression would enlarge it.
+            if header.record_count < 5 && codec != expected_codec {
+                continue;
+            }
             assert_eq!(codec, expected_codec, "{value:.40}");
             seen.insert((key.rsplit_once('-').unwrap().0.to_owned(), codec));
         }
