@@ -2,8 +2,9 @@
 
 use crate::admission::{RequestClass, admit};
 use crate::context::Context;
-use crate::ids::{PartitionId, ProducerId};
+use crate::ids::{LeaderEpoch, PartitionId, ProducerId, Sequence};
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
+use crate::metadata::Image;
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::producer::{BatchStart, ProducerBudget, ProducerLimits, RejectedBatches};
 use crate::rejection::Rejection;
@@ -70,6 +71,13 @@ impl ProducerAdmission {
             if is_new && (publish.follows_rejected || self.rejected.has_earlier(id, start, cx.now))
             {
                 return Err(start.out_of_order(None));
+            }
+            if is_new
+                && start.sequence != Sequence::ZERO
+                && may_have_changed_leader(&cx.env.image, id)
+                && !self.rejected.contains(id, start.producer, cx.now)
+            {
+                return Err(Rejection::NotLeader);
             }
             if !self.rejected.is_empty() {
                 self.rejected.remove(id, start.producer.id);
@@ -160,4 +168,12 @@ impl ProducerAdmission {
     pub fn bytes(&self) -> (usize, usize) {
         self.budget.bytes()
     }
+}
+
+/// Whether another broker may have led the partition, and so may have received a producer's first batch.
+fn may_have_changed_leader(image: &Image, id: PartitionId) -> bool {
+    image.brokers().nth(1).is_some()
+        && image
+            .partition(id)
+            .is_some_and(|it| it.leader_epoch > LeaderEpoch::ZERO)
 }

@@ -7,7 +7,9 @@
 //! batches as out of order, so the producer resends them in order.
 //!
 //! Only retriable errors are recorded, because after any other error the producer continues without
-//! the batch. The state is local to the process, and a new leader starts without it.
+//! the batch. The state is local to the process, and a new leader starts without it. After a leader
+//! change, an unknown producer that does not start at sequence zero is therefore rejected once. It
+//! then resends its oldest unacknowledged batch, which may have gone to the previous leader.
 //!
 //! Invariants:
 //! 1. The number of entries never exceeds the capacity. At capacity, the oldest rejection is
@@ -123,6 +125,12 @@ impl<P: Ord + Clone> RejectedBatches<P> {
                 && rejected.epoch == start.producer.epoch
                 && rejected.is_before(start.sequence)
         })
+    }
+
+    /// Whether a batch of the producer was rejected and none has been accepted since.
+    pub fn contains(&self, partition: P, producer: Producer, now: Monotonic) -> bool {
+        let rejected = self.entries.get(&(partition, producer.id));
+        rejected.is_some_and(|it| !it.is_expired(now) && it.epoch >= producer.epoch)
     }
 
     /// Removes a producer's entry after a batch that was not blocked has been accepted.

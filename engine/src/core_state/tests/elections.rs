@@ -242,3 +242,27 @@ fn leader_steps_down_on_newer_epoch() {
     );
     cluster.step(1, Event::Tick);
 }
+
+#[test]
+fn second_batch_does_not_overtake_a_first_one_sent_to_the_previous_leader() {
+    // The producer resends sequence 0, or sequence 1 if its state was evicted.
+    for first in [0, 1] {
+        let mut cluster = Cluster::new();
+        cluster.kill(1);
+        cluster.elect(orders());
+        cluster.advance_ms(1_000);
+        let leader = if is_leader(&cluster, 2) { 2 } else { 3 };
+        assert!(is_leader(&cluster, leader));
+        assert_eq!(
+            cluster.publish(leader, 1).unwrap_err(),
+            Rejection::NotLeader
+        );
+        assert!(cluster.publish(leader, 2).is_err());
+        for (offset, sequence) in (0..).zip(first..3) {
+            assert_eq!(
+                cluster.publish(leader, sequence).unwrap().first_offset,
+                Offset(offset)
+            );
+        }
+    }
+}
