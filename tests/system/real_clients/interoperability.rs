@@ -99,7 +99,8 @@ fn check_disk(broker: &Broker, topic_id: &str, clients: usize) {
             let body = decompress(&batch_bytes, 1 << 20).unwrap();
             let first = records(&header, body).next().unwrap().unwrap();
             let key = String::from_utf8(first.key.unwrap().to_vec()).unwrap();
-            if key.starts_with("http") {
+            // A tombstone does not name its codec.
+            if key.starts_with("http") || first.value.is_none() {
                 continue;
             }
             assert!(header.producer_id >= 0, "{key} is not idempotent");
