@@ -49,12 +49,14 @@ fn broker_falls_back_with_one_warning_and_keeps_its_data() {
     ];
     for (round, sandbox) in (1..).zip(sandboxes) {
         broker.kill9().unwrap();
+        // The first run uses io_uring, and warns about an ordinary user's locked-memory limit.
+        let memory_warnings = broker.log_tail().matches("locked-memory").count();
         broker.sandbox = Some(sandbox);
         broker.restart().unwrap();
         assert_backend(&broker, "epoll");
         let log = broker.log_tail();
         assert_eq!(log.matches(WARNING).count(), round);
-        assert!(!log.contains("locked-memory"));
+        assert_eq!(log.matches("locked-memory").count(), memory_warnings);
         let mut http = Connection::open(&broker.http_address()).unwrap();
         let read = message_api::fetch(&mut http, &format!("group-{round}"), "orders", 10, 10_000);
         assert_eq!(read.unwrap().len(), round);
