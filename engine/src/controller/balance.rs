@@ -11,6 +11,7 @@ use super::pools::{Pool, tenant_of};
 use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
+use crate::fairness::has_several_tenants;
 use crate::ids::{BrokerId, LogId, PartitionId, TopicId};
 use crate::metadata::{MetadataRecord, Partition, Replica};
 use crate::time::Monotonic;
@@ -171,9 +172,9 @@ impl<'a> LeaderBalancer<'a> {
         let is_uneven = |[from, to]: [i64; 2]| from - to > 1 + from / IMBALANCE_DIVISOR;
         let is_no_worse = |[from, to]: [i64; 2]| from > to;
         let totals = brokers.map(|broker| self.totals.get(broker, view.image));
-        let of_tenant = match view.image.registry().tenants().nth(1) {
-            Some(_) => self.count(Scope::Tenant(tenant), brokers, view),
-            None => totals,
+        let of_tenant = match has_several_tenants(view.image) {
+            true => self.count(Scope::Tenant(tenant), brokers, view),
+            false => totals,
         };
         (is_uneven(of_tenant) || (is_uneven(totals) && is_no_worse(of_tenant)))
             && is_no_worse(self.count(Scope::Topic(id.topic), brokers, view))

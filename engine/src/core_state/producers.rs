@@ -2,6 +2,7 @@
 
 use crate::admission::{RequestClass, admit};
 use crate::context::Context;
+use crate::fairness::has_several_tenants;
 use crate::ids::{LeaderEpoch, PartitionId, ProducerId, Sequence};
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
@@ -104,8 +105,7 @@ impl ProducerAdmission {
             if !image.owns_producer_id(tenant.id, producer) {
                 return Err(Rejection::UnknownProducer);
             }
-            let is_shared = image.registry().tenants().nth(1).is_some();
-            if is_shared
+            if has_several_tenants(image)
                 && !self
                     .budget
                     .admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id))
