@@ -35,6 +35,7 @@ pub mod quota;
 pub mod request;
 pub mod operation;
 pub mod group;
+pub mod share;
 pub mod effect;
 mod context;
 pub mod partition;

@@ -253,6 +253,22 @@ rejections! {
     DiskPressure, 19, 507, "disk_pressure", Later, "a broker's disk is nearly full, and the tenant exceeds an ingress quota or 90% of stored_bytes; publish more slowly or delete data";
     /// An offset commit is past the end of the log. Returned over HTTP and to the native client.
     CommitPastEnd(CommitBound), 1, 409, "commit_past_end", Never, "the offset to commit is past the end of the partition";
+    /// The delivery is no longer leased to the caller.
+    StaleReceipt, 121, 409, "stale_receipt", Never, "the delivery is no longer leased to this worker because it expired, was settled or was reset; discard the receipt";
+    /// The broker did not issue the receipt to this group.
+    InvalidReceipt, 42, 400, "invalid_receipt", Never, "the receipt was not issued to this group; send it exactly as it was fetched";
+    /// A delay is malformed or too long.
+    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days, and corelog.deliver-at must be a Unix time in decimal milliseconds";
+    /// A lease duration is outside the limits.
+    InvalidLease, 42, 400, "invalid_lease", Never, "lease_ms must be between 100 ms and 1 h";
+    /// The lease cannot be extended any further.
+    LeaseLimitReached, 121, 409, "lease_limit_reached", Never, "the lease has reached its maximum total duration; settle the message, or raise corelog.lease.max.ms";
+    /// The operation belongs to the other type of group. Kafka reports this as GROUP_ID_NOT_FOUND.
+    WrongGroupType, 69, 409, "wrong_group_type", Never, "a group is either a consumer group or a share group, and this request is for the other type; use another group id";
+    /// No failed message blocks the key or partition.
+    NotPaused, 42, 409, "not_paused", Never, "no failed message blocks this key or partition; list the paused keys";
+    /// The message to skip is being processed.
+    MessageLeased, 42, 409, "message_leased", Later, "a worker holds the failed message; retry after it is settled or its lease has expired";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
 }

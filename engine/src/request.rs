@@ -15,6 +15,7 @@ use crate::encoding::byte_strings;
 use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, TenantId};
 use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
+use crate::share::{ShareAction, ShareFetch, ShareFetched, ShareResponse};
 use crate::time::Monotonic;
 
 /// Correlates a request with its response. Chosen by the caller, and unique on the target core.
@@ -52,6 +53,12 @@ pub enum Request {
     /// Read state from the memory of a partition's leader.
     #[n(8)]
     Query(#[n(0)] PartitionId, #[n(1)] Query),
+    /// Lease messages from retry logs of this core.
+    #[n(9)]
+    ShareFetch(#[n(0)] ShareFetch),
+    /// An operation on a retry log.
+    #[n(10)]
+    Share(#[n(0)] PartitionId, #[n(1)] ShareAction),
 }
 
 /// A response, or an error that applies to the entire request.
@@ -88,6 +95,12 @@ pub enum Response {
     /// Response to [`Request::Query`].
     #[n(8)]
     Query(#[n(0)] QueryResponse),
+    /// Response to [`Request::ShareFetch`].
+    #[n(9)]
+    ShareFetched(#[n(0)] Vec<ShareFetched>),
+    /// Response to [`Request::Share`].
+    #[n(10)]
+    Share(#[n(0)] alloc::boxed::Box<ShareResponse>),
 }
 
 /// One partition's part of a publish.

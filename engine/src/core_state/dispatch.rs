@@ -119,6 +119,7 @@ impl Subsystems {
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, cx),
             Request::Group(request) => self.coordinators.handle(id, request, partitions, cx)?,
+            Request::ShareFetch(_) | Request::Share(..) => return Err(Rejection::NotLeader),
             Request::DeleteRecords(partition, before) => {
                 partitions.delete_records(id, partition, before, cx)?
             }

@@ -88,6 +88,7 @@ fn map_deadline(
     match &mut **request {
         Request::Publish(publish) => publish.deadline = convert(publish.deadline),
         Request::Fetch(fetch) => fetch.wait_until = convert(fetch.wait_until),
+        Request::ShareFetch(fetch) => fetch.wait_until = convert(fetch.wait_until),
         _ => {}
     }
     message

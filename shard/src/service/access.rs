@@ -106,6 +106,9 @@ impl Service {
             Request::Fetch(fetch) => {
                 return self.authorize_reads(fetch.partitions.iter().map(|it| it.partition));
             }
+            Request::ShareFetch(_) | Request::Share(..) => {
+                return Err(Rejection::GroupAuthorizationFailed);
+            }
             Request::Group(request) => return self.authorize_group_request(request),
         };
         self.authorize_topic(access, partition.topic)

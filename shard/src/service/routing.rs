@@ -5,6 +5,7 @@ use std::time::Duration;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
+use corelog_engine::share::ShareAction;
 use corelog_engine::time::Monotonic;
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::collect_yielding;
@@ -224,6 +225,10 @@ fn is_read_only(request: &Request) -> bool {
                 | GroupAction::ListAll
                 | GroupAction::FetchOffsets(_)
         ),
+        Request::ShareFetch(fetch) => fetch.lease.is_none(),
+        Request::Share(_, action) => {
+            matches!(action, ShareAction::Describe | ShareAction::ListPaused(..))
+        }
         Request::Publish(_) | Request::DeleteRecords(..) => false,
     }
 }

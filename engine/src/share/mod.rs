@@ -1,0 +1,27 @@
+//! Per-message delivery for share groups (KIP-932): leases, retries, dead letters and key order.
+//!
+//! A [`Subscription`] of a group to a topic has one replicated *retry log* per source partition. The
+//! leader of that log runs a [`SharePartition`], which records each transition in it.
+//!
+//! Invariants:
+//! 1. Every committed message at or after the group's start is eventually acknowledged,
+//!    dead-lettered, skipped, or expired by retention. The last three are counted.
+//! 2. A receipt settles only the delivery for which it was issued. A repeated settlement changes
+//!    nothing, and a stale one is rejected.
+//! 3. A lease or a settlement is reported only after it is committed to the retry log.
+//! 4. Under an ordered contract, a key or partition has one outstanding message, and its successor
+//!    is delivered only after the acknowledgment is committed. Leases survive a failover.
+//! 5. Retries, dead letters and redrives keep a message's identity, content and history.
+//! 6. A failure produces exactly one dead letter, which is redriven at most once to its own group.
+//! 7. Memory is bounded, and the backlog of one key does not delay other keys.
+//! 8. A settlement is never rejected for a quota. Lag includes parked messages.
+
+mod context;
+mod partition;
+mod request;
+mod subscription;
+
+pub use context::*;
+pub use partition::SharePartition;
+pub use request::*;
+pub use subscription::*;

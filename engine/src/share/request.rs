@@ -1,0 +1,417 @@
+//! Requests to the leader of a retry log, and their responses. Offsets refer to the source partition.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use super::RedriveId;
+use crate::encoding::byte_strings;
+use crate::ids::{Offset, PartitionId};
+use crate::rejection::Rejection;
+use crate::time::Monotonic;
+
+/// Shortest and longest duration of a lease or an extension, in milliseconds.
+pub const LEASE_MS: core::ops::RangeInclusive<u32> = 100..=3_600_000;
+
+/// Longest delay of a publish or a retry, in milliseconds: 30 days.
+pub const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// Longest error text of a failure, in bytes.
+pub const ERROR_BYTES_MAX: usize = 1_024;
+
+/// Identifies the messages that one fetch leased from one retry log. Never reused in that log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
+pub struct LeaseId(pub u64);
+
+/// The random id of a Kafka share session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
+pub struct SessionId(pub u64);
+
+/// Leases messages from retry logs of one core, optionally waiting for them.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ShareFetch {
+    /// The retry logs, in the order in which they are served.
+    #[n(0)]
+    pub logs: Vec<PartitionId>,
+    /// The limits over all logs, or `None` to report available messages without leasing them.
+    #[n(1)]
+    pub lease: Option<LeaseRequest>,
+    /// When the fetch completes without messages. A read in progress may delay it briefly.
+    #[n(2)]
+    pub wait_until: Monotonic,
+}
+
+/// The limits and the holder of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LeaseRequest {
+    /// Maximum number of messages.
+    #[n(0)]
+    pub messages_max: u32,
+    /// Maximum size of the batches. The first message is returned even if it is larger.
+    #[n(1)]
+    pub bytes_max: usize,
+    /// The lease duration.
+    #[n(2)]
+    pub lease_ms: u32,
+    /// The Kafka share session, or `None` if the holder settles with receipts.
+    #[n(3)]
+    pub session: Option<SessionId>,
+}
+
+/// One retry log of a fetch response. Logs without messages or an error are omitted.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ShareFetched {
+    /// The retry log.
+    #[n(0)]
+    pub log: PartitionId,
+    /// The messages, which are empty if the fetch did not request a lease.
+    #[n(1)]
+    pub result: Result<Leased, Rejection>,
+}
+
+/// Leased messages of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Leased {
+    /// The id of the lease.
+    #[n(0)]
+    pub lease: LeaseId,
+    /// Ascending batches without overlap, which may also contain records that were not leased. Parked
+    /// records are re-encoded at their source offsets, with their history as headers.
+    #[cbor(n(1), with = "byte_strings")]
+    pub batches: Vec<Bytes>,
+    /// The leased offsets, ascending and without overlap.
+    #[n(2)]
+    pub ranges: Vec<LeasedRange>,
+    /// Whether this is one message whose previous lease expired. It may have crashed its worker, so the
+    /// client's response must contain no other message.
+    #[n(3)]
+    pub is_isolated: bool,
+    /// The number of messages that were still available afterward. An estimate.
+    #[n(4)]
+    pub available: u32,
+}
+
+/// Consecutive leased messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LeasedRange {
+    /// The first offset.
+    #[n(0)]
+    pub first: Offset,
+    /// The number of offsets.
+    #[n(1)]
+    pub count: u32,
+    /// The delivery attempt, from 1.
+    #[n(2)]
+    pub attempt: u32,
+    /// The time of the first delivery, in milliseconds since the Unix epoch.
+    #[n(3)]
+    pub first_seen_ms: u64,
+}
+
+/// An operation on one retry log.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ShareAction {
+    /// Settles or extends deliveries.
+    #[n(0)]
+    Settle(#[n(0)] Vec<Settlement>),
+    /// Ends the leases of a Kafka share session.
+    #[n(1)]
+    EndSession(#[n(0)] SessionId, #[n(1)] SessionEnd),
+    /// Returns the position, the lag and the progress of redrives.
+    #[n(2)]
+    Describe,
+    /// Lists paused keys by the offset of their failed message: from this offset, at most this many.
+    #[n(3)]
+    ListPaused(#[n(0)] Offset, #[n(1)] u32),
+    /// Gives up the failed message that blocks this key, or the partition if it is `None`.
+    #[n(4)]
+    Skip(#[n(0)] Option<ByteVec>),
+    /// Restarts delivery at an offset, which voids leases, parked messages and pauses.
+    #[n(5)]
+    Reset(#[n(0)] Offset),
+    /// Dead-letters a message for a consumer group.
+    #[n(6)]
+    DeadLetter(#[n(0)] ConsumerFailure),
+}
+
+/// Why a share session ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum SessionEnd {
+    /// The client closed it, so it no longer processes the messages.
+    #[n(0)]
+    Closed,
+    /// The connection was lost. Ordered contracts wait for the leases to expire.
+    #[n(1)]
+    Disconnected,
+}
+
+/// The outcome of consecutive deliveries. It applies to all of them or to none.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Settlement {
+    /// Proves that the caller holds the deliveries.
+    #[n(0)]
+    pub holder: Holder,
+    /// The first offset.
+    #[n(1)]
+    pub first: Offset,
+    /// The number of offsets.
+    #[n(2)]
+    pub count: u32,
+    /// The outcome.
+    #[n(3)]
+    pub outcome: Outcome,
+}
+
+/// The holder of a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Holder {
+    /// The lease in a verified receipt.
+    #[n(0)]
+    Receipt(#[n(0)] LeaseId),
+    /// A Kafka share session.
+    #[n(1)]
+    Session(#[n(0)] SessionId),
+}
+
+/// The outcome of a delivery.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Outcome {
+    /// The message was processed.
+    #[n(0)]
+    Ack,
+    /// Processing failed.
+    #[n(1)]
+    Nack(#[n(0)] Failure),
+    /// The lease now ends after this many milliseconds.
+    #[n(2)]
+    Extend(#[n(0)] u32),
+    /// The message never reached a worker. It is available again, and the attempt does not count.
+    #[n(3)]
+    Return,
+}
+
+/// A failure that a worker reports.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Failure {
+    /// `Transient` or `Permanent`.
+    #[n(0)]
+    pub class: ErrorClass,
+    /// The error text, of at most [`ERROR_BYTES_MAX`] bytes.
+    #[n(1)]
+    pub error: String,
+    /// Replaces the backoff.
+    #[n(2)]
+    pub delay_ms: Option<u64>,
+}
+
+/// The class of a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ErrorClass {
+    /// A retry may succeed.
+    #[n(0)]
+    Transient,
+    /// The message is dead-lettered without a retry.
+    #[n(1)]
+    Permanent,
+    /// The lease ended without a settlement.
+    #[n(2)]
+    LeaseExpired,
+}
+
+/// A message that a member of a consumer group cannot process.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ConsumerFailure {
+    /// The offset of the message.
+    #[n(0)]
+    pub offset: Offset,
+    /// A batch that contains the message.
+    #[cbor(n(1), with = "byte_strings")]
+    pub batch: Bytes,
+    /// The error text.
+    #[n(2)]
+    pub error: String,
+    /// The group's committed offset.
+    #[n(3)]
+    pub committed: Offset,
+}
+
+/// The response to a [`ShareAction`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ShareResponse {
+    /// Response to `Settle`, with one result per settlement, and to `DeadLetter`.
+    #[n(0)]
+    Settled(#[n(0)] Vec<Result<Settled, Rejection>>),
+    /// Response to `EndSession` and `Reset`.
+    #[n(1)]
+    Done,
+    /// Response to `Describe`.
+    #[n(2)]
+    Status(#[n(0)] ShareStatus),
+    /// Response to `ListPaused`.
+    #[n(3)]
+    Paused(#[n(0)] Vec<PausedKey>),
+    /// Response to `Skip`: the offset of the skipped message.
+    #[n(4)]
+    Skipped(#[n(0)] Offset),
+}
+
+/// The effect of a successful settlement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Settled {
+    /// The settlement was applied.
+    #[n(0)]
+    Applied,
+    /// The same holder had already reported this outcome.
+    #[n(1)]
+    Duplicate,
+}
+
+/// The state of one partition of a subscription.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ShareStatus {
+    /// The oldest unfinished message, or `read_offset` if there is none.
+    #[n(0)]
+    pub start_offset: Offset,
+    /// The first offset that has not been read. The lag is `unfinished` plus the records from here.
+    #[n(1)]
+    pub read_offset: Offset,
+    /// The oldest offset that must still be read from the source, which retention must not reach.
+    #[n(2)]
+    pub source_cursor: Offset,
+    /// Unfinished messages below `read_offset`, including parked ones and those behind paused keys.
+    #[n(3)]
+    pub unfinished: u64,
+    /// Their approximate size.
+    #[n(4)]
+    pub unfinished_bytes: u64,
+    /// The timestamp of the oldest of them, in milliseconds since the Unix epoch.
+    #[n(5)]
+    pub oldest_timestamp_ms: Option<u64>,
+    /// Leased messages.
+    #[n(6)]
+    pub leased: u64,
+    /// Messages that wait for a retry.
+    #[n(7)]
+    pub retrying: u64,
+    /// Messages that wait for their delivery time.
+    #[n(8)]
+    pub delayed: u64,
+    /// Keys that wait for a redrive or a skip. A paused partition counts as one.
+    #[n(9)]
+    pub paused_keys: u64,
+    /// Dead letters that are not yet in the dead-letter topic.
+    #[n(10)]
+    pub dead_letters_pending: u64,
+    /// Why the partition delivers no new messages.
+    #[n(11)]
+    pub stall: Option<Stall>,
+    /// Totals since the subscription was created.
+    #[n(12)]
+    pub totals: ShareTotals,
+    /// The progress of the subscription's redrives.
+    #[n(13)]
+    pub redrives: Vec<RedriveProgress>,
+}
+
+/// Why a partition delivers no new messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Stall {
+    /// A message failed under the contract `pause-partition`.
+    #[n(0)]
+    FailedMessage,
+    /// The parked messages, the keys or the memory have reached their limit.
+    #[n(1)]
+    StateLimit,
+    /// Too many messages were dead-lettered in the last minute.
+    #[n(2)]
+    DeadLetterRate,
+    /// The dead-letter topic does not accept messages.
+    #[n(3)]
+    DeadLetterTopic,
+    /// The source partition or the retry log cannot be read.
+    #[n(4)]
+    Unreadable,
+}
+
+/// Message counts that are stored in the retry log, and so survive a failover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ShareTotals {
+    /// Deliveries, including repeated ones.
+    #[n(0)]
+    pub delivered: u64,
+    /// Deliveries after the first attempt.
+    #[n(1)]
+    pub redelivered: u64,
+    /// Acknowledged messages.
+    #[n(2)]
+    pub acked: u64,
+    /// Failures that workers reported.
+    #[n(3)]
+    pub nacked: u64,
+    /// Deliveries whose lease expired.
+    #[n(4)]
+    pub leases_expired: u64,
+    /// Dead-lettered messages.
+    #[n(5)]
+    pub dead_lettered: u64,
+    /// Messages given up by a skip or a reset.
+    #[n(6)]
+    pub skipped: u64,
+    /// Messages that retention deleted before they were finished.
+    #[n(7)]
+    pub expired: u64,
+    /// Dead letters that a redrive made available again.
+    #[n(8)]
+    pub redriven: u64,
+}
+
+/// The progress of a redrive in one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RedriveProgress {
+    /// The redrive.
+    #[n(0)]
+    pub id: RedriveId,
+    /// Dead letters that were made available again.
+    #[n(1)]
+    pub redriven: u64,
+    /// Matching dead letters that were not eligible, for example because of an earlier redrive.
+    #[n(2)]
+    pub ignored: u64,
+    /// Whether the whole scope has been read.
+    #[n(3)]
+    pub is_complete: bool,
+}
+
+/// A key or partition that is blocked by a failed message.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PausedKey {
+    /// The key of the failed message. A long key is truncated.
+    #[n(0)]
+    pub key: Option<ByteVec>,
+    /// The offset of the failed message.
+    #[n(1)]
+    pub offset: Offset,
+    /// When the pause began, in milliseconds since the Unix epoch.
+    #[n(2)]
+    pub since_ms: u64,
+    /// The number of attempts.
+    #[n(3)]
+    pub attempts: u32,
+    /// The class of the last error.
+    #[n(4)]
+    pub error_class: ErrorClass,
+    /// The beginning of the last error text.
+    #[n(5)]
+    pub error: String,
+    /// The number of messages known to wait behind the failed one.
+    #[n(6)]
+    pub waiting: u64,
+    /// The time of the next attempt, or `None` if the message was dead-lettered.
+    #[n(7)]
+    pub retry_at_ms: Option<u64>,
+}
