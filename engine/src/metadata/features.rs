@@ -25,6 +25,9 @@ impl FeatureLevel {
 
     /// Tenants, users, ACLs, quotas and broker pools.
     pub const TENANTS: Self = Self(2);
+
+    /// Share groups, the consumer group protocol of KIP-848, and group settings.
+    pub const DELIVERY: Self = Self(3);
 }
 
 impl Default for FeatureLevel {
@@ -54,7 +57,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::TENANTS,
+        max: FeatureLevel::DELIVERY,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
