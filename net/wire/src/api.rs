@@ -411,12 +411,39 @@ apis! {
     /// Lists the active producers of partitions.
     DescribeProducers = 61, advertised 0 to 0, supported from 0, flexible from 0:
         DescribeProducersRequest => DescribeProducersResponse;
+    /// Maintains the membership and the assignment of a consumer group member.
+    ConsumerGroupHeartbeat = 68, advertised 0 to 1, supported from 0, flexible from 0:
+        ConsumerGroupHeartbeatRequest => ConsumerGroupHeartbeatResponse;
+    /// Describes groups that use the consumer protocol.
+    ConsumerGroupDescribe = 69, advertised 0 to 1, supported from 0, flexible from 0:
+        ConsumerGroupDescribeRequest => ConsumerGroupDescribeResponse;
     /// Lists the resources that have settings.
     ListConfigResources = 74, advertised 0 to 1, supported from 0, flexible from 0:
         ListConfigResourcesRequest => ListConfigResourcesResponse;
     /// Describes topics and partitions, with pagination.
     DescribeTopicPartitions = 75, advertised 0 to 0, supported from 0, flexible from 0:
         DescribeTopicPartitionsRequest => DescribeTopicPartitionsResponse;
+    /// Maintains the membership and the assignment of a share group member.
+    ShareGroupHeartbeat = 76, advertised 1 to 1, supported from 1, flexible from 0:
+        ShareGroupHeartbeatRequest => ShareGroupHeartbeatResponse;
+    /// Describes share groups.
+    ShareGroupDescribe = 77, advertised 1 to 1, supported from 1, flexible from 0:
+        ShareGroupDescribeRequest => ShareGroupDescribeResponse;
+    /// Acquires records for a share group member.
+    ShareFetch = 78, advertised 1 to 2, supported from 1, flexible from 0:
+        ShareFetchRequest => ShareFetchResponse;
+    /// Acknowledges acquired records.
+    ShareAcknowledge = 79, advertised 1 to 2, supported from 1, flexible from 0:
+        ShareAcknowledgeRequest => ShareAcknowledgeResponse;
+    /// Reads the start offsets and the lag of share groups.
+    DescribeShareGroupOffsets = 90, advertised 0 to 1, supported from 0, flexible from 0:
+        DescribeShareGroupOffsetsRequest => DescribeShareGroupOffsetsResponse;
+    /// Sets the start offsets of a share group.
+    AlterShareGroupOffsets = 91, advertised 0 to 0, supported from 0, flexible from 0:
+        AlterShareGroupOffsetsRequest => AlterShareGroupOffsetsResponse;
+    /// Deletes a share group's state for topics.
+    DeleteShareGroupOffsets = 92, advertised 0 to 0, supported from 0, flexible from 0:
+        DeleteShareGroupOffsetsRequest => DeleteShareGroupOffsetsResponse;
 }
 
 impl ApiKey {

@@ -116,6 +116,15 @@ pub(super) async fn handle_request(
             deferred(call, body, tenants::describe_credentials)?
         }
         ApiKey::AlterUserScramCredentials => deferred(call, body, tenants::alter_credentials)?,
+        ApiKey::ConsumerGroupHeartbeat
+        | ApiKey::ConsumerGroupDescribe
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge
+        | ApiKey::DescribeShareGroupOffsets
+        | ApiKey::AlterShareGroupOffsets
+        | ApiKey::DeleteShareGroupOffsets => return Err(Disconnect::UnexpectedApi(api)),
         ApiKey::SaslAuthenticate => immediate(call, body, sasl::out_of_sequence)?,
         ApiKey::SaslHandshake => {
             // The connection handles SaslHandshake and the exchange that follows it.

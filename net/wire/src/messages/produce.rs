@@ -70,9 +70,9 @@ structures! {
 
     /// The address of a partition leader referenced in the response (KIP-951).
     NodeEndpoint {
-        node_id: i32 [10..];
-        host: WireString [10..];
-        port: i32 [10..];
-        rack: Option<WireString> [10..] null [10..];
+        node_id: i32 [0..];
+        host: WireString [0..];
+        port: i32 [0..];
+        rack: Option<WireString> [0..] null [0..];
     }
 }

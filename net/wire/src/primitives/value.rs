@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::error::DecodeError;
 use crate::error_code::ErrorCode;
 use crate::limits::ARRAY_RESERVE_ELEMENTS_MAX;
-use crate::messages::TopicPartitionsCursor;
+use crate::messages::{HeartbeatAssignment, TopicPartitionsCursor};
 use crate::primitives::{Reader, Records, Uuid, WireString, Writer};
 
 /// The version of a message and whether it is flexible (KIP-482): compact lengths and a section of
@@ -177,22 +177,28 @@ impl<T: Value> Value for Option<Vec<T>> {
 }
 
 /// A nullable struct is preceded by a presence byte.
-impl Value for Option<TopicPartitionsCursor> {
-    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
-        if nullable && reader.read_i8()? < 0 {
-            return Ok(None);
-        }
-        TopicPartitionsCursor::read(reader, encoding, false).map(Some)
-    }
+macro_rules! nullable_structures {
+    ($($name:ident),*) => {$(
+        impl Value for Option<$name> {
+            fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+                if nullable && reader.read_i8()? < 0 {
+                    return Ok(None);
+                }
+                $name::read(reader, encoding, false).map(Some)
+            }
 
-    fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool) {
-        if nullable {
-            writer.write_i8(if self.is_some() { 1 } else { -1 });
+            fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool) {
+                if nullable {
+                    writer.write_i8(if self.is_some() { 1 } else { -1 });
+                }
+                match self {
+                    None if nullable => {}
+                    None => $name::default().write(writer, encoding, false),
+                    Some(value) => value.write(writer, encoding, false),
+                }
+            }
         }
-        match self {
-            None if nullable => {}
-            None => TopicPartitionsCursor::default().write(writer, encoding, false),
-            Some(cursor) => cursor.write(writer, encoding, false),
-        }
-    }
+    )*};
 }
+
+nullable_structures!(HeartbeatAssignment, TopicPartitionsCursor);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error_code::ErrorCode;
-use crate::messages::TopicPartitionsCursor;
+use crate::messages::{HeartbeatAssignment, TopicPartitionsCursor};
 use crate::primitives::{Records, Uuid, WireString};
 
 /// How the fields of a sample are filled.
@@ -161,5 +161,6 @@ macro_rules! nullable_samples {
 nullable_samples! {
     [] WireString;
     [] TopicPartitionsCursor;
+    [] HeartbeatAssignment;
     [<T: Sample>] Vec<T>;
 }

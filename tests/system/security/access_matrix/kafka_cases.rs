@@ -253,6 +253,15 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 ListGroupsRequest::default(),
             )
         }
+        ApiKey::ConsumerGroupHeartbeat
+        | ApiKey::ConsumerGroupDescribe
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::ShareGroupDescribe
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge
+        | ApiKey::DescribeShareGroupOffsets
+        | ApiKey::AlterShareGroupOffsets
+        | ApiKey::DeleteShareGroupOffsets => return cases,
         ApiKey::DeleteGroups => send(
             Acls(&[("group", "delete")]),
             2,
