@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::group::{MemberHeartbeat, MemberStatus};
 use crate::ids::{Generation, LogId, Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::{
@@ -98,6 +99,11 @@ pub struct Leave(pub Vec<LeavingMember>);
 #[derive(Clone, Debug)]
 pub struct DescribeGroup;
 
+/// Durably creates a share group, unless it exists. Fails with [`Rejection::WrongGroupType`] if a
+/// group of another type has the id.
+#[derive(Clone, Debug)]
+pub struct ClaimShareGroup;
+
 /// Removes an empty group and its offsets.
 #[derive(Clone, Debug)]
 pub struct DeleteGroup;
@@ -163,6 +169,10 @@ group_operations! {
             Synced { assignment, protocol_type, protocol };
     Heartbeat => (), |it| GroupAction::Heartbeat(it.0),
         GroupResponse::Heartbeat => ();
+    MemberHeartbeat => MemberStatus, |it| GroupAction::MemberHeartbeat(it.into()),
+        GroupResponse::MemberStatus(status) => status;
+    ClaimShareGroup => (), |_| GroupAction::ClaimShareGroup,
+        GroupResponse::Claimed => ();
     Leave => Vec<Result<(), Rejection>>, |it| GroupAction::Leave(it.0),
         GroupResponse::Left(results) => results;
     Commit => PartitionResults, |it| GroupAction::Commit(it),

@@ -247,6 +247,16 @@ rejections! {
     UnknownTopicId, 100, 404, "unknown_topic_id", AfterRefresh, "no topic has that id; refresh metadata";
     /// The topic name and topic id do not match.
     InconsistentTopicId, 103, 409, "inconsistent_topic_id", AfterRefresh, "the topic was deleted and recreated; refresh metadata";
+    /// A heartbeat has an epoch that is not the member's (KIP-848).
+    FencedMemberEpoch, 110, 409, "fenced_member_epoch", Never, "the member epoch is not current; give up all partitions and rejoin with epoch 0";
+    /// A member that has not left holds the group instance id.
+    UnreleasedInstanceId, 111, 409, "unreleased_instance_id", Never, "another member still uses this group instance id; stop it, or wait until its session expires";
+    /// The coordinator has no assignor with this name.
+    UnsupportedAssignor, 112, 400, "unsupported_assignor", Never, "group.remote.assignor must be uniform or range";
+    /// An offset commit or fetch has an epoch that is not the member's (KIP-848).
+    StaleMemberEpoch, 113, 409, "stale_member_epoch", Never, "the member epoch is not current; retry with the epoch of the next heartbeat response";
+    /// A subscription pattern is malformed or too large.
+    InvalidRegularExpression, 128, 400, "invalid_regular_expression", Never, "the subscription pattern must be an RE2 expression of at most 4096 bytes, without Unicode classes or large repetition counts";
     /// The disk is full.
     StorageFull, 56, 507, "storage_full", Later, "the broker's disk is full; publishes are rejected until space is freed";
     /// The disk is nearly full, and the tenant exceeds a quota. Kafka producers retry NOT_ENOUGH_REPLICAS.

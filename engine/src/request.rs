@@ -12,6 +12,7 @@ use minicbor::{Decode, Encode};
 
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
+use crate::group::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus};
 use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, TenantId};
 use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
@@ -382,7 +383,7 @@ impl GroupRequest {
     }
 }
 
-/// A group operation. Membership uses Kafka's classic protocol (join, sync, heartbeat, leave).
+/// A group operation.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum GroupAction {
     /// Join or rejoin the group. Waits for the other members.
@@ -423,6 +424,12 @@ pub enum GroupAction {
     /// List the groups of all tenants in this coordinator partition. Never forwarded.
     #[n(11)]
     ListAll,
+    /// Join, stay in or leave a consumer group (KIP-848) or a share group (KIP-932).
+    #[n(12)]
+    MemberHeartbeat(#[n(0)] alloc::boxed::Box<MemberHeartbeat>),
+    /// Create a share group, unless it exists.
+    #[n(13)]
+    ClaimShareGroup,
 }
 
 /// A JoinGroup request.
@@ -593,6 +600,12 @@ pub enum GroupResponse {
     /// Response to [`GroupAction::ListAll`].
     #[n(11)]
     ListedAll(#[n(0)] Vec<(TenantId, String)>),
+    /// Response to [`GroupAction::MemberHeartbeat`].
+    #[n(12)]
+    MemberStatus(#[n(0)] MemberStatus),
+    /// Response to [`GroupAction::ClaimShareGroup`].
+    #[n(13)]
+    Claimed,
 }
 
 /// A successful JoinGroup response.
@@ -674,6 +687,12 @@ pub enum GroupState {
     /// No such group.
     #[n(4)]
     Dead,
+    /// The coordinator has yet to compute the target assignment for the group epoch (KIP-848).
+    #[n(5)]
+    Assigning,
+    /// Members are moving to the target assignment (KIP-848).
+    #[n(6)]
+    Reconciling,
 }
 
 impl GroupState {
@@ -685,6 +704,8 @@ impl GroupState {
             Self::CompletingRebalance => "CompletingRebalance",
             Self::Stable => "Stable",
             Self::Dead => "Dead",
+            Self::Assigning => "Assigning",
+            Self::Reconciling => "Reconciling",
         }
     }
 }
@@ -695,18 +716,24 @@ pub struct GroupDescription {
     /// The group state.
     #[n(0)]
     pub state: GroupState,
-    /// The current generation.
+    /// The current generation, or the group epoch.
     #[n(1)]
     pub generation: Generation,
     /// The protocol type; empty if there is none.
     #[n(2)]
     pub protocol_type: String,
-    /// The chosen protocol; empty if there is none.
+    /// The chosen protocol or assignor; empty if there is none.
     #[n(3)]
     pub protocol: String,
     /// The members.
     #[n(4)]
     pub members: Vec<MemberDescription>,
+    /// The group type.
+    #[cbor(n(5), skip_if = "GroupType::is_classic")]
+    pub group_type: GroupType,
+    /// The group epoch of the target assignment. `None` for a classic group.
+    #[n(6)]
+    pub assignment_epoch: Option<Generation>,
 }
 
 /// A member, as described to administrators.
@@ -730,6 +757,9 @@ pub struct MemberDescription {
     /// The member's current assignment.
     #[cbor(n(5), with = "byte_strings")]
     pub assignment: Bytes,
+    /// `None` in a classic group.
+    #[n(6)]
+    pub details: Option<MemberDetails>,
 }
 
 /// A group in a listing.
@@ -744,6 +774,9 @@ pub struct GroupListing {
     /// The group state.
     #[n(2)]
     pub state: GroupState,
+    /// The group type.
+    #[cbor(n(3), skip_if = "GroupType::is_classic")]
+    pub group_type: GroupType,
 }
 
 /// Enforces the size limit of a fetch response that is assembled from several cores (KIP-74).

@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::GroupType;
 use super::state::Group;
 use crate::ids::Generation;
 use crate::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
@@ -15,6 +16,8 @@ pub(super) fn dead_group() -> GroupDescription {
         protocol_type: String::new(),
         protocol: String::new(),
         members: Vec::new(),
+        group_type: GroupType::Classic,
+        assignment_epoch: None,
     }
 }
 
@@ -25,6 +28,7 @@ impl Group {
             group: String::from(&*self.id.name),
             protocol_type: self.protocol_type.clone(),
             state: self.state(),
+            group_type: GroupType::Classic,
         }
     }
 
@@ -37,6 +41,7 @@ impl Group {
             client_host: member.client_host.clone(),
             metadata: member.metadata(&self.protocol),
             assignment: member.assignment.clone(),
+            details: None,
         });
         GroupDescription {
             state: self.state(),
@@ -44,6 +49,8 @@ impl Group {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             members: members.collect(),
+            group_type: GroupType::Classic,
+            assignment_epoch: None,
         }
     }
 }

@@ -30,6 +30,7 @@ mod load;
 mod offsets;
 mod completion;
 mod pending;
+mod protocol;
 mod rebalance;
 mod record;
 mod replay;
@@ -47,6 +48,7 @@ use bytes::Bytes;
 
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
 pub use load::GroupLoad;
+pub use protocol::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::Settings;
 
@@ -427,6 +429,8 @@ impl Coordinator {
             GroupAction::Join(_) | GroupAction::Sync(_) | GroupAction::Heartbeat(_) => {
                 Err(Rejection::UnknownMember)
             }
+            GroupAction::ClaimShareGroup => Ok(GroupResponse::Claimed),
+            GroupAction::MemberHeartbeat(_) => Err(Rejection::UnsupportedVersion),
             GroupAction::Commit(_) => Err(Rejection::IllegalGeneration(None)),
             GroupAction::Leave(leaving) => {
                 Ok(GroupResponse::Left(vec![
@@ -471,6 +475,9 @@ impl Coordinator {
                 ctx.reply(id, Ok(GroupResponse::Described(group.describe())));
             }
             GroupAction::List | GroupAction::ListAll => unreachable!("a listing has no group"),
+            GroupAction::ClaimShareGroup | GroupAction::MemberHeartbeat(_) => {
+                ctx.reject(id, Rejection::WrongGroupType)
+            }
             GroupAction::Delete => group.delete(Some(id), ctx),
             GroupAction::DeleteOffsets(partitions) => {
                 group.delete_offsets(id, None, partitions, ctx);

@@ -20,8 +20,6 @@ const BATCHED_LEAVE_MIN_VERSION: i16 = 3;
 /// First JoinGroup version that can instruct a rejoining static leader to skip assignment
 /// (KIP-814).
 const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
-/// Kafka's name for the only supported group type.
-const CLASSIC: &str = "classic";
 
 /// Connection details of a joining client.
 #[derive(Clone, Debug)]
@@ -315,7 +313,8 @@ pub fn matches_filters(request: &ListGroupsRequest, group: &GroupListing) -> boo
                 .iter()
                 .any(|requested| requested.eq_ignore_ascii_case(name))
     };
-    matches(&request.states_filter, group.state.name()) && matches(&request.types_filter, CLASSIC)
+    matches(&request.states_filter, group.state.name())
+        && matches(&request.types_filter, group.group_type.name())
 }
 
 /// Builds the ListGroups entry for a group.
@@ -324,6 +323,6 @@ pub fn listed_group(group: GroupListing) -> ListedGroup {
         group_id: wire_string(group.group),
         protocol_type: wire_string(group.protocol_type),
         group_state: WireString::from_static(group.state.name()),
-        group_type: WireString::from_static(CLASSIC),
+        group_type: WireString::from_static(group.group_type.name()),
     }
 }

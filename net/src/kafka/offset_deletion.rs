@@ -68,7 +68,10 @@ impl OffsetDeletePlan {
             GroupState::Dead => return Err(Rejection::GroupIdNotFound),
             GroupState::PreparingRebalance => return Err(Rejection::RebalanceInProgress),
             GroupState::Empty => None,
-            GroupState::CompletingRebalance | GroupState::Stable => {
+            GroupState::CompletingRebalance
+            | GroupState::Stable
+            | GroupState::Assigning
+            | GroupState::Reconciling => {
                 let subscribed = subscribed_topics(group, catalog)?;
                 let entries = self.topics.iter_mut().flat_map(|(_, entries)| entries);
                 for (_, resolved) in entries {

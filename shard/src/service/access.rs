@@ -128,7 +128,14 @@ impl Service {
             GroupAction::Join(_)
             | GroupAction::Sync(_)
             | GroupAction::Heartbeat(_)
+            | GroupAction::ClaimShareGroup
             | GroupAction::Leave(_) => group(GroupAccess::Read),
+            GroupAction::MemberHeartbeat(heartbeat) => {
+                group(GroupAccess::Read)?;
+                let mut topics = heartbeat.topics.iter().flatten();
+                topics
+                    .try_for_each(|name| self.authorize(Action::Topic(TopicAccess::Describe, name)))
+            }
             GroupAction::Commit(commit) => {
                 group(GroupAccess::Read)?;
                 self.authorize_reads(commit.offsets.iter().map(|it| it.partition))

@@ -196,6 +196,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
 
 fn describe(lags: &[PartitionLag]) -> Value {
     let member = |assignment: Bytes| MemberDescription {
+        details: None,
         member_id: "m".into(),
         instance_id: None,
         client_id: "curl".into(),
@@ -204,6 +205,8 @@ fn describe(lags: &[PartitionLag]) -> Value {
         assignment,
     };
     let description = GroupDescription {
+        group_type: Default::default(),
+        assignment_epoch: None,
         state: GroupState::Stable,
         generation: Generation(4),
         protocol_type: "consumer".into(),
@@ -282,6 +285,7 @@ fn unavailable_partition_reports_its_error() {
 #[test]
 fn listing_returns_next_page_token() {
     let listing = GroupListing {
+        group_type: Default::default(),
         group: "billing".into(),
         protocol_type: "consumer".into(),
         state: GroupState::Empty,

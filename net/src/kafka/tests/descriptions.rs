@@ -165,6 +165,7 @@ fn offset_delete_rejects_subscribed_topics() {
         topics: topics.to_vec(),
     };
     let member = |metadata| MemberDescription {
+        details: None,
         member_id: "m".into(),
         instance_id: None,
         client_id: String::new(),
@@ -173,6 +174,8 @@ fn offset_delete_rejects_subscribed_topics() {
         assignment: Bytes::new(),
     };
     let group = |state, members: &[Bytes]| GroupDescription {
+        group_type: Default::default(),
+        assignment_epoch: None,
         state,
         generation: Generation(4),
         protocol_type: "consumer".into(),
