@@ -12,6 +12,7 @@ mod calibration;
 mod cli;
 mod container;
 mod crashes;
+mod delivery;
 mod directories;
 mod end_to_end;
 mod error_values;

@@ -17,11 +17,15 @@
 //! 8. A settlement is never rejected for a quota. Lag includes parked messages.
 
 mod context;
+mod operation;
 mod partition;
+mod receipt;
 mod request;
 mod subscription;
 
 pub use context::*;
+pub use operation::*;
 pub use partition::SharePartition;
+pub use receipt::{RECEIPT_BYTES, Receipt};
 pub use request::*;
 pub use subscription::*;

@@ -1,0 +1,110 @@
+//! Typed operations on a retry log, each paired with its response type.
+
+use alloc::vec::Vec;
+
+use minicbor::bytes::ByteVec;
+
+use super::{
+    ConsumerFailure, Holder, Outcome, PausedKey, SessionEnd, SessionId, Settled, Settlement,
+    ShareAction, ShareResponse, ShareStatus,
+};
+use crate::ids::Offset;
+use crate::rejection::Rejection;
+use crate::request::PartitionDescription;
+
+/// A request to the leader of a retry log.
+pub trait ShareOperation {
+    /// The result of a successful request.
+    type Response;
+
+    /// The request envelope.
+    fn into_action(self) -> ShareAction;
+
+    /// Unwraps the response, or returns `None` if it belongs to another kind of request.
+    fn response(response: ShareResponse) -> Option<Self::Response>;
+}
+
+/// See [`ShareAction::Settle`].
+#[derive(Debug)]
+pub struct Settle(pub Vec<Settlement>);
+
+/// See [`ShareAction::EndSession`].
+#[derive(Debug)]
+pub struct EndSession(pub SessionId, pub SessionEnd);
+
+/// See [`ShareAction::Describe`].
+#[derive(Debug)]
+pub struct DescribeShare;
+
+/// See [`ShareAction::ListPaused`].
+#[derive(Debug)]
+pub struct ListPaused(pub Offset, pub u32);
+
+/// See [`ShareAction::Skip`].
+#[derive(Debug)]
+pub struct Skip(pub Option<ByteVec>);
+
+/// See [`ShareAction::Reset`].
+#[derive(Debug)]
+pub struct ResetShare(pub Offset);
+
+macro_rules! share_operations {
+    ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
+        impl ShareOperation for $name {
+            type Response = $response;
+
+            fn into_action(self) -> ShareAction {
+                let $it = self;
+                $action
+            }
+
+            fn response(response: ShareResponse) -> Option<$response> {
+                match response {
+                    $arm => Some($value),
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+share_operations! {
+    Settle => Vec<Result<Settled, Rejection>>, |it| ShareAction::Settle(it.0),
+        ShareResponse::Settled(results) => results;
+    EndSession => (), |it| ShareAction::EndSession(it.0, it.1),
+        ShareResponse::Done => ();
+    DescribeShare => ShareStatus, |_| ShareAction::Describe,
+        ShareResponse::Status(status) => status;
+    ListPaused => Vec<PausedKey>, |it| ShareAction::ListPaused(it.0, it.1),
+        ShareResponse::Paused(keys) => keys;
+    Skip => Offset, |it| ShareAction::Skip(it.0),
+        ShareResponse::Skipped(offset) => offset;
+    ResetShare => (), |it| ShareAction::Reset(it.0),
+        ShareResponse::Done => ();
+    ConsumerFailure => Result<Settled, Rejection>, |it| ShareAction::DeadLetter(it),
+        ShareResponse::Settled(results) => *results.first()?;
+}
+
+impl ShareAction {
+    /// Whether the action can be resent after an unknown outcome. A second skip could give up the key's
+    /// next message, and a second release by a session could apply to the message's next delivery.
+    pub fn is_idempotent(&self) -> bool {
+        match self {
+            Self::Skip(_) => false,
+            Self::Settle(settlements) => settlements.iter().all(|it| {
+                matches!(it.holder, Holder::Receipt(_))
+                    || matches!(it.outcome, Outcome::Ack | Outcome::Extend(_))
+            }),
+            _ => true,
+        }
+    }
+}
+
+impl ShareStatus {
+    /// The number of unfinished messages, including parked ones, given the state of the source partition.
+    pub fn lag(&self, source: &PartitionDescription) -> u64 {
+        let next = self.read_offset.max(source.log_start_offset);
+        self.unfinished
+            .saturating_add(source.high_watermark.get().saturating_sub(next.get()))
+    }
+}
