@@ -120,6 +120,8 @@ pub struct BatchBuilder {
     /// Space for the header, followed by the records.
     buffer: Vec<u8>,
     record_count: i32,
+    last_offset_delta: i32,
+    next_offset_delta: i32,
     base_timestamp_ms: i64,
     max_timestamp_ms: i64,
 }
@@ -192,6 +194,8 @@ impl BatchBuilder {
             options,
             buffer,
             record_count: 0,
+            last_offset_delta: -1,
+            next_offset_delta: 0,
             base_timestamp_ms: NO_TIMESTAMP,
             max_timestamp_ms: NO_TIMESTAMP,
         }
@@ -228,6 +232,16 @@ impl BatchBuilder {
         let delta = self.timestamp_delta(timestamp_ms).unwrap_or(i64::MAX);
         let (fields, _) = self.field_bytes(delta, key, value, headers.iter().copied());
         self.bytes() + record_bytes(fields)
+    }
+
+    /// Sets the offset delta of the next record, which leaves a gap as in a compacted batch. Producers
+    /// cannot send such a batch. Returns `false` if the delta would decrease or exceed 2^30.
+    pub fn skip_to(&mut self, offset_delta: u64) -> bool {
+        let is_valid = (self.next_offset_delta as u64..=1 << 30).contains(&offset_delta);
+        if is_valid {
+            self.next_offset_delta = offset_delta as i32;
+        }
+        is_valid
     }
 
     /// Appends a record and returns its offset delta.
@@ -270,7 +284,7 @@ impl BatchBuilder {
                 batch_bytes_max: self.options.batch_bytes_max,
             });
         }
-        let offset_delta = self.record_count;
+        let offset_delta = self.next_offset_delta;
         let buffer = &mut self.buffer;
         buffer.reserve(bytes_with - buffer.len());
         put_varlong(buffer, field_bytes as i64);
@@ -294,6 +308,8 @@ impl BatchBuilder {
         }
         self.max_timestamp_ms = self.max_timestamp_ms.max(timestamp_ms);
         self.record_count += 1;
+        self.last_offset_delta = offset_delta;
+        self.next_offset_delta += 1;
         Ok(offset_delta)
     }
 
@@ -348,7 +364,7 @@ impl BatchBuilder {
             attributes: Attributes::with_codec(codec)
                 .with_transactional(self.options.transactional)
                 .with_control(self.options.control),
-            last_offset_delta: self.record_count - 1,
+            last_offset_delta: self.last_offset_delta,
             base_timestamp_ms: self.base_timestamp_ms,
             max_timestamp_ms: self.max_timestamp_ms,
             producer_id: self.options.producer_id,
@@ -385,7 +401,7 @@ impl BatchBuilder {
         }
         let bytes = 1
             + varlong_bytes(timestamp_delta)
-            + varlong_bytes(i64::from(self.record_count))
+            + varlong_bytes(i64::from(self.next_offset_delta))
             + nullable_bytes(key)
             + nullable_bytes(value)
             + length_bytes(header_count)

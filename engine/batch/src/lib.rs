@@ -36,6 +36,7 @@ mod checksum;
 mod codecs;
 mod error;
 mod header;
+pub mod headers;
 mod decompression;
 mod partitioner;
 mod records;

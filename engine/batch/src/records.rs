@@ -125,13 +125,39 @@ impl<'a> Iterator for HeaderRefs<'a> {
 impl ExactSizeIterator for HeaderRefs<'_> {}
 
 /// The validated headers of a record, sharing the body's memory.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordHeaders {
     bytes: Bytes,
     count: usize,
 }
 
 impl RecordHeaders {
+    /// Validates the output of [`Self::encoded`]. Returns `None` if it is malformed.
+    pub fn from_encoded(bytes: Bytes) -> Option<Self> {
+        let (mut reader, mut count) = (Reader::new(&bytes), 0);
+        while reader.remaining() > 0 {
+            read_header(&mut reader).ok()?;
+            count += 1;
+        }
+        Some(Self { bytes, count })
+    }
+
+    /// The headers as they are encoded in a record, without their count.
+    pub fn encoded(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The first `count` headers.
+    #[must_use]
+    pub fn prefix(&self, count: usize) -> Self {
+        let mut rest = self.refs();
+        let count = rest.by_ref().take(count).count();
+        let bytes = self
+            .bytes
+            .slice(..self.bytes.len() - rest.reader.remaining());
+        Self { bytes, count }
+    }
+
     /// Number of headers.
     pub fn len(&self) -> usize {
         self.count

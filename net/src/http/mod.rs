@@ -75,4 +75,4 @@ pub use router::route;
 pub const RESERVED_HEADER_PREFIX: &str = "corelog.";
 
 /// The record header that carries a message's id.
-pub const MESSAGE_ID_HEADER: &str = "corelog.message-id";
+pub const MESSAGE_ID_HEADER: &str = corelog_batch::headers::MESSAGE_ID;

@@ -7,7 +7,7 @@
 use std::fmt;
 
 /// The record header that holds the message id in all corelog APIs.
-pub const MESSAGE_ID_HEADER: &str = "corelog.message-id";
+pub const MESSAGE_ID_HEADER: &str = corelog_batch::headers::MESSAGE_ID;
 
 /// Maximum length of a message id, in bytes.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;
