@@ -23,7 +23,7 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
-use crate::producer::BatchStart;
+use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
 use crate::time::Wall;
 
@@ -377,6 +377,9 @@ impl BatchValidator {
         let header = corelog_batch::verify_producer_batch(&batch, &limits)?;
         if header.attributes.is_transactional() {
             return Err(Rejection::TransactionalIdAuthorizationFailed.into());
+        }
+        if batch_producer(&header).is_some_and(|it| it.id.is_outbox()) {
+            return Err(Rejection::UnknownProducer.into());
         }
         self.batches.push(VerifiedBatch {
             header,

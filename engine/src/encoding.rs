@@ -133,6 +133,7 @@ pub(crate) mod byte_strings {
     use alloc::vec::Vec;
 
     use bytes::Bytes;
+    use corelog_batch::RecordHeaders;
     use minicbor::bytes::ByteSlice;
     use minicbor::encode::{Error as EncodeError, Write};
     use minicbor::{Decoder, Encoder};
@@ -151,6 +152,30 @@ pub(crate) mod byte_strings {
 
         fn read(decoder: &mut Decoder<'_>) -> Result<Self, Error> {
             decoder.bytes().map(Self::copy_from_slice)
+        }
+    }
+
+    impl Field for Option<Bytes> {
+        fn write<W: Write>(&self, encoder: &mut Encoder<W>) -> Result<(), EncodeError<W::Error>> {
+            encoder
+                .encode(self.as_deref().map(<&ByteSlice>::from))?
+                .ok()
+        }
+
+        fn read(decoder: &mut Decoder<'_>) -> Result<Self, Error> {
+            let bytes: Option<&ByteSlice> = decoder.decode()?;
+            Ok(bytes.map(|bytes| Bytes::copy_from_slice(bytes)))
+        }
+    }
+
+    impl Field for RecordHeaders {
+        fn write<W: Write>(&self, encoder: &mut Encoder<W>) -> Result<(), EncodeError<W::Error>> {
+            encoder.bytes(self.encoded())?.ok()
+        }
+
+        fn read(decoder: &mut Decoder<'_>) -> Result<Self, Error> {
+            Self::from_encoded(Bytes::read(decoder)?)
+                .ok_or_else(|| Error::message("malformed record headers"))
         }
     }
 

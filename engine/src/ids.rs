@@ -209,6 +209,21 @@ impl LeaderEpoch {
     }
 }
 
+impl ProducerId {
+    /// The ids of dead-letter outboxes. They are never allocated to clients, which cannot use them.
+    pub const OUTBOXES: core::ops::Range<Self> = Self(0x7d << 56)..Self(0x7e << 56);
+
+    /// Maps a hash to an id in [`Self::OUTBOXES`].
+    pub const fn of_outbox(hash: u64) -> Self {
+        Self(Self::OUTBOXES.start.0 | (hash >> 8))
+    }
+
+    /// Whether the id is in [`Self::OUTBOXES`].
+    pub fn is_outbox(self) -> bool {
+        Self::OUTBOXES.contains(&self)
+    }
+}
+
 impl ProducerEpoch {
     /// The highest producer epoch. A producer that exhausts it is assigned a new id.
     pub const MAX: Self = Self(i16::MAX as u16);

@@ -102,7 +102,7 @@ impl ProducerAdmission {
         let image = &cx.env.image;
         let topic = image.topic(replica.partition().topic);
         if let Some(tenant) = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant)) {
-            if !image.owns_producer_id(tenant.id, producer) {
+            if !producer.is_outbox() && !image.owns_producer_id(tenant.id, producer) {
                 return Err(Rejection::UnknownProducer);
             }
             if has_several_tenants(image)

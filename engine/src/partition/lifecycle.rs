@@ -151,10 +151,13 @@ impl Replica {
             (_, time) => log.apply_retention_below(end, until(time.unwrap_or_default()), disk),
         }
         let (end, log_time_ms) = (self.store.log.end(), self.store.log.last_append_ms());
+        let start = self.store.log.start();
         let producers = self.store.producers_mut();
         let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
         producers.tick(end, cx.now, settings.producers.horizon_ms);
-        cx.counters.producers_evicted += producers.expire(expired_before_ms.min(idle_before_ms));
+        let before_ms = expired_before_ms.min(idle_before_ms);
+        cx.counters.producers_evicted +=
+            producers.expire(before_ms) + producers.expire_outboxes(before_ms, start);
         self.store.checkpoint_if_due(cx);
         self.reporter.propose_log_initialized(&self.store, cx);
     }

@@ -1,6 +1,7 @@
 //! Orders the producers of a table by their last append, and evicts the idle ones.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use super::{BatchMetadata, ProducerState, ProducerTable};
 use crate::ids::{Offset, ProducerId};
@@ -13,7 +14,7 @@ const SNAPSHOT_ADDED_MIN: usize = 64;
 /// The eviction order of a table. It is derived state and not part of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recency {
-    /// Append time and end offset of each producer's last batch.
+    /// Append time and end offset of each producer's last batch. Excludes dead-letter outboxes.
     order: BTreeSet<(u64, Offset, ProducerId)>,
     /// Batches below this offset have been in the log for a whole horizon of monotonic time.
     idle_below: Offset,
@@ -23,7 +24,9 @@ pub(super) struct Recency {
 
 impl Recency {
     pub(super) fn insert(&mut self, id: ProducerId, state: &ProducerState) {
-        self.order.insert(key(id, state));
+        if !id.is_outbox() {
+            self.order.insert(key(id, state));
+        }
     }
 
     pub(super) fn remove(&mut self, id: ProducerId, state: &ProducerState) {
@@ -39,7 +42,10 @@ fn key(id: ProducerId, state: &ProducerState) -> (u64, Offset, ProducerId) {
 impl ProducerTable {
     /// Append time of the least recently active producer, or 0 if [`ProducerTable::tick`] found it idle.
     pub fn oldest_ms(&self) -> Option<u64> {
-        let &(appended_ms, end, _) = self.recency.order.first()?;
+        let Some(&(appended_ms, end, _)) = self.recency.order.first() else {
+            // Outboxes are never idle, but they count toward the budget.
+            return (!self.is_empty()).then_some(u64::MAX);
+        };
         let idle_below = self.recency.idle_below;
         let is_idle = idle_below > Offset::ZERO && end <= idle_below;
         Some(if is_idle { 0 } else { appended_ms })
@@ -74,6 +80,21 @@ impl ProducerTable {
         expired
     }
 
+    /// Like [`ProducerTable::expire`], for the dead-letter outboxes whose batches are all below `log_start`.
+    pub fn expire_outboxes(&mut self, before_ms: u64, log_start: Offset) -> u64 {
+        let keys = self
+            .producers
+            .range(ProducerId::OUTBOXES)
+            .map(|(id, state)| key(*id, state));
+        let expired: Vec<_> = keys
+            .filter(|&(ms, end, _)| ms < before_ms && end <= log_start)
+            .collect();
+        for (.., id) in &expired {
+            self.producers.remove(id);
+        }
+        expired.len() as u64
+    }
+
     /// An upper bound of the append time of all batches below `end`, if the table has one.
     pub fn append_time_bound_ms(&self, end: Offset) -> Option<u64> {
         let newest_first = self.recency.order.iter().rev();
@@ -98,6 +119,16 @@ impl ProducerTable {
         for _ in PRODUCERS_PER_PARTITION_MAX..self.len() {
             self.evict_oldest();
         }
+        // Only outboxes remain, and the leader has expired the oldest.
+        while self.len() > PRODUCERS_PER_PARTITION_MAX
+            && let Some((.., id)) = self
+                .producers
+                .iter()
+                .map(|(id, state)| key(*id, state))
+                .min()
+        {
+            self.producers.remove(&id);
+        }
     }
 
     /// Lowers the append times that recovery overestimated to that of a later batch, so that the eviction order
@@ -117,13 +148,14 @@ impl ProducerTable {
     pub(super) fn reindex(&mut self) {
         let keys = self.producers.iter().map(|(id, state)| key(*id, state));
         self.recency = Recency {
-            order: keys.collect(),
+            order: keys.filter(|key| !key.2.is_outbox()).collect(),
             ..Recency::default()
         };
     }
 
     fn evict_oldest(&mut self) {
-        assert_eq!(self.recency.order.len(), self.producers.len());
+        let outboxes = self.producers.range(ProducerId::OUTBOXES).count();
+        assert_eq!(self.recency.order.len() + outboxes, self.producers.len());
         if let Some((.., id)) = self.recency.order.pop_first() {
             self.producers.remove(&id);
         }

@@ -14,6 +14,8 @@
 //! 5. A batch in the log is always accepted during replay. If it conflicts with earlier batches,
 //!    the leader that appended it had already evicted their state.
 //! 6. A sequence that this partition has never seen is a gap, not a duplicate.
+//! 7. A dead-letter outbox may resend its last batch after any delay, so its state is kept at least
+//!    as long as that batch.
 
 mod budget;
 mod eviction;

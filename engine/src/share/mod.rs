@@ -17,6 +17,8 @@
 //! 8. A settlement is never rejected for a quota. Lag includes parked messages.
 
 mod context;
+mod dead_letters;
+mod message;
 mod operation;
 mod partition;
 mod receipt;
@@ -24,6 +26,10 @@ mod request;
 mod subscription;
 
 pub use context::*;
+pub use dead_letters::*;
+pub use message::{
+    DeliveryEncoder, FAILURES_MAX, FailedAttempt, History, Message, has_delivery_headers,
+};
 pub use operation::*;
 pub use partition::SharePartition;
 pub use receipt::{RECEIPT_BYTES, Receipt};

@@ -1,5 +1,6 @@
 //! Requests to the leader of a retry log, and their responses. Offsets refer to the source partition.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -9,7 +10,7 @@ use minicbor::{Decode, Encode};
 
 use super::RedriveId;
 use crate::encoding::byte_strings;
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -137,6 +138,9 @@ pub enum ShareAction {
     /// Dead-letters a message for a consumer group.
     #[n(6)]
     DeadLetter(#[n(0)] ConsumerFailure),
+    /// Selects the failure sequences whose dead letters were redriven.
+    #[n(7)]
+    FindRedriven(#[n(0)] Vec<u64>),
 }
 
 /// Why a share session ended.
@@ -258,6 +262,9 @@ pub enum ShareResponse {
     /// Response to `Skip`: the offset of the skipped message.
     #[n(4)]
     Skipped(#[n(0)] Offset),
+    /// Response to `FindRedriven`.
+    #[n(5)]
+    Redriven(#[n(0)] Vec<u64>),
 }
 
 /// The effect of a successful settlement.
@@ -385,6 +392,14 @@ pub struct RedriveProgress {
     /// Whether the whole scope has been read.
     #[n(3)]
     pub is_complete: bool,
+    /// Matching dead letters that were left for a later redrive, because the record of redriven
+    /// failures was full.
+    #[n(4)]
+    pub deferred: u64,
+    /// For each partition of the dead-letter topic, the records of the scope that were deleted before
+    /// they were read.
+    #[n(5)]
+    pub expired: BTreeMap<PartitionIndex, u64>,
 }
 
 /// A key or partition that is blocked by a failed message.

@@ -1,0 +1,10 @@
+//! Dead letters: their record format, the outbox that publishes them, and redrives that read them.
+
+mod outbox;
+mod record;
+mod redrives;
+mod sequence_set;
+
+pub use outbox::{OUTBOX_BATCH_BYTES, Outbox, OutboxEntry, OutboxState};
+pub use record::DeadLetter;
+pub use redrives::{RedriveEntry, Redrives, RedrivesState};

@@ -1,0 +1,350 @@
+//! Publishes the dead letters of one retry log exactly once.
+//!
+//! The share partition keeps a durable queue of dead letters. For each batch from its head, the outbox
+//! logs an intent, publishes as an idempotent producer (KIP-98), and logs the completion. After a
+//! failover, the new leader publishes the same intent again and the dead-letter partition deduplicates it.
+//!
+//! Invariants:
+//! 1. An intent fixes the partition, the producer id, the sequence and the number of records. It is
+//!    committed before it is published, so a stale leader can send only duplicates.
+//! 2. An intent is replaced only if its batch is not stored: the topic was deleted, or the partition
+//!    rejected the sequence. Any other error is retried indefinitely.
+//! 3. Source partition `p` writes to partition `p` if it exists, and otherwise to partition 0. A redrive
+//!    therefore reads at most two partitions, even after partitions were added.
+
+use core::ops::RangeInclusive;
+
+use bytes::Bytes;
+use corelog_batch::{BatchBuilder, BatchOptions, Codec};
+use minicbor::{Decode, Encode};
+use siphasher::sip::SipHasher24;
+
+use super::record::Encoder;
+use crate::batch_validation::VerifiedBatches;
+use crate::encoding::encode;
+use crate::ids::{PartitionId, PartitionIndex, ProducerId, Sequence};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
+use crate::metadata::Topic;
+use crate::rejection::Rejection;
+use crate::request::{Publish, Request, RequestResult, Response};
+use crate::share::{CallToken, Message, ShareContext, ShareEffect};
+use crate::time::Monotonic;
+
+/// Maximum size of a batch with several dead letters, in bytes.
+pub const OUTBOX_BATCH_BYTES: usize = 512 << 10;
+
+const BATCH_MESSAGES_MAX: usize = 512;
+const PUBLISH_TIMEOUT_MS: u64 = 5_000;
+
+/// The backoff after the first failure. It doubles up to `BACKOFF_DOUBLINGS` times.
+const BACKOFF_MS: u64 = 25;
+const BACKOFF_DOUBLINGS: u32 = 6;
+
+/// The durable state of an outbox.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct OutboxState {
+    /// The failure sequence of the dead letter at the head of the queue.
+    #[n(0)]
+    next_failure: u64,
+    /// The partition to which the current producer writes, if there is such a producer.
+    #[n(1)]
+    target: Option<PartitionId>,
+    /// Numbers the producers of this outbox, and determines the producer id.
+    #[n(2)]
+    generation: u64,
+    /// The producer sequence of the dead letter at the head of the queue.
+    #[n(3)]
+    sequence: Sequence,
+    /// The number of dead letters in the open intent, or zero.
+    #[n(4)]
+    intended: u32,
+}
+
+/// A logged transition of an outbox: an intent or its end.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OutboxEntry {
+    #[n(0)]
+    state: OutboxState,
+    #[n(1)]
+    completed: u32,
+}
+
+impl OutboxEntry {
+    /// The number of dead letters that leave the head of the queue.
+    pub fn completed(&self) -> u32 {
+        self.completed
+    }
+}
+
+#[derive(Debug)]
+enum Phase {
+    Idle,
+    /// The batch waits for its intent to be appended.
+    Encoded(PartitionId, Bytes),
+    /// A batch of this size is in flight.
+    Publishing(usize),
+    Backoff(Monotonic),
+}
+
+/// The dead-letter producer of one retry log. The caller logs the returned entries, which are already
+/// applied.
+#[derive(Debug)]
+pub struct Outbox {
+    log: PartitionId,
+    state: OutboxState,
+    phase: Phase,
+    consecutive_failures: u32,
+}
+
+impl Outbox {
+    /// The token of the outbox's calls.
+    pub const TOKEN: CallToken = CallToken(u64::MAX);
+
+    /// Creates the outbox of an empty retry log.
+    pub fn new(log: PartitionId) -> Self {
+        Self {
+            log,
+            state: OutboxState::default(),
+            phase: Phase::Idle,
+            consecutive_failures: 0,
+        }
+    }
+
+    /// The state for a snapshot.
+    pub fn state(&self) -> &OutboxState {
+        &self.state
+    }
+
+    /// Loads a snapshot.
+    pub fn restore(&mut self, state: OutboxState) {
+        self.state = state;
+    }
+
+    /// Replays an entry. Returns [`OutboxEntry::completed`].
+    pub fn apply(&mut self, entry: &OutboxEntry) -> u32 {
+        self.state = entry.state.clone();
+        entry.completed
+    }
+
+    /// How many dead letters [`Self::submit`] accepts now. Call it only if the queue is not empty,
+    /// because it requests the creation of a missing topic.
+    pub fn wanted(&mut self, cx: &mut ShareContext) -> Option<RangeInclusive<usize>> {
+        self.end_backoff(cx);
+        if !matches!(self.phase, Phase::Idle) {
+            return None;
+        }
+        if self.has_intent(cx) {
+            return Some(self.state.intended as usize..=self.state.intended as usize);
+        }
+        if configured_topic(cx).is_some() {
+            return Some(1..=BATCH_MESSAGES_MAX);
+        }
+        if cx.policy.creates_dead_letter_topic {
+            cx.effects.push(ShareEffect::CreateDeadLetterTopic);
+        }
+        self.back_off(cx);
+        None
+    }
+
+    /// Encodes a prefix of `messages`, the head of the queue. Returns the intent, unless it is already
+    /// logged or the outbox cannot publish now.
+    pub fn submit(&mut self, messages: &[Message], cx: &mut ShareContext) -> Option<OutboxEntry> {
+        let wanted = self.wanted(cx).filter(|it| messages.len() >= *it.start())?;
+        let messages = &messages[..messages.len().min(*wanted.end())];
+        let is_logged = self.has_intent(cx);
+        let (mut state, bytes_max) = if is_logged {
+            (self.state.clone(), BATCH_BYTES_MAX)
+        } else {
+            let topic = configured_topic(cx)?;
+            let bytes_max = OUTBOX_BATCH_BYTES.min(topic.settings.max_message_bytes as usize);
+            (self.state_for(topic, cx), bytes_max)
+        };
+        let (batch, count) = self.encode(&state, messages, bytes_max, cx)?;
+        state.intended = count;
+        self.phase = Phase::Encoded(state.target?, batch);
+        self.state = state;
+        (!is_logged).then(|| self.entry(0))
+    }
+
+    /// Publishes the submitted batch. The append with its intent must already be among the effects.
+    pub fn poll(&mut self, cx: &mut ShareContext) {
+        self.end_backoff(cx);
+        if let Phase::Encoded(partition, batch) = &self.phase {
+            let publish = Request::Publish(Publish {
+                partition: *partition,
+                batches: VerifiedBatches::from_internal(batch.clone()),
+                leader_epoch: None,
+                deadline: cx.now.monotonic.plus_ms(PUBLISH_TIMEOUT_MS),
+                follows_rejected: false,
+                ignores_min_insync: false,
+            });
+            cx.effects
+                .push(ShareEffect::Call(Self::TOKEN, *partition, publish));
+            self.phase = Phase::Publishing(batch.len());
+        }
+    }
+
+    /// Processes the result of the publish. Returns an entry if the intent has ended.
+    pub fn on_response(
+        &mut self,
+        result: RequestResult,
+        cx: &mut ShareContext,
+    ) -> Option<OutboxEntry> {
+        match result {
+            Ok(Response::Published(_)) | Err(Rejection::DuplicateSequence) => {
+                let count = core::mem::take(&mut self.state.intended);
+                self.state.sequence = self.state.sequence.plus(count);
+                self.state.next_failure = self.state.next_failure.saturating_add(count.into());
+                (self.phase, self.consecutive_failures) = (Phase::Idle, 0);
+                Some(self.entry(count))
+            }
+            // The partition has lost earlier batches of this producer, so it does not have this one.
+            Err(Rejection::OutOfOrderSequence(_) | Rejection::UnknownProducer) => {
+                (self.state.target, self.state.intended) = (None, 0);
+                self.back_off(cx);
+                Some(self.entry(0))
+            }
+            _ => {
+                self.back_off(cx);
+                None
+            }
+        }
+    }
+
+    /// When a failed publish is retried.
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        match self.phase {
+            Phase::Backoff(until) => Some(until),
+            _ => None,
+        }
+    }
+
+    /// The size of the current batch.
+    pub fn memory_bytes(&self) -> usize {
+        match &self.phase {
+            Phase::Encoded(_, batch) => batch.len(),
+            Phase::Publishing(bytes) => *bytes,
+            Phase::Idle | Phase::Backoff(_) => 0,
+        }
+    }
+
+    /// Whether publishes have failed for longer than a topic creation or an election usually takes.
+    pub fn is_failing(&self) -> bool {
+        self.consecutive_failures > BACKOFF_DOUBLINGS
+    }
+
+    /// A topic that is missing from the image was deleted, because a leader's image is at least as
+    /// recent as those of earlier leaders.
+    fn has_intent(&self, cx: &ShareContext) -> bool {
+        self.state.intended > 0
+            && self
+                .state
+                .target
+                .is_some_and(|it| cx.image.partition(it).is_some())
+    }
+
+    /// The state for a new intent to `topic`.
+    fn state_for(&self, topic: &Topic, cx: &ShareContext) -> OutboxState {
+        let partition = topic
+            .partition(self.log.partition)
+            .map_or(PartitionIndex::ZERO, |_| self.log.partition);
+        let target = Some(PartitionId {
+            topic: topic.id,
+            partition,
+        });
+        // After an accepted data loss in the retry log, reused numbers would look like duplicates.
+        let loss_epoch = cx.image.partition(self.log).and_then(|it| it.loss_epoch);
+        let floor = loss_epoch.map_or(0, |epoch| u64::from(epoch.get()) << 32);
+        if self.state.target == target && self.state.generation >= floor {
+            return self.state.clone();
+        }
+        OutboxState {
+            next_failure: self.state.next_failure.max(floor),
+            target,
+            generation: self.state.generation.saturating_add(1).max(floor),
+            ..OutboxState::default()
+        }
+    }
+
+    /// Encodes the messages that fit in `bytes_max`, and at least one. Returns the batch and their number.
+    fn encode(
+        &self,
+        state: &OutboxState,
+        messages: &[Message],
+        bytes_max: usize,
+        cx: &ShareContext,
+    ) -> Option<(Bytes, u32)> {
+        let subscription = cx.subscription;
+        let source = cx.image.topic(subscription.source)?;
+        let hasher = SipHasher24::new_with_keys(subscription.secret.0, subscription.secret.1);
+        let hash = hasher.hash(&encode(&("outbox", self.log, state.generation), 0));
+        let build = |messages: &[Message], batch_bytes_max, codec, omits_content| {
+            let encoder = Encoder {
+                subscription,
+                source: PartitionId {
+                    topic: source.id,
+                    ..self.log
+                },
+                source_name: &source.name,
+                omits_content,
+            };
+            let mut builder = BatchBuilder::new(BatchOptions {
+                codec,
+                batch_bytes_max,
+                producer_id: ProducerId::of_outbox(hash).get() as i64,
+                producer_epoch: 0,
+                base_sequence: state.sequence.get() as i32,
+                ..BatchOptions::default()
+            });
+            for (message, index) in messages.iter().zip(0..) {
+                if !encoder.append(
+                    &mut builder,
+                    message,
+                    state.next_failure.saturating_add(index),
+                ) {
+                    break;
+                }
+            }
+            let count = builder.record_count().unsigned_abs();
+            let batch = builder.build().ok()?.freeze();
+            (batch.len() <= BATCH_BYTES_MAX).then_some((batch, count))
+        };
+        // Rejecting one large message would block all later dead letters.
+        let first = messages.get(..1)?;
+        build(messages, bytes_max, Codec::None, false)
+            .or_else(|| build(first, BATCH_BYTES_MAX, Codec::None, false))
+            .or_else(|| build(first, BATCH_DECOMPRESSED_BYTES_MAX, Codec::Zstd, false))
+            .or_else(|| build(first, BATCH_BYTES_MAX, Codec::None, true))
+    }
+
+    fn entry(&self, completed: u32) -> OutboxEntry {
+        OutboxEntry {
+            state: self.state.clone(),
+            completed,
+        }
+    }
+
+    fn back_off(&mut self, cx: &ShareContext) {
+        let backoff_ms = BACKOFF_MS << self.consecutive_failures.min(BACKOFF_DOUBLINGS);
+        self.phase = Phase::Backoff(cx.now.monotonic.plus_ms(backoff_ms));
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+    }
+
+    fn end_backoff(&mut self, cx: &ShareContext) {
+        if self
+            .next_wake()
+            .is_some_and(|until| until <= cx.now.monotonic)
+        {
+            self.phase = Phase::Idle;
+        }
+    }
+}
+
+/// The dead-letter topic, if it exists. Dead letters in the source topic would fail again without end.
+fn configured_topic<'a>(cx: &ShareContext<'a>) -> Option<&'a Topic> {
+    let source = cx.image.topic(cx.subscription.source)?;
+    let topic = cx
+        .image
+        .topic_named(&source.tenant, &cx.policy.dead_letter_topic)?;
+    (!topic.internal && topic.id != source.id).then_some(topic)
+}

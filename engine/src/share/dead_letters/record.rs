@@ -1,0 +1,216 @@
+//! The record format of dead letters: the failed message, followed by the headers in
+//! [`corelog_batch::headers::dead_letter`]. The record's timestamp is the time of the failure.
+//!
+//! Invariants:
+//! 1. A record is read as a dead letter only if an outbox wrote its batch and its MAC matches the
+//!    subscription's secret. This excludes forgeries, copies and the dead letters of other groups.
+//! 2. Reading removes only the last set of dead-letter headers, so a message that was itself a dead
+//!    letter keeps its own.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::hash::Hasher;
+
+use bytes::Bytes;
+use corelog_batch::headers::{self, dead_letter as names};
+use corelog_batch::{BatchBuilder, BatchHeader, HeaderRef};
+use siphasher::sip::SipHasher24;
+
+use crate::ids::{Offset, PartitionId};
+use crate::producer::batch_producer;
+use crate::share::message::messages;
+use crate::share::{DeadLetterFilter, ErrorClass, FailedAttempt, History, Message, Subscription};
+
+/// Longest message id that is kept when the content is omitted, in bytes.
+const MESSAGE_ID_BYTES_MAX: usize = 256;
+
+/// An authenticated record of a dead-letter topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeadLetter {
+    /// The offset in the dead-letter topic.
+    pub position: Offset,
+    /// The source partition.
+    pub partition: u32,
+    /// Identifies the failure among those of the subscription's source partition.
+    pub sequence: u64,
+    /// Whether the message was too large to be copied. It then cannot be redriven.
+    pub is_content_omitted: bool,
+    /// The failed message.
+    pub message: Message,
+}
+
+impl DeadLetter {
+    /// The dead letters in `batch` that belong to the subscription with this secret.
+    pub fn read_batch(batch: &Bytes, secret: (u64, u64)) -> Vec<Self> {
+        let producer = BatchHeader::parse(batch)
+            .ok()
+            .and_then(|it| batch_producer(&it));
+        let records = producer
+            .filter(|it| it.id.is_outbox())
+            .and_then(|_| messages(batch));
+        // All records of a batch belong to one subscription.
+        records
+            .into_iter()
+            .flatten()
+            .map_while(|record| Self::parse(record, secret))
+            .collect()
+    }
+
+    fn parse(record: Message, secret: (u64, u64)) -> Option<Self> {
+        let all = record.headers.refs();
+        let expected = mac(secret, &record, all.clone().take(all.len().checked_sub(1)?));
+        if headers::number(all.clone().last()?.value?) != Some(expected) {
+            return None;
+        }
+        let starts = all
+            .clone()
+            .enumerate()
+            .filter(|(_, it)| it.key == names::GROUP.as_bytes());
+        let (own_count, _) = starts.last()?;
+        let added: Vec<_> = all.skip(own_count).collect();
+        let value = |name| headers::last(added.iter().copied(), name);
+        let failures = added
+            .iter()
+            .filter(|it| it.key == names::FAILURE.as_bytes());
+        let history = History {
+            attempts: headers::number(value(names::ATTEMPTS)?)?,
+            first_seen_ms: headers::number(value(names::FIRST_SEEN_MS)?)?,
+            redrives: headers::number(value(names::REDRIVES)?)?,
+            failures: failures
+                .map(|it| parse_failure(it.value?))
+                .collect::<Option<_>>()?,
+            ..History::default()
+        };
+        Some(Self {
+            position: record.offset,
+            partition: headers::number(value(names::PARTITION)?)?,
+            sequence: headers::number(value(names::SEQUENCE)?)?,
+            is_content_omitted: value(names::CONTENT_OMITTED).is_some(),
+            message: Message {
+                offset: Offset::from_wire(headers::number(value(names::OFFSET)?)?)?,
+                timestamp_ms: headers::number(value(names::TIMESTAMP_MS)?)?,
+                headers: record.headers.prefix(own_count),
+                key: record.key,
+                value: record.value,
+                history,
+            },
+        })
+    }
+}
+
+fn parse_failure(value: &[u8]) -> Option<FailedAttempt> {
+    let mut fields = str::from_utf8(value).ok()?.splitn(4, ' ');
+    Some(FailedAttempt {
+        attempt: fields.next()?.parse().ok()?,
+        at_ms: fields.next()?.parse().ok()?,
+        class: ErrorClass::from_name(fields.next()?)?,
+        error: fields.next()?.into(),
+    })
+}
+
+fn mac<'a>(
+    secret: (u64, u64),
+    message: &'a Message,
+    headers: impl Iterator<Item = HeaderRef<'a>>,
+) -> u64 {
+    let mut hasher = SipHasher24::new_with_keys(secret.0, secret.1);
+    hasher.write(b"dead letter");
+    let content = [message.key.as_deref(), message.value.as_deref()];
+    for field in content
+        .into_iter()
+        .chain(headers.flat_map(|it| [Some(it.key), it.value]))
+    {
+        hasher.write(&field.map_or(u64::MAX, |it| it.len() as u64).to_le_bytes());
+        hasher.write(field.unwrap_or_default());
+    }
+    hasher.finish()
+}
+
+/// Encodes the dead letters of one source partition.
+#[derive(Clone, Copy)]
+pub(super) struct Encoder<'a> {
+    pub subscription: &'a Subscription,
+    pub source: PartitionId,
+    pub source_name: &'a str,
+    /// Whether to write only the id, the source position and the history of each message.
+    pub omits_content: bool,
+}
+
+impl Encoder<'_> {
+    /// Appends a dead letter. Returns whether it fit.
+    pub fn append(&self, builder: &mut BatchBuilder, message: &Message, sequence: u64) -> bool {
+        let (history, empty) = (&message.history, Message::default());
+        let mut added = Vec::from_iter(message.derived_id_header(self.source));
+        if self.omits_content {
+            let id = message.id().filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);
+            added.extend(id.map(|id| (headers::MESSAGE_ID, id.into())));
+        }
+        added.extend([
+            (names::GROUP, self.subscription.group.clone()),
+            (names::TOPIC, self.source_name.into()),
+            (names::PARTITION, self.source.partition.to_string()),
+            (names::OFFSET, message.offset.to_string()),
+            (names::TIMESTAMP_MS, message.timestamp_ms.to_string()),
+            (names::FIRST_SEEN_MS, history.first_seen_ms.to_string()),
+            (names::ATTEMPTS, history.attempts.to_string()),
+            (names::REDRIVES, history.redrives.to_string()),
+            (names::SEQUENCE, sequence.to_string()),
+        ]);
+        let last = history.last_failure();
+        added.extend(last.map(|it| (names::ERROR_CLASS, it.class.name().into())));
+        for FailedAttempt {
+            attempt,
+            at_ms,
+            class,
+            error,
+        } in &history.failures
+        {
+            added.push((
+                names::FAILURE,
+                format!("{attempt} {at_ms} {} {error}", class.name()),
+            ));
+        }
+        added.extend(
+            self.omits_content
+                .then(|| (names::CONTENT_OMITTED, String::new())),
+        );
+        let content = if self.omits_content { &empty } else { message };
+        let mac = mac(
+            self.subscription.secret,
+            content,
+            content.headers_with(&added),
+        );
+        added.push((names::MAC, mac.to_string()));
+        let failed_ms = last
+            .and_then(|it| i64::try_from(it.at_ms).ok())
+            .unwrap_or(0);
+        let (key, value) = (content.key.as_deref(), content.value.as_deref());
+        builder
+            .append_with(failed_ms, key, value, content.headers_with(&added))
+            .is_ok()
+    }
+}
+
+impl DeadLetterFilter {
+    /// Whether the filter selects a dead letter.
+    pub fn matches(&self, dead_letter: &DeadLetter) -> bool {
+        let message = &dead_letter.message;
+        let failure = message.history.last_failure();
+        let failed_ms = failure.map_or(0, |it| it.at_ms);
+        self.from_ms.is_none_or(|from| from <= failed_ms)
+            && self.to_ms.is_none_or(|to| failed_ms < to)
+            && self
+                .error_class
+                .is_none_or(|class| failure.is_some_and(|it| it.class == class))
+            && self
+                .key
+                .as_ref()
+                .is_none_or(|key| message.key.as_deref() == Some(key.as_slice()))
+            && self
+                .partition
+                .is_none_or(|partition| partition == dead_letter.partition)
+            && self.from_offset.is_none_or(|from| from <= message.offset)
+            && self.to_offset.is_none_or(|to| message.offset < to)
+    }
+}

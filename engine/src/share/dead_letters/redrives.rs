@@ -1,0 +1,459 @@
+//! Reads the dead letters of one source partition for the redrives in the metadata.
+//!
+//! Invariants:
+//! 1. The entry that marks a failure as redriven is in the same append as the redriven message, and a
+//!    marked failure is never offered again. Shadow runs neither check nor set marks.
+//! 2. A cursor and its counters change together, so a failover counts no dead letter twice.
+//! 3. At most one read is in flight, and each running redrive buffers the result of at most one read.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use corelog_batch::BatchHeader;
+use minicbor::{Decode, Encode};
+
+use super::DeadLetter;
+use super::sequence_set::SequenceSet;
+use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::rejection::Rejection;
+use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
+use crate::share::{
+    CallToken, Message, Redrive, RedriveId, RedriveProgress, RedriveState, ShareContext,
+    ShareEffect,
+};
+use crate::time::Monotonic;
+
+/// Maximum number of messages per second that all redrives together add to one retry log.
+const PARTITION_RATE_MAX: u64 = 1_000;
+
+const READ_BYTES: usize = 256 << 10;
+
+/// The pause after a read, which limits a scan with few matches.
+const READ_PAUSE_MS: u64 = 10;
+const READ_BACKOFF_MS: u64 = 250;
+
+/// How far a rate limit may catch up after a late poll, in microseconds.
+const BURST_US: u64 = 50_000;
+
+/// The durable position of one redrive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+struct Cursor {
+    /// The partition of the dead-letter topic.
+    #[n(0)]
+    partition: PartitionIndex,
+    /// The next offset to examine.
+    #[n(1)]
+    offset: Offset,
+    /// The oldest failure in the scope. Earlier ones are no longer in the dead-letter topic.
+    #[n(2)]
+    oldest_failure: Option<u64>,
+    #[n(3)]
+    progress: RedriveProgress,
+}
+
+impl Cursor {
+    fn range(&self, redrive: &Redrive) -> (Offset, Offset) {
+        let range = redrive.ranges.get(self.partition.get() as usize);
+        range.copied().unwrap_or_default()
+    }
+
+    /// Skips records that were deleted before they were read.
+    fn expire_below(&mut self, offset: Offset) {
+        let count = offset.get().saturating_sub(self.offset.get());
+        if count > 0 {
+            let expired = self.progress.expired.entry(self.partition).or_default();
+            *expired = expired.saturating_add(count);
+            self.offset = offset;
+        }
+    }
+
+    /// Moves to the next offset to read: in partition 0, and then in the partition `own`.
+    fn seek(&mut self, redrive: &Redrive, own: PartitionIndex, cx: &ShareContext) {
+        let is_deleted = [redrive.origin, redrive.dead_letter_topic]
+            .iter()
+            .any(|id| cx.image.topic(*id).is_none());
+        self.progress.is_complete |= redrive.filter.partition.is_some_and(|it| it != own.get());
+        while !self.progress.is_complete {
+            let (start, end) = self.range(redrive);
+            self.offset = self.offset.max(start);
+            if is_deleted {
+                self.expire_below(end);
+            }
+            if self.offset < end {
+                break;
+            }
+            self.progress.is_complete = self.partition == own;
+            (self.partition, self.offset) = (own, Offset::ZERO);
+        }
+    }
+}
+
+/// The durable state of the redrives into one retry log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RedrivesState {
+    #[n(0)]
+    cursors: BTreeMap<RedriveId, Cursor>,
+    #[n(1)]
+    redriven: SequenceSet,
+}
+
+/// The logged progress of a redrive.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RedriveEntry {
+    #[n(0)]
+    cursor: Cursor,
+    /// The failure to mark as redriven.
+    #[n(1)]
+    redriven: Option<u64>,
+    /// Marks all failures below this one.
+    #[n(2)]
+    floor: Option<u64>,
+}
+
+/// The volatile state of a running redrive.
+#[derive(Debug, Default)]
+struct Scan {
+    /// The matching dead letters of the last read.
+    buffer: VecDeque<DeadLetter>,
+    buffer_bytes: usize,
+    /// The end of the last read, until the cursor has reached it.
+    read_end: Option<Offset>,
+    next_read: Monotonic,
+    next_message: Monotonic,
+}
+
+/// The redrives into one retry log. The caller logs the returned entries, which are already applied.
+#[derive(Debug)]
+pub struct Redrives {
+    log: PartitionId,
+    state: RedrivesState,
+    scans: BTreeMap<RedriveId, Scan>,
+    reading: Option<RedriveId>,
+    /// The redrive whose message `peek` returned.
+    offered: Option<RedriveId>,
+    /// The argument of the last `SequenceSet::fill_below`, which entries repeat.
+    floor: Option<u64>,
+    next_message: Monotonic,
+    polled_at: Monotonic,
+}
+
+impl Redrives {
+    /// The token of the reads.
+    pub const TOKEN: CallToken = CallToken(u64::MAX - 1);
+
+    /// Creates the state of an empty retry log.
+    pub fn new(log: PartitionId) -> Self {
+        Self {
+            log,
+            state: RedrivesState::default(),
+            scans: BTreeMap::new(),
+            reading: None,
+            offered: None,
+            floor: None,
+            next_message: Monotonic::default(),
+            polled_at: Monotonic::default(),
+        }
+    }
+
+    /// The state for a snapshot.
+    pub fn state(&self) -> &RedrivesState {
+        &self.state
+    }
+
+    /// Loads a snapshot.
+    pub fn restore(&mut self, state: RedrivesState) {
+        self.state = state;
+    }
+
+    /// Replays an entry.
+    pub fn apply(&mut self, entry: &RedriveEntry) {
+        self.state
+            .cursors
+            .insert(entry.cursor.progress.id, entry.cursor.clone());
+        if let Some(floor) = entry.floor {
+            self.state.redriven.fill_below(floor);
+        }
+        if let Some(sequence) = entry.redriven {
+            self.state.redriven.insert(sequence);
+        }
+    }
+
+    /// Follows the redrives in the metadata, and starts the next read.
+    pub fn poll(&mut self, cx: &mut ShareContext) -> Vec<RedriveEntry> {
+        let (now, subscription) = (cx.now.monotonic, cx.subscription);
+        self.polled_at = now;
+        self.state
+            .cursors
+            .retain(|id, _| subscription.redrives.iter().any(|it| it.id == *id));
+        self.scans.retain(|id, _| running(*id, cx).is_some());
+        let mut entries = Vec::new();
+        for redrive in subscription
+            .redrives
+            .iter()
+            .filter(|it| it.state == RedriveState::Running)
+        {
+            let cursor = self.state.cursors.entry(redrive.id).or_default();
+            if cursor.progress.is_complete {
+                continue;
+            }
+            cursor.progress.id = redrive.id;
+            // The partitions start one after another, so that their first messages also keep the rate.
+            let delay_us = duration_us(self.log.partition.get(), redrive);
+            let scan = self.scans.entry(redrive.id).or_insert_with(|| Scan {
+                next_message: Monotonic(now.0.saturating_add(delay_us)),
+                ..Scan::default()
+            });
+            if !scan.buffer.is_empty() || self.reading == Some(redrive.id) {
+                continue;
+            }
+            let read_end = scan.read_end.take();
+            scan.buffer_bytes = 0;
+            cursor.offset = read_end.unwrap_or(cursor.offset);
+            cursor.seek(redrive, self.log.partition, cx);
+            if read_end.is_some() || cursor.progress.is_complete {
+                entries.push(RedriveEntry {
+                    cursor: cursor.clone(),
+                    redriven: None,
+                    floor: self.floor,
+                });
+            }
+            if cursor.progress.is_complete {
+                self.scans.remove(&redrive.id);
+            }
+        }
+        if self.reading.is_none() && !cx.is_congested {
+            self.reading = self.start_read(cx);
+        }
+        entries
+    }
+
+    fn start_read(&self, cx: &mut ShareContext) -> Option<RedriveId> {
+        let buffered: usize = self.scans.values().map(|scan| scan.buffer_bytes).sum();
+        let idle = self.scans.iter().filter(|(_, scan)| scan.buffer.is_empty());
+        let (&id, scan) = idle.min_by_key(|(_, scan)| scan.next_read)?;
+        if scan.next_read > cx.now.monotonic || buffered > cx.memory_bytes_max / 4 {
+            return None;
+        }
+        let cursor = self.state.cursors.get(&id)?;
+        let partition = PartitionId {
+            topic: running(id, cx)?.dead_letter_topic,
+            partition: cursor.partition,
+        };
+        let fetch = Fetch {
+            partitions: vec![FetchPartition {
+                partition,
+                offset: cursor.offset,
+                bytes_max: READ_BYTES,
+                leader_epoch: None,
+                last_fetched_epoch: None,
+            }],
+            bytes_min: 0,
+            bytes_max: READ_BYTES,
+            wait_until: cx.now.monotonic.plus_ms(READ_BACKOFF_MS),
+            client_zone: None,
+        };
+        cx.effects.push(ShareEffect::Call(
+            Self::TOKEN,
+            partition,
+            Request::Fetch(fetch),
+        ));
+        Some(id)
+    }
+
+    /// Processes the result of a read.
+    pub fn on_response(&mut self, result: RequestResult, cx: &mut ShareContext) {
+        let Some(id) = self.reading.take() else {
+            return;
+        };
+        let read_end = self.buffer(id, result, cx);
+        if let Some(scan) = self.scans.get_mut(&id) {
+            scan.read_end = read_end;
+            scan.next_read = cx
+                .now
+                .monotonic
+                .plus_ms(read_end.map_or(READ_BACKOFF_MS, |_| READ_PAUSE_MS));
+        }
+    }
+
+    /// Buffers the matching dead letters of a read. Returns its end offset, if it made progress.
+    fn buffer(
+        &mut self,
+        id: RedriveId,
+        result: RequestResult,
+        cx: &ShareContext,
+    ) -> Option<Offset> {
+        let (scan, cursor) = (self.scans.get_mut(&id)?, self.state.cursors.get_mut(&id)?);
+        let redrive = running(id, cx)?;
+        let secret = match redrive.origin == self.log.topic {
+            true => cx.subscription.secret,
+            false => return None,
+        };
+        let Ok(Response::Fetched(mut partitions)) = result else {
+            return None;
+        };
+        let unread = cursor.offset..cursor.range(redrive).1;
+        let batches = match partitions.pop()?.result {
+            Ok(fetched) => fetched.batches,
+            Err(error) if matches!(error.rejection, Rejection::OffsetOutOfRange(_)) => {
+                let log_start = error.log_start_offset.filter(|it| *it > unread.start)?;
+                cursor.expire_below(log_start.min(unread.end));
+                return Some(cursor.offset);
+            }
+            Err(_) => return None,
+        };
+        let mut read_end = None;
+        for batch in &batches {
+            let dead_letters = DeadLetter::read_batch(batch, secret);
+            // A compressed batch can be much larger than the read.
+            let bytes = dead_letters.iter().map(|it| it.message.bytes()).sum();
+            scan.buffer_bytes += batch.len().max(bytes);
+            for dead_letter in dead_letters {
+                if dead_letter.partition == self.log.partition.get()
+                    && unread.contains(&dead_letter.position)
+                {
+                    cursor.oldest_failure.get_or_insert(dead_letter.sequence);
+                    if redrive.filter.matches(&dead_letter) {
+                        scan.buffer.push_back(dead_letter);
+                    }
+                }
+            }
+            read_end = Offset::from_wire(BatchHeader::parse(batch).ok()?.next_offset());
+            if scan.buffer_bytes > 2 * READ_BYTES {
+                break;
+            }
+        }
+        read_end
+    }
+
+    /// The next message to redrive, if one is due. It is offered until [`Self::advance`] is called.
+    pub fn peek(&mut self, cx: &mut ShareContext) -> Option<Message> {
+        self.offered = None;
+        for redrive in &cx.subscription.redrives {
+            self.skip_ineligible(redrive);
+        }
+        let ready = self
+            .scans
+            .iter()
+            .filter(|(id, scan)| !scan.buffer.is_empty() && running(**id, cx).is_some());
+        let (&id, scan) = ready.min_by_key(|(_, scan)| scan.next_message)?;
+        if cx.is_congested || scan.next_message.max(self.next_message) > cx.now.monotonic {
+            return None;
+        }
+        let mut message = scan.buffer.front()?.message.clone();
+        message.history.record_redrive(cx.now.wall.0);
+        self.offered = Some(id);
+        Some(message)
+    }
+
+    fn skip_ineligible(&mut self, redrive: &Redrive) {
+        let RedrivesState { cursors, redriven } = &mut self.state;
+        let Some((scan, cursor)) = self
+            .scans
+            .get_mut(&redrive.id)
+            .zip(cursors.get_mut(&redrive.id))
+        else {
+            return;
+        };
+        let uses_marks = redrive.origin == self.log.topic;
+        while let Some(next) = scan.buffer.front() {
+            let counter = if next.is_content_omitted
+                || (uses_marks && redriven.contains(next.sequence))
+            {
+                &mut cursor.progress.ignored
+            } else if !uses_marks || redriven.has_capacity_for(next.sequence) {
+                break;
+            } else if let Some(floor) = cursor.oldest_failure.filter(|it| Some(*it) > self.floor) {
+                redriven.fill_below(floor);
+                self.floor = Some(floor);
+                continue;
+            } else {
+                &mut cursor.progress.deferred
+            };
+            *counter = counter.saturating_add(1);
+            cursor.offset = next.position.plus(1);
+            scan.buffer.pop_front();
+        }
+    }
+
+    /// Moves past the message that [`Self::peek`] has just returned. If the share partition admitted
+    /// it, the entry must be in the same append as the message.
+    pub fn advance(&mut self, is_admitted: bool, cx: &mut ShareContext) -> Option<RedriveEntry> {
+        let id = self.offered.take()?;
+        let (redrive, scan) = (running(id, cx)?, self.scans.get_mut(&id)?);
+        let mut cursor = self.state.cursors.get(&id)?.clone();
+        let dead_letter = scan.buffer.pop_front()?;
+        cursor.offset = dead_letter.position.plus(1);
+        if is_admitted {
+            cursor.progress.redriven = cursor.progress.redriven.saturating_add(1);
+            let partitions = match redrive.filter.partition {
+                Some(_) => 1,
+                None => cx
+                    .image
+                    .topic(self.log.topic)
+                    .map_or(1, |it| it.partition_count()),
+            };
+            let earliest = cx.now.monotonic.0.saturating_sub(BURST_US);
+            let after = |due: Monotonic, us| Monotonic(due.0.max(earliest).saturating_add(us));
+            scan.next_message = after(scan.next_message, duration_us(partitions, redrive));
+            self.next_message = after(self.next_message, 1_000_000 / PARTITION_RATE_MAX);
+        } else {
+            cursor.progress.ignored = cursor.progress.ignored.saturating_add(1);
+        }
+        let is_marked = is_admitted && redrive.origin == self.log.topic;
+        let entry = RedriveEntry {
+            cursor,
+            redriven: is_marked.then_some(dead_letter.sequence),
+            floor: self.floor,
+        };
+        self.apply(&entry);
+        Some(entry)
+    }
+
+    /// The progress of each redrive that has started.
+    pub fn progress(&self) -> Vec<RedriveProgress> {
+        self.state
+            .cursors
+            .values()
+            .map(|it| it.progress.clone())
+            .collect()
+    }
+
+    /// The failure sequences among `sequences` that were redriven.
+    pub fn find_redriven(&self, mut sequences: Vec<u64>) -> Vec<u64> {
+        sequences.retain(|it| self.state.redriven.contains(*it));
+        sequences
+    }
+
+    /// When the next read or message is due. Work that was already due at the last poll is blocked
+    /// by something other than time, and needs no timer.
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        let due = self
+            .scans
+            .values()
+            .map(|scan| match (scan.buffer.is_empty(), scan.read_end) {
+                (false, _) => scan.next_message.max(self.next_message),
+                (true, Some(_)) => self.polled_at.plus_ms(1),
+                (true, None) => scan.next_read,
+            });
+        due.filter(|at| *at > self.polled_at).min()
+    }
+
+    /// The memory in use, including the read in progress, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let buffered: usize = self.scans.values().map(|scan| scan.buffer_bytes).sum();
+        buffered + self.reading.map_or(0, |_| READ_BYTES) + self.state.redriven.memory_bytes()
+    }
+}
+
+fn running<'a>(id: RedriveId, cx: &ShareContext<'a>) -> Option<&'a Redrive> {
+    cx.subscription
+        .redrives
+        .iter()
+        .find(|it| it.id == id && it.state == RedriveState::Running)
+}
+
+/// The time in which `redrive` may deliver this many messages, in microseconds.
+fn duration_us(messages: u32, redrive: &Redrive) -> u64 {
+    u64::from(messages) * 1_000_000 / u64::from(redrive.rate_per_s.max(1))
+}
