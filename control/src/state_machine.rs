@@ -154,11 +154,7 @@ impl Shared {
                     if level > FeatureRange::SUPPORTED.max {
                         return Err(AnyError::new(&ApplyError::UnsupportedFeatureLevel(level)));
                     }
-                    if let (MetadataRecord::TopicDeleted { topic, .. }, Some(maybe_deleted)) =
-                        (&record, &mut state.maybe_deleted)
-                    {
-                        maybe_deleted.push(*topic);
-                    }
+                    if let Some(maybe_deleted) = &mut state.maybe_deleted { maybe_deleted.extend(record.deleted_topics()); }
                     records.push(AppliedRecord { index, record });
                 }
             }

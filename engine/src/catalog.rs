@@ -6,6 +6,7 @@
 //! 2. A name is authorized before it is looked up, so the error does not reveal whether a
 //!    forbidden topic exists.
 //! 3. A catalog gives no access to the unfiltered image.
+//! 4. Retry topics are never listed. Only [`Catalog::administered_topic`] finds them.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -114,13 +115,13 @@ impl<'a> Catalog<'a> {
         self.topics().chain(
             all.into_iter()
                 .flatten()
-                .filter(move |topic| topic.tenant != self.tenant),
+                .filter(move |topic| topic.tenant != self.tenant && !topic.is_retry_topic()),
         )
     }
 
     /// The tenant's topics that the principal may describe, ordered by name.
     pub fn topics(self) -> impl Iterator<Item = &'a Topic> {
-        let topics = self.image.topics_of(self.tenant);
+        let topics = self.image.topics_of(self.tenant).filter(|it| !it.is_retry_topic());
         topics.filter(move |topic| (self.authorize)(TopicAccess::Describe, &topic.name).is_ok())
     }
 
@@ -130,6 +131,20 @@ impl<'a> Catalog<'a> {
     /// See [`Self::topic_for`].
     pub fn topic<'t>(self, topic: impl Into<TopicRef<'t>>) -> Result<&'a Topic, Rejection> {
         self.topic_for(TopicAccess::Describe, topic)
+    }
+
+    /// Like [`Self::topic`], but an operator also finds retry topics.
+    ///
+    /// # Errors
+    /// See [`Self::topic_for`].
+    pub fn administered_topic(self, name: &str) -> Result<&'a Topic, Rejection> {
+        match self.topic(name) {
+            Err(unknown @ Rejection::UnknownTopicOrPartition) if self.has_other_tenants => {
+                let (tenant, name) = name.split_once('/').unwrap_or((self.tenant, name));
+                self.image.topic_named(tenant, name).filter(|it| it.is_retry_topic()).ok_or(unknown)
+            }
+            found => found,
+        }
     }
 
     /// Looks up a topic to which the principal has `access`.
@@ -170,13 +185,13 @@ impl<'a> Catalog<'a> {
                     .unwrap_or((self.tenant, name));
                 check_tenant(tenant, name)?;
                 check(name)?;
-                let topic = self.image.topic_named(tenant, name);
+                let topic = self.image.topic_named(tenant, name).filter(|it| !it.is_retry_topic());
                 topic.ok_or(Rejection::UnknownTopicOrPartition)
             }
             TopicRef::Id(id) => {
                 let topic = self
                     .image
-                    .topic(id)
+.topic(id).filter(|it| !it.is_retry_topic())
                     .filter(|it| spans_tenants || it.tenant == self.tenant);
                 let topic = topic.ok_or(Rejection::UnknownTopicId)?;
                 check_tenant(&topic.tenant, &topic.name)?;

@@ -421,7 +421,7 @@ async fn distribute(
             }
         }
         // The cleanup's queries must follow the record in each core's inbox.
-        if let MetadataRecord::TopicDeleted { topic, .. } = record {
+        for topic in record.deleted_topics() {
             tokio::spawn(Arc::clone(&support).clean_up_topic(topic));
         }
         progress.send_replace(index);

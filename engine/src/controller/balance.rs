@@ -50,8 +50,8 @@ impl PartitionScan {
     }
 
     /// Visits the next partitions and queues those that need work. Returns whether a new scan
-    /// started.
-    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue) -> bool {
+    /// started. Settled retry logs are added to `retry_logs` instead of being balanced.
+    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue, retry_logs: &mut Vec<PartitionId>) -> bool {
         if view.now < self.next_step {
             return false;
         }
@@ -61,7 +61,7 @@ impl PartitionScan {
         }
         let mut balancer = LeaderBalancer::default();
         for (id, state) in queue.iter() {
-            if let Some(handover) = state.handover {
+            if let Some(handover) = state.handover && view.image.subscription(id.topic).is_none() {
                 balancer.add_move(id, handover.brokers, view);
             }
         }
@@ -75,7 +75,9 @@ impl PartitionScan {
                 if !queue.is_scheduled(id) {
                     queue.enqueue(id, partition, view.now);
                 }
-            } else if balancer.moves.len() < view.settings.leader_moves_max
+            } else if view.image.subscription(id.topic).is_some() {
+retry_logs.push(id);
+} else if balancer.moves.len() < view.settings.leader_moves_max
                 && !queue.contains(id)
                 && let Some(to) = balancer.plan_move(id, partition, view)
             {
@@ -112,6 +114,8 @@ pub(super) fn update_fencing(view: &View<'_>, out: &mut Decisions<'_>) {
 enum Scope<'a> {
     Tenant(&'a str),
     Topic(TopicId),
+    /// Subtracted from the totals, because these leaders follow others.
+    RetryLogs,
 }
 
 /// Plans the leader moves of one step of the scan.
@@ -171,7 +175,8 @@ impl<'a> LeaderBalancer<'a> {
         }
         let is_uneven = |[from, to]: [i64; 2]| from - to > 1 + from / IMBALANCE_DIVISOR;
         let is_no_worse = |[from, to]: [i64; 2]| from > to;
-        let totals = brokers.map(|broker| self.totals.get(broker, view.image));
+        let retry_logs = self.count(Scope::RetryLogs, brokers, view);
+let totals = [0, 1].map(|it| self.totals.get(brokers[it], view.image) - retry_logs[it]);
         let of_tenant = match has_several_tenants(view.image) {
             true => self.count(Scope::Tenant(tenant), brokers, view),
             false => totals,
@@ -184,7 +189,8 @@ impl<'a> LeaderBalancer<'a> {
     fn count(&mut self, scope: Scope<'a>, brokers: [BrokerId; 2], view: &View<'_>) -> [i64; 2] {
         let counts = self.counts.entry(scope).or_insert_with(|| {
             let topics: Vec<_> = match scope {
-                Scope::Tenant(tenant) => view.image.topics_of(tenant).collect(),
+                Scope::Tenant(tenant) => view.image.topics_of(tenant).filter(|it| !it.is_retry_topic()).collect(),
+Scope::RetryLogs => view.image.retry_topics().collect(),
                 Scope::Topic(id) => view.image.topic(id).into_iter().collect(),
             };
             let mut counts = BTreeMap::new();

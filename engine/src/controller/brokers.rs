@@ -1,10 +1,12 @@
 //! Broker registration, producer ids and log initialization.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::TopicDefaults;
+use super::retry_logs::source_of;
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch, TenantId,
 };
@@ -148,13 +150,14 @@ fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {
 }
 
 /// Assigns a broker's replicas to its cores round-robin. No data moves, because paths do not
-/// include the core.
+/// include the core. A retry log gets the core of its source.
 fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRecord {
-    let placements = image
-        .replicas_on(broker)
-        .zip((0..cores).cycle())
-        .map(|((partition, _, _), core)| (partition, CoreIndex(core)))
-        .collect();
+let mut assigned = BTreeMap::new();
+let place = |(id, _, _)| {
+    let next = CoreIndex((assigned.len() % usize::from(cores)) as u16);
+    (id, *assigned.entry(source_of(image, id).unwrap_or(id)).or_insert(next))
+};
+let placements = image.replicas_on(broker).map(place).collect();
     MetadataRecord::CoresChanged {
         broker,
         cores,
@@ -166,7 +169,7 @@ fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRec
 /// zone that can host another. Such partitions were created when the cluster had fewer zones.
 pub fn missing_replicas(image: &Image) -> Vec<(PartitionId, BrokerId)> {
     let zone = |broker: BrokerId| image.broker(broker).map(|info| &info.zone);
-    let internal = image.topics().filter(|topic| topic.internal);
+    let internal = image.topics().filter(|topic| topic.is_cluster_wide());
     let next = |(id, partition): (PartitionId, &Partition)| {
         let is_zone_free = |broker: BrokerId| {
             let mut replicas = partition.replicas.iter();

@@ -7,6 +7,7 @@ use super::ControllerEffect;
 use super::RandomId;
 use super::placement::BrokerLoads;
 use super::pools::tenant_of;
+use super::retry_logs::source_of;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment};
@@ -112,7 +113,9 @@ impl<'a> Decisions<'a> {
         id: PartitionId,
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
-        let core = view.image.partition(id)?.core_on(broker);
+        let source = source_of(view.image, id).filter(|_| view.settings.colocate_retry_logs);
+let source_core = source.and_then(|it| view.image.replica(it, broker)).map(|it| it.core);
+let core = view.image.partition(id)?.core_on(broker).or(source_core);
         let loads = Self::loads(&mut self.loads, view, id);
         loads.assign(broker, core, self.random_id).ok()
     }

@@ -35,6 +35,8 @@ mod placement;
 mod topic_changes;
 mod topics;
 mod tenants;
+mod subscriptions;
+mod retry_logs;
 mod decisions;
 mod elections;
 mod internal_topics;
@@ -63,6 +65,7 @@ pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
+pub use subscriptions::{SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic, find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe};
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
@@ -519,8 +522,15 @@ impl Controller {
         term.commands.on_metadata_changed(now);
         term.queue.complete_proposals(record, now);
         // A rejected record changed nothing. Its partitions were rescheduled above.
-        let Ok(applied) = applied else { return };
+        if let Ok(applied) = applied {
+            self.on_applied(applied, now);
+        }
+    }
+
+    fn on_applied(&mut self, applied: Applied, now: Monotonic) {
+        let Some(term) = &mut self.term else { return };
         match applied {
+            Applied::Several(parts) => parts.into_iter().for_each(|it| self.on_applied(it, now)),
             Applied::BrokerStarted(id) => {
                 let incarnation = self.image.broker(id).and_then(|broker| broker.incarnation);
                 if let Some(incarnation) = incarnation {
@@ -546,6 +556,7 @@ impl Controller {
             Applied::Nothing
             | Applied::FeatureLevel(_)
             | Applied::Tenant(_)
+| Applied::GroupConfig | Applied::Redrives(_)
             | Applied::Broker(_)
             | Applied::CoresChanged(_)
             | Applied::TopicSettings(_)
@@ -581,7 +592,8 @@ impl Controller {
         }
         let Some(term) = &mut self.term else { return };
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
-        let scan_started = term.scan.step(&view, &mut term.queue);
+let mut settled_retry_logs = Vec::new();
+        let scan_started = term.scan.step(&view, &mut term.queue, &mut settled_retry_logs);
         let learners = term.queue.learner_count();
         let learners_left = self.settings.learners_max.saturating_sub(learners);
         let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);
@@ -594,6 +606,7 @@ impl Controller {
         }
         term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
+retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
         for id in term.queue.take_due(now) {
             let next = match (self.image.partition(id), term.queue.get_mut(id)) {
                 (Some(partition), Some(state)) => state.reconcile(id, partition, &view, &mut out),

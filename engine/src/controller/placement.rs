@@ -203,7 +203,7 @@ impl<'a> BrokerLoads<'a> {
         })
     }
 
-    fn allocate_core(
+    pub(super) fn allocate_core(
         &mut self,
         broker: BrokerId,
         required: Option<CoreIndex>,

@@ -60,7 +60,7 @@ pub fn validate_reassignment<'a>(
         }
     }
     let durability = topic.settings.durability;
-    let detail = if topic.internal && count < partition.replication_factor() {
+    let detail = if topic.is_cluster_wide() && count < partition.replication_factor() {
         format!(
             "cannot reduce the replication factor of internal topic {} from {} to {count}",
             topic.name,

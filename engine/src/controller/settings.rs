@@ -28,6 +28,8 @@ pub struct ControllerSettings {
     pub learners_max: usize,
     /// No replica is moved to a broker that already holds this many.
     pub partitions_per_broker_max: u32,
+    /// Whether retry logs move to the brokers and the leader of their source partitions.
+    pub colocate_retry_logs: bool,
 }
 
 impl Default for ControllerSettings {
@@ -44,6 +46,7 @@ impl Default for ControllerSettings {
             leader_moves_max: 4,
             learners_max: 100,
             partitions_per_broker_max: crate::limits::BROKER_PARTITIONS_MAX,
+colocate_retry_logs: true,
         }
     }
 }

@@ -64,7 +64,7 @@ pub fn change_topic(
         return Err(internal_topic_error(&topic.name));
     }
     check_expected_tag(topic, change.expected)?;
-    let settings = changed_settings(topic, change, defaults)?;
+    let settings = changed_settings(image, topic, change, defaults)?;
     let added = match change.partitions {
         Some(total) => {
             check_partition_increase(topic, &settings, total)?;
@@ -83,6 +83,7 @@ pub fn change_topic(
         }
         None => Vec::new(),
     };
+image.check_source_change(topic, &settings, added.len())?;
     let partitions = topic.partition_count() + added.len() as u32;
     check_settings_size(&topic.tenant, &settings, partitions as usize)?;
     check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
@@ -106,7 +107,7 @@ pub fn change_topic(
     })
 }
 
-fn changed_settings(
+fn changed_settings(image: &Image,
     topic: &Topic,
     change: &TopicChange,
     defaults: &TopicDefaults,
@@ -144,7 +145,7 @@ fn changed_settings(
         // New replicas may still be catching up. Raise the durability only once each partition has
         // two voters.
         let is_premature =
-            derived == Durability::TwoZones && check_two_zone_durability(topic).is_err();
+            derived == Durability::TwoZones && check_two_zone_durability(image, topic).is_err();
         settings.durability = match is_premature {
             true => topic.settings.durability,
             false => derived,
@@ -153,7 +154,7 @@ fn changed_settings(
     if settings.durability == Durability::TwoZones
         && topic.settings.durability != settings.durability
     {
-        check_two_zone_durability(topic)?;
+        check_two_zone_durability(image, topic)?;
     }
     Ok(settings)
 }
@@ -163,8 +164,8 @@ fn read_only_error<T>(key: &str) -> Result<T, DetailedRejection> {
     Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
 }
 
-/// Checks that every partition has the two voters that two-zone durability requires.
-fn check_two_zone_durability(topic: &Topic) -> Result<(), DetailedRejection> {
+/// Checks that every partition and retry log has the two voters that two-zone durability requires.
+fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), DetailedRejection> {
     let has_two_voters = |partition: &&Partition| {
         partition
             .voters(VoterSet::Established)
@@ -172,11 +173,8 @@ fn check_two_zone_durability(topic: &Topic) -> Result<(), DetailedRejection> {
             .min(partition.replication_factor())
             >= 2
     };
-    match topic
-        .partitions
-        .iter()
-        .position(|partition| !has_two_voters(&partition))
-    {
+let mut topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
+match topics.find_map(|it| it.partitions.iter().position(|partition| !has_two_voters(&partition))) {
         None => Ok(()),
         Some(partition) => Err(DetailedRejection::new(
             Rejection::InvalidConfig,
@@ -203,6 +201,8 @@ fn check_partition_increase(
         format!("partition count {total} exceeds the limit of {TOPIC_PARTITIONS_MAX}")
     } else if settings.key_order == KeyOrder::Strict {
         "cannot add partitions while corelog.key_order is strict, because keys would move".into()
+} else if settings.contract().is_ordered() {
+format!("cannot add partitions while corelog.on_failure is {}, because keys would move", settings.contract().name())
     } else {
         return Ok(());
     };
@@ -257,12 +257,19 @@ fn place_new_partitions(
         &topic.tenant,
         defaults.limits.partitions_per_broker_max,
     );
-    placement.place(&mut loads, random_id)
+    let placed = placement.place(&mut loads, random_id)?;
+    // Each subscription gets retry logs on the same brokers, which must have capacity for them.
+    for _ in image.retry_topics_on(topic.id) {
+        for replica in placed.iter().flat_map(|it| &it.replicas) {
+            loads.allocate_core(replica.broker, Some(replica.core))?;
+        }
+    }
+    Ok(placed)
 }
 
 /// The topic's replication factor. Lost and moving replicas count, so that new partitions get the
 /// same redundancy as existing ones.
-fn replication_factor(topic: &Topic) -> usize {
+pub(super) fn replication_factor(topic: &Topic) -> usize {
     let factors = topic.partitions.iter().map(Partition::replication_factor);
     factors.max().unwrap_or(1)
 }

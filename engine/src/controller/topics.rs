@@ -33,6 +33,8 @@ pub struct TopicDefaults {
     pub topic: TopicSettings,
     /// Capacity caps for new topics and partitions.
     pub limits: TopicLimits,
+    /// Whether new retry logs get the leader and the cores of their source partitions.
+    pub colocate_retry_logs: bool,
 }
 
 /// Capacity caps, checked when topics or partitions are created. Lowering one does not affect existing topics.
@@ -85,6 +87,7 @@ impl Default for TopicDefaults {
             replication_factor: None,
             topic: TopicSettings::default(),
             limits: TopicLimits::default(),
+colocate_retry_logs: true,
         }
     }
 }
@@ -212,7 +215,7 @@ pub fn create_topic(
     })
 }
 
-/// Returns the record that deletes a topic.
+/// Returns the record that deletes a topic and the subscriptions to it.
 ///
 /// # Errors
 /// [`Rejection::UnknownTopicId`], [`Rejection::InvalidTopic`] for an internal topic, or
@@ -227,10 +230,12 @@ pub fn delete_topic(
         return Err(internal_topic_error(&existing.name));
     }
     check_expected_tag(existing, expected)?;
-    Ok(alloc::vec![MetadataRecord::TopicDeleted {
-        topic,
-        expected
-    }])
+let retry_topics = Vec::from_iter(image.retry_topics_on(topic).map(|it| it.id));
+    let record = match retry_topics.is_empty() {
+        true => MetadataRecord::TopicDeleted { topic, expected },
+        false => MetadataRecord::SubscribedTopicDeleted { topic, expected, retry_topics },
+    };
+    Ok(alloc::vec![record])
 }
 
 /// Rejects a request that is based on an earlier state of the topic.

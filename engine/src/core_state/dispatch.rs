@@ -147,9 +147,8 @@ impl Subsystems {
     pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
-        if let Applied::TopicDeleted(topic) = applied {
-            self.coordinators
-                .purge_topic(topic.id, &mut self.partitions, cx);
+for part in applied.parts() {
+if let Applied::TopicDeleted(topic) = part { self.coordinators.purge_topic(topic.id, &mut self.partitions, cx); }
         }
     }
 

@@ -158,9 +158,9 @@ impl CoreState {
         for replica in self.replicas().filter(|it| it.check_leader().is_ok()) {
             let topic = image
                 .topic(replica.partition().topic)
-                .filter(|it| !it.internal);
+                .filter(|it| !it.is_cluster_wide());
             if let Some(tenant) = topic.and_then(|it| image.registry().tenant_named(&it.tenant)) {
-                table.add_used(tenant.id, Quota::Partitions, 1);
+                if topic.is_some_and(|it| !it.internal) { table.add_used(tenant.id, Quota::Partitions, 1); }
                 table.add_used(
                     tenant.id,
                     Quota::StoredBytes,

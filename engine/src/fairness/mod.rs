@@ -53,9 +53,9 @@ impl Share {
         }
     }
 
-    /// The share of a topic's tenant, or [`Self::SYSTEM`] if the topic is internal or deleted.
+    /// The share of a topic's tenant, or [`Self::SYSTEM`] if the topic is cluster-wide or deleted.
     pub fn of_topic(image: &Image, topic: TopicId) -> Self {
-        let topic = image.topic(topic).filter(|topic| !topic.internal);
+        let topic = image.topic(topic).filter(|topic| !topic.is_cluster_wide());
         let tenant = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant));
         tenant.map_or(Self::SYSTEM, Self::of)
     }

@@ -60,6 +60,30 @@ pub enum Applied {
         /// The number of ids.
         count: u64,
     },
+    /// A group's settings changed.
+    GroupConfig,
+    /// The redrives of the subscription that owns this retry topic changed.
+    Redrives(TopicId),
+    /// A topic was changed or deleted together with its retry topics. Never nested.
+    Several(Vec<Applied>),
+}
+
+impl Applied {
+    /// The individual changes, none of which is [`Self::Several`].
+    pub fn parts(&self) -> &[Self] {
+        match self {
+            Self::Several(parts) => parts,
+            single => core::slice::from_ref(single),
+        }
+    }
+
+    pub(super) fn from_parts(mut parts: Vec<Self>) -> Self {
+        parts.retain(|part| *part != Self::Nothing);
+        match parts.len() {
+            0 | 1 => parts.pop().unwrap_or(Self::Nothing),
+            _ => Self::Several(parts),
+        }
+    }
 }
 
 impl Image {
@@ -89,9 +113,12 @@ impl Image {
             }
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
             MetadataRecord::TopicDeleted { topic, expected } => {
-                self.topic_with_tag(*topic, *expected)?;
-                self.delete_topic(*topic)
-            }
+self.delete_with_retry_topics(*topic, *expected, &[])
+}
+MetadataRecord::SubscribedTopicDeleted { topic, expected, retry_topics } => self.delete_with_retry_topics(*topic, *expected, retry_topics),
+MetadataRecord::SubscriptionCreated(created) => self.create_subscription(created),
+MetadataRecord::GroupConfigChanged(change) => self.change_group_config(change),
+MetadataRecord::RedriveChanged(retry_topic, change) => self.change_redrive(*retry_topic, change),
             MetadataRecord::TopicChanged {
                 topic,
                 expected,
@@ -327,7 +354,6 @@ impl Image {
             self.check_partition_quota(&created.tenant, created.partitions.len())
                 .map_err(ApplyError::Tenant)?;
         }
-        self.add_to_broker_counts(&created.partitions);
         let topic = Topic {
             id,
             tenant: created.tenant.clone(),
@@ -337,15 +363,22 @@ impl Image {
             internal: created.internal,
             settings: created.settings.clone(),
             partitions: self.new_partitions(&created.partitions),
+subscription: None,
         };
-        let names = self.tenants.entry(created.tenant.clone()).or_default();
+        Ok(self.insert_topic(topic, &created.partitions))
+    }
+
+    pub(super) fn insert_topic(&mut self, topic: Topic, assignments: &[PartitionAssignment]) -> Applied {
+        let id = topic.id;
+        self.add_to_broker_counts(assignments);
+        let names = self.tenants.entry(topic.tenant.clone()).or_default();
         names.insert(&topic);
         self.topics.insert(id, topic);
-        Ok(Applied::TopicCreated(id))
+        Applied::TopicCreated(id)
     }
 
     /// The topic, provided that it has the `expected` tag.
-    fn topic_with_tag(
+    pub(super) fn topic_with_tag(
         &self,
         id: TopicId,
         expected: Option<TopicTag>,
@@ -369,18 +402,20 @@ impl Image {
         added: &[PartitionAssignment],
     ) -> Result<Applied, ApplyError> {
         let topic = self.topic_with_tag(id, Some(expected))?;
-        let applied = match added {
-            [] if topic.settings == *settings => Applied::Nothing,
-            [] => Applied::TopicSettings(id),
-            _ => self.add_partitions(id, added)?,
-        };
-        if let Some(topic) = self.topics.get_mut(&id) {
-            topic.settings.clone_from(settings);
+        if topic.is_retry_topic() {
+            return Err(ApplyError::UnknownTopic(id));
         }
-        Ok(applied)
+        self.check_assignments(id, added, topic.partition_count())?;
+        if !topic.internal && !added.is_empty() {
+            self.check_partition_quota(&topic.tenant, added.len()).map_err(ApplyError::Tenant)?;
+        }
+        self.check_source_change(topic, settings, added.len()).map_err(ApplyError::Delivery)?;
+        let mut parts = alloc::vec![self.update_topic(id, settings, added)];
+        parts.extend(self.change_retry_topics(id, settings, added));
+        Ok(Applied::from_parts(parts))
     }
 
-    fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
+    pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
         let topic = self.topics.remove(&id);
         let topic = topic.ok_or(ApplyError::UnknownTopic(id))?;
         let replicas = topic.partitions.iter().flat_map(|p| &p.replicas);
@@ -403,31 +438,25 @@ impl Image {
         Ok(Applied::TopicDeleted(Box::new(topic)))
     }
 
-    fn add_partitions(
-        &mut self,
-        id: TopicId,
-        added: &[PartitionAssignment],
-    ) -> Result<Applied, ApplyError> {
-        let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopic(id))?;
-        let existing = topic.partition_count();
-        self.check_assignments(id, added, existing)?;
-        if !topic.internal {
-            self.check_partition_quota(&topic.tenant, added.len())
-                .map_err(ApplyError::Tenant)?;
-            if let Some(names) = self.tenants.get_mut(&topic.tenant) {
-                names.partition_count += added.len() as u64;
-            }
+    /// Replaces a topic's settings and adds validated partitions.
+    pub(super) fn update_topic(&mut self, id: TopicId, settings: &TopicSettings, added: &[PartitionAssignment]) -> Applied {
+        let new = self.new_partitions(added);
+        let topic = self.topics.get_mut(&id);
+        let Some(topic) = topic.filter(|it| it.settings != *settings || !added.is_empty()) else {
+            return Applied::Nothing;
+        };
+        topic.settings.clone_from(settings);
+        if added.is_empty() {
+            return Applied::TopicSettings(id);
+        }
+        let partition = PartitionIndex(topic.partition_count());
+        topic.partitions.extend(new);
+        topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
+        if !topic.internal && let Some(names) = self.tenants.get_mut(&topic.tenant) {
+            names.partition_count += added.len() as u64;
         }
         self.add_to_broker_counts(added);
-        let new = self.new_partitions(added);
-        if let Some(topic) = self.topics.get_mut(&id) {
-            topic.partitions.extend(new);
-            topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
-        }
-        Ok(Applied::PartitionsAdded(PartitionId {
-            topic: id,
-            partition: PartitionIndex(existing),
-        }))
+        Applied::PartitionsAdded(PartitionId { topic: id, partition })
     }
 
     fn initialize_log(
@@ -477,7 +506,7 @@ impl Image {
     /// Checks that `added` can be added to a topic with `existing` partitions. The total must be
     /// within the limit. Each partition needs registered brokers in distinct zones, existing cores
     /// and a leader among its replicas.
-    fn check_assignments(
+    pub(super) fn check_assignments(
         &self,
         topic: TopicId,
         added: &[PartitionAssignment],
@@ -555,7 +584,7 @@ impl Image {
 
     /// New partitions need no election: their logs are empty, and the record serves as their
     /// promise of the first epoch.
-    fn new_partitions(&self, added: &[PartitionAssignment]) -> Vec<Partition> {
+    pub(super) fn new_partitions(&self, added: &[PartitionAssignment]) -> Vec<Partition> {
         let new = |assignment: &PartitionAssignment| {
             let broker = self.brokers.get(&assignment.leader);
             let mut replicas = assignment.replicas.iter();

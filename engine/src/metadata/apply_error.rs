@@ -94,6 +94,8 @@ pub enum ApplyError {
     EpochsExhausted(PartitionId),
     /// A precondition on a tenant, user, ACL or quota failed.
     Tenant(DetailedRejection),
+    /// A precondition on a subscription, a redrive or a group's settings failed.
+    Delivery(DetailedRejection),
 }
 
 impl fmt::Display for ApplyError {
@@ -202,7 +204,7 @@ impl fmt::Display for ApplyError {
                  use a newer corelog",
                 FeatureRange::SUPPORTED.max
             ),
-            Self::Tenant(error) => error.fmt(f),
+            Self::Tenant(error) | Self::Delivery(error) => error.fmt(f),
             Self::EpochsExhausted(partition) => {
                 write!(f, "partition {partition} has exhausted its leader epochs")
             }

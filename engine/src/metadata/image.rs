@@ -11,7 +11,8 @@ use minicbor::{Decode, Encode};
 use super::producers::ProducerEpochs;
 use super::record::{Address, PARTITIONS_MAX};
 use super::recovery::Recovery;
-use super::settings::{Partitioner, TopicSettings};
+use super::settings::{GroupConfig, Partitioner, TopicSettings};
+use super::subscriptions::SubscriptionIndex;
 use super::snapshot::core_count;
 use super::topic_name::normalized_name;
 use super::votes::{Leadership, Votes};
@@ -25,6 +26,7 @@ use crate::ids::{
     ProducerId, TenantId, TopicId,
 };
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
+use crate::share::Subscription;
 use crate::tenant::{DEFAULT_TENANT, Registry};
 
 /// The cluster metadata after a prefix of the metadata log has been applied.
@@ -51,6 +53,8 @@ pub struct Image {
     pub(super) registry: Registry,
     #[cbor(n(6), skip_if = "BTreeMap::is_empty")]
     pub(super) tenant_producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
+    #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
+    pub(super) group_configs: BTreeMap<TenantId, BTreeMap<String, GroupConfig>>,
 }
 
 /// A tenant's topics by name.
@@ -62,6 +66,7 @@ pub(super) struct TopicNames {
     by_normalized: BTreeMap<String, TopicId>,
     /// The number of partitions, excluding internal topics.
     pub(super) partition_count: u64,
+    pub(super) subscriptions: SubscriptionIndex,
 }
 
 /// A broker.
@@ -126,6 +131,9 @@ pub struct Topic {
     /// The partitions, in index order.
     #[cbor(n(7), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
     pub partitions: Vec<Partition>,
+    /// For a retry topic, the subscription that owns it.
+    #[n(8)]
+    pub subscription: Option<Box<Subscription>>,
 }
 
 /// A checksum of a topic's id, partition count and settings. Like an HTTP ETag, it makes a change
@@ -241,6 +249,16 @@ impl Broker {
 }
 
 impl Topic {
+    /// Whether the partitions are the retry logs of a subscription, which clients cannot see.
+    pub fn is_retry_topic(&self) -> bool {
+        self.subscription.is_some()
+    }
+
+    /// Whether the topic stores the data of all tenants, so that none is charged for it.
+    pub fn is_cluster_wide(&self) -> bool {
+        self.internal && !self.is_retry_topic()
+    }
+
     /// The partition with the given index.
     pub fn partition(&self, index: PartitionIndex) -> Option<&Partition> {
         self.partitions.get(index.0 as usize)
@@ -363,9 +381,9 @@ impl Image {
         self.brokers.get(&id)
     }
 
-    /// The number of topics, excluding the internal offsets topic.
+    /// The number of topics, excluding internal topics.
     pub fn user_topic_count(&self) -> usize {
-        self.topics.len() - usize::from(self.offsets_topic().is_some())
+        self.topics.len() - usize::from(self.offsets_topic().is_some()) - self.retry_topics().count()
     }
 
     /// All topics, ordered by id.
@@ -384,7 +402,7 @@ impl Image {
         self.topics.get(id)
     }
 
-    /// A tenant's topics, ordered by name.
+    /// A tenant's topics, including its retry topics, ordered by name.
     pub fn topics_of(&self, tenant: &str) -> impl Iterator<Item = &Topic> {
         let names = self.tenants.get(tenant);
         names
@@ -476,7 +494,7 @@ impl TopicNames {
             self.partition_count += u64::from(topic.partition_count());
         }
         self.by_name.insert(name.into(), id);
-        if let Some(normalized) = normalized_name(name) {
+if let Some(subscription) = &topic.subscription { self.subscriptions.insert(subscription, id); } else         if let Some(normalized) = normalized_name(name) {
             self.by_normalized.insert(normalized, id);
         }
     }
@@ -487,7 +505,7 @@ impl TopicNames {
             self.partition_count -= u64::from(topic.partition_count());
         }
         self.by_name.remove(name);
-        if let Some(normalized) = normalized_name(name) {
+if let Some(subscription) = &topic.subscription { self.subscriptions.remove(subscription); } else         if let Some(normalized) = normalized_name(name) {
             self.by_normalized.remove(&normalized);
         }
     }

@@ -28,9 +28,11 @@ pub mod image;
 mod producers;
 pub mod record;
 pub mod recovery;
+mod redrives;
 mod rejection;
 pub mod settings;
 pub mod snapshot;
+pub mod subscriptions;
 pub mod topic_name;
 pub mod votes;
 
@@ -44,11 +46,11 @@ pub use frame::DecodeError;
 pub use image::{Broker, Image, Partition, Replica, Topic, TopicTag, group_partition};
 pub use record::{
     Address, BrokerRegistered, ElectionStarted, LeaderAssigned, LossAccepted, MetadataRecord,
-    PartitionAssignment, ReplicaAssignment, TopicCreated,
+    PartitionAssignment, ReplicaAssignment, TopicCreated, GroupConfigChange, RedriveChange, SubscriptionCreated,
 };
 pub use rejection::DetailedRejection;
 pub use settings::{
-    KeyOrder, ListEdit, Partitioner, Setting, SettingDescription, SettingKind, TimestampType,
+    GroupConfig, GroupSetting, KeyOrder, ListEdit, Partitioner, Setting, SettingDescription, SettingKind, TimestampType,
     TopicSettings,
 };
 

@@ -4,13 +4,15 @@
 //! One election record covers many partitions, so that a broker failure does not add thousands of
 //! entries to the metadata log.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
 use super::frame::{DecodeError, Format};
-use super::settings::{Partitioner, TopicSettings};
+use super::settings::{GroupSetting, Partitioner, TopicSettings};
+use super::subscriptions::TOPIC_SUBSCRIPTIONS_MAX;
 use super::{
     BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, REPLICAS_MAX, STRING_BYTES_MAX,
     TopicTag,
@@ -21,6 +23,7 @@ use crate::ids::{
     ProducerId, TenantId, TopicId,
 };
 use crate::limits::TOPIC_PARTITIONS_MAX;
+use crate::share::{Redrive, RedriveId, RedriveState, Subscription};
 use crate::tenant::{Author, RegistryChange};
 
 pub(super) const PARTITIONS_MAX: usize = TOPIC_PARTITIONS_MAX as usize;
@@ -246,6 +249,73 @@ pub enum MetadataRecord {
     /// Like [`Self::ProducerEpochBumped`], for a tenant other than `default`.
     #[n(50)]
     TenantProducerEpochBumped(#[n(0)] TenantId, #[n(1)] Producer),
+    /// Subscribes a group to a topic. [`Self::TopicDeleted`] for the retry topic removes the subscription.
+    #[n(70)]
+    SubscriptionCreated(#[n(0)] Box<SubscriptionCreated>),
+    /// Like [`Self::TopicDeleted`], for a topic with subscriptions.
+    #[n(71)]
+    SubscribedTopicDeleted {
+        /// The topic.
+        #[n(0)]
+        topic: TopicId,
+        /// If set, the record applies only while the topic has this tag.
+        #[n(1)]
+        expected: Option<TopicTag>,
+        /// All of its retry topics, ordered by group.
+        #[cbor(n(2), decode_with = "bounded::<TOPIC_SUBSCRIPTIONS_MAX, _, _>")]
+        retry_topics: Vec<TopicId>,
+    },
+    /// Changes a group's settings.
+    #[n(72)]
+    GroupConfigChanged(#[n(0)] GroupConfigChange),
+    /// Adds or changes a redrive of the subscription that owns this retry topic.
+    #[n(73)]
+    RedriveChanged(#[n(0)] TopicId, #[n(1)] RedriveChange),
+}
+
+/// A new subscription. The name and settings of its retry topic are derived from the source.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SubscriptionCreated {
+    /// The unique id of the retry topic.
+    #[n(0)]
+    pub retry_topic: TopicId,
+    /// The tag that the source must still have.
+    #[n(1)]
+    pub source_tag: TopicTag,
+    /// The subscription.
+    #[n(2)]
+    pub subscription: Subscription,
+    /// One retry log for each partition of the source.
+    #[cbor(n(3), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
+    pub partitions: Vec<PartitionAssignment>,
+}
+
+/// A change to a group's settings.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GroupConfigChange {
+    /// The group's tenant.
+    #[n(0)]
+    pub tenant: TenantId,
+    /// The group, which need not exist.
+    #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
+    pub group: String,
+    /// Whether all unlisted settings are reset.
+    #[n(2)]
+    pub replaces: bool,
+    /// New values by name. `None` resets a setting.
+    #[cbor(n(3), decode_with = "bounded::<{ GroupSetting::ALL.len() }, _, _>")]
+    pub values: Vec<(String, Option<String>)>,
+}
+
+/// A change to the redrives of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum RedriveChange {
+    /// Adds a redrive, unless its id exists.
+    #[n(0)]
+    Add(#[n(0)] Box<Redrive>),
+    /// Sets the state of a redrive.
+    #[n(1)]
+    SetState(#[n(0)] RedriveId, #[n(1)] RedriveState),
 }
 
 /// A broker's registration.
@@ -401,6 +471,17 @@ pub struct LossAccepted {
 }
 
 impl MetadataRecord {
+    /// The topics that the record deletes if it applies.
+    pub fn deleted_topics(&self) -> Vec<TopicId> {
+        match self {
+            Self::TopicDeleted { topic, .. } => alloc::vec![*topic],
+            Self::SubscribedTopicDeleted { topic, retry_topics, .. } => {
+                retry_topics.iter().chain([topic]).copied().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Encodes the record in its frame. Limits on strings and lists are checked only by decoding.
     pub fn encode(&self) -> Vec<u8> {
         FORMAT.encode(self.min_feature_level().0, self)

@@ -1,7 +1,9 @@
-//! Topic name validation, following Kafka's rules.
+//! Topic name validation, following Kafka's rules, and the names of derived topics.
 
 use alloc::format;
 use alloc::string::String;
+
+use siphasher::sip128::SipHasher24;
 
 use super::{DetailedRejection, OFFSETS_TOPIC};
 use crate::limits::TOPIC_NAME_BYTES_MAX;
@@ -40,4 +42,31 @@ pub fn is_reserved(name: &str) -> bool {
 /// The name with `.` replaced by `_`, or `None` if it contains neither.
 pub(super) fn normalized_name(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
+}
+
+/// The name under which operators see a retry topic. No client can create a name with a `~`.
+pub(super) fn retry_topic_name(source: &str, group: &str) -> String {
+    match escape(group) {
+        escaped if escaped == group => format!("{source}~{group}.retry"),
+        escaped => format!("{source}~{escaped}~{:016x}.retry", name_hash(source, group)),
+    }
+}
+
+/// The two possible names of a default dead-letter topic. The first is `None` if it would be illegal,
+/// or ambiguous because the group contains a dot. Only the first ends in `.dlq`.
+pub(super) fn dead_letter_names(source: &str, group: &str) -> (Option<String>, String) {
+    let plain = format!("{source}.{group}.dlq");
+    let is_usable = !group.contains('.') && check_topic_name(&plain).is_ok();
+    let hashed = format!("{source:.160}.{}.dlq-{:016x}", escape(group), name_hash(source, group));
+    (is_usable.then_some(plain), hashed)
+}
+
+/// The first 64 characters of a group id, with `-` for dots and illegal characters.
+fn escape(group: &str) -> String {
+    let escape = |it: char| if it.is_ascii_alphanumeric() || it == '_' { it } else { '-' };
+    group.chars().take(64).map(escape).collect()
+}
+
+fn name_hash(source: &str, group: &str) -> u64 {
+    SipHasher24::new().hash(format!("{source}/{group}").as_bytes()).as_u64().0
 }

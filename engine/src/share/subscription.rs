@@ -2,12 +2,28 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::ErrorClass;
 use crate::ids::{Offset, TopicId};
+use crate::encoding::bounded;
+use crate::limits::TOPIC_PARTITIONS_MAX;
+use crate::metadata::STRING_BYTES_MAX;
+
+/// Maximum redrives that a subscription keeps, including finished ones.
+pub const REDRIVES_MAX: usize = 16;
+
+/// Longest key in the filter of a redrive, in bytes.
+pub const REDRIVE_KEY_BYTES_MAX: usize = 1_024;
+
+/// Maximum partitions of a dead-letter topic that can be redriven.
+pub const REDRIVE_RANGES_MAX: usize = 1_024;
+
+/// Maximum total rate of a tenant's running redrives, in messages per second.
+pub const TENANT_REDRIVE_RATE_MAX: u32 = 10_000;
 
 /// The ordering contract of a topic, set by `corelog.on_failure`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -27,6 +43,19 @@ pub enum Contract {
 }
 
 impl Contract {
+    /// All contracts.
+    pub const ALL: [Self; 4] = [Self::DeadLetter, Self::ConvergeByVersion, Self::PauseKey, Self::PausePartition];
+
+    /// The value of `corelog.on_failure`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DeadLetter => "dead-letter",
+            Self::ConvergeByVersion => "converge-by-version",
+            Self::PauseKey => "pause-key",
+            Self::PausePartition => "pause-partition",
+        }
+    }
+
     /// Whether a failed message blocks its successors.
     pub const fn is_ordered(self) -> bool {
         matches!(self, Self::PauseKey | Self::PausePartition)
@@ -60,10 +89,10 @@ pub struct RetryPolicy {
 
 /// A group's subscription to a topic. It belongs to an internal topic, whose partition `i` is the
 /// retry log of source partition `i`.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Subscription {
     /// The group, in the tenant of the source topic.
-    #[n(0)]
+    #[cbor(n(0), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub group: String,
     /// The source topic.
     #[n(1)]
@@ -72,14 +101,27 @@ pub struct Subscription {
     #[n(2)]
     pub kind: SubscriptionKind,
     /// The first offset of each partition. A partition that was added later starts at zero.
-    #[n(3)]
+    #[cbor(n(3), decode_with = "bounded::<{ TOPIC_PARTITIONS_MAX as usize }, _, _>")]
     pub start_offsets: Vec<Offset>,
     /// A random SipHash key for receipts, key hashes and jitter. Clients never see it.
     #[n(4)]
     pub secret: (u64, u64),
     /// Recent redrives into this subscription, oldest first.
-    #[n(5)]
+    #[cbor(n(5), decode_with = "bounded::<REDRIVES_MAX, _, _>")]
     pub redrives: Vec<Redrive>,
+}
+
+/// Omits the secret.
+impl fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription")
+            .field("group", &self.group)
+            .field("source", &self.source)
+            .field("kind", &self.kind)
+            .field("start_offsets", &self.start_offsets)
+            .field("redrives", &self.redrives)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The messages that a subscription delivers.
@@ -114,7 +156,7 @@ pub struct Redrive {
     #[n(2)]
     pub dead_letter_topic: TopicId,
     /// The frozen scope: the start and end offset of each partition of that topic.
-    #[n(3)]
+    #[cbor(n(3), decode_with = "bounded::<REDRIVE_RANGES_MAX, _, _>")]
     pub ranges: Vec<(Offset, Offset)>,
     /// Selects dead letters within the scope.
     #[n(4)]
@@ -142,6 +184,16 @@ pub enum RedriveState {
     /// Cannot be resumed.
     #[n(2)]
     Canceled,
+    /// Has reached the end of its scope in all partitions.
+    #[n(3)]
+    Completed,
+}
+
+impl RedriveState {
+    /// Whether the state can no longer change.
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::Canceled | Self::Completed)
+    }
 }
 
 /// Selects dead letters. An absent field matches all of them, and range ends are exclusive.

@@ -11,13 +11,17 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use self::Domain::{Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas};
+use self::Domain::{Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas, StartPosition, TopicName};
+use super::group::start_position;
 use super::{RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind};
 use crate::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
     TIMESTAMP_AHEAD_MS_DEFAULT,
 };
 use crate::metadata::FeatureLevel;
+use crate::metadata::topic_name::check_topic_name;
+use crate::admission::INTERNAL_PREFIX;
+use crate::share::{DELAY_MS_MAX, LEASE_MS};
 
 const INT_MAX: i64 = i32::MAX as i64;
 
@@ -45,9 +49,13 @@ pub enum Domain {
     Policies,
     /// `*` or a list of `partition:broker` pairs; empty by default.
     Replicas,
+    /// The name of a topic that is not internal; empty by default.
+    TopicName,
+    /// `latest`, the default, `earliest`, or `by_duration:` and an ISO 8601 duration.
+    StartPosition,
 }
 
-const fn int(min: i64, max: i64, default: i64) -> Domain {
+pub(super) const fn int(min: i64, max: i64, default: i64) -> Domain {
     Integer { min, max, default }
 }
 
@@ -56,20 +64,30 @@ const fn long(min: i64, default: i64) -> Domain {
 }
 
 macro_rules! settings {
-    ($($variant:ident, $name:literal, $domain:expr, $text:literal;)*) => {
-        /// A topic setting.
+    ($(#[$doc:meta])* $type:ident: $($variant:ident, $name:literal, $domain:expr, $text:literal;)*) => {
+        $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Setting {
+        pub enum $type {
             $(#[doc = $text] $variant,)*
         }
 
-        impl Setting {
+        impl $type {
             /// All settings.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
             /// The configuration key.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
+            }
+
+            /// The setting with the given key.
+            pub fn named(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|setting| setting.name() == name)
+            }
+
+            /// The type reported by DescribeConfigs.
+            pub const fn kind(self) -> super::SettingKind {
+                self.domain().kind()
             }
 
             /// The valid values.
@@ -85,13 +103,17 @@ macro_rules! settings {
     };
 }
 
+pub(super) use settings;
+
 settings! {
+    /// A topic setting.
+    Setting:
     CleanupPolicy, "cleanup.policy", Policies,
         "delete applies the retention settings; an empty list keeps all records. compact is rejected.";
     Durability, "corelog.durability", Choice(&["one-disk", "two-zones"]),
         "Where an acknowledged record is stored: one-disk (one broker) or two-zones. Defaults to two-zones for a replicated topic.";
     KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
-        "strict forbids adding partitions, which would move keys; relaxed allows it.";
+        "strict forbids adding partitions, which would move keys, and retries that reorder a key; relaxed allows both.";
     Partitioner, "corelog.partitioner", Choice(&["murmur2"]),
         "The hash that maps keys to partitions. Fixed at creation.";
     MaxMessageBytes, "max.message.bytes", int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64),
@@ -117,7 +139,7 @@ settings! {
     DeleteRetentionMs, "delete.retention.ms", long(0, 86_400_000),
         "No effect: topics are not compacted.";
     DeadMessageQueue, "errors.deadletterqueue.group.enable", Flag,
-        "No effect: there are no share groups.";
+        "No effect: any topic can be a dead-letter topic.";
     FileDeleteDelayMs, "file.delete.delay.ms", long(0, 60_000),
         "No effect: an expired segment is deleted when its last read completes.";
     FlushMessages, "flush.messages", long(1, i64::MAX),
@@ -166,11 +188,25 @@ settings! {
         "Each segment rolls up to this many milliseconds before segment.ms, so that partitions roll at different times.";
     UncleanElection, "unclean.leader.election.enable", Disabled("an unclean election can lose acknowledged records; use `corelog cluster unsafe-recover` to accept a loss"),
         "Must be false: only an operator can accept the loss of acknowledged records.";
+    OnFailure, "corelog.on_failure", Choice(&["dead-letter", "converge-by-version", "pause-key", "pause-partition"]),
+        "Which messages wait for a failed one in a share group: none (dead-letter, converge-by-version), those of its key (pause-key) or all (pause-partition). Defaults to pause-key if corelog.key_order is strict.";
+    RetryMaxAttempts, "corelog.retry.max.attempts", int(1, 1_000, 5),
+        "Deliveries of a message, including the first, after which it is dead-lettered.";
+    RetryBackoffMs, "corelog.retry.backoff.ms", int(0, DELAY_MS_MAX as i64, 1_000),
+        "Backoff in milliseconds after the first failure. It doubles with each attempt, and jitter shortens it by up to half.";
+    RetryBackoffMaxMs, "corelog.retry.backoff.max.ms", int(0, DELAY_MS_MAX as i64, 300_000),
+        "Longest backoff in milliseconds.";
+    RetryDeadlineMs, "corelog.retry.deadline.ms", int(1, DELAY_MS_MAX as i64, -1),
+        "Milliseconds after its first delivery during which a message may be retried; -1 for no limit.";
+    LeaseMaxMs, "corelog.lease.max.ms", int(*LEASE_MS.start() as i64, DELAY_MS_MAX as i64, 12 * 3_600_000),
+        "Maximum total duration of a lease in milliseconds, including extensions.";
+    DeadLettersPerMinuteMax, "corelog.dead_letter.max.per.minute", int(1, 1_000_000, -1),
+        "Dead letters per group, partition and minute at which delivery pauses; -1 for no limit.";
 }
 
 /// The last setting that each feature level added.
 const FEATURE_LEVELS: &[(Setting, FeatureLevel)] =
-    &[(Setting::UncleanElection, FeatureLevel::INITIAL)];
+    &[(Setting::UncleanElection, FeatureLevel::INITIAL), (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY)];
 
 impl Setting {
     /// The feature level that added the setting. A setting without one can never be stored.
@@ -179,33 +215,24 @@ impl Setting {
         added.map_or(FeatureLevel(u32::MAX), |(_, level)| *level)
     }
 
-    /// The setting with the given key.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL
-            .iter()
-            .copied()
-            .find(|setting| setting.name() == name)
-    }
-
     /// Whether the value is fixed when the topic is created.
     pub const fn read_only(self) -> bool {
         matches!(self, Self::Partitioner)
     }
+}
 
-    /// The type reported by DescribeConfigs.
-    pub const fn kind(self) -> SettingKind {
-        match self.domain() {
+impl Domain {
+    pub(super) const fn kind(self) -> SettingKind {
+        match self {
             Flag | Disabled(_) => SettingKind::Boolean,
-            Choice(_) => SettingKind::String,
-            Integer { max: i64::MAX, .. } => SettingKind::Long,
+            Choice(_) | TopicName | StartPosition => SettingKind::String,
+            Integer { max, .. } if max > INT_MAX => SettingKind::Long,
             Integer { .. } => SettingKind::Int,
             Ratio => SettingKind::Double,
             Policies | Replicas => SettingKind::List,
         }
     }
-}
 
-impl Domain {
     pub(super) fn default_value(self) -> String {
         match self {
             Flag | Disabled(_) => "false".into(),
@@ -213,7 +240,8 @@ impl Domain {
             Integer { default, .. } => default.to_string(),
             Ratio => "0.5".into(),
             Policies => "delete".into(),
-            Replicas => String::new(),
+            Replicas | TopicName => String::new(),
+StartPosition => "latest".into(),
         }
     }
 
@@ -231,6 +259,9 @@ impl Domain {
                 let number: i64 = value.parse().ok()?;
                 ((min..=max).contains(&number) || number == default).then(|| number.to_string())
             }
+TopicName if value.starts_with(INTERNAL_PREFIX) => None,
+TopicName => (value.is_empty() || check_topic_name(value).is_ok()).then(|| value.into()),
+StartPosition => start_position(value, 0).map(|_| value.into()),
             Ratio => {
                 let ratio: f64 = value.parse().ok()?;
                 (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
@@ -261,6 +292,8 @@ impl Domain {
             Integer { min, max, default } => {
                 format!("an integer from {min} to {max} (default: {default})")
             }
+TopicName => "the name of a topic that is not internal".into(),
+StartPosition => "latest, earliest or an ISO 8601 duration such as by_duration:PT1H".into(),
             Ratio => "a number from 0 to 1".into(),
             Policies => "delete or empty (compaction is not supported yet)".into(),
             Replicas => format!(

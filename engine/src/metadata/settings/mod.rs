@@ -3,6 +3,7 @@
 //! Settings that exist in Kafka have the same names. The others start with `corelog.`.
 
 mod catalog;
+mod group;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -14,11 +15,13 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
+pub use self::group::{GroupConfig, GroupSetting};
 use super::FeatureLevel;
 use super::rejection::DetailedRejection;
-use crate::limits::{BATCH_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX};
 use crate::rejection::Rejection;
 use crate::request::Durability;
+use crate::share::Contract;
 
 /// The minimum of `segment.bytes`.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
@@ -26,6 +29,8 @@ pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 /// The default of `retention.ms` and `segment.ms`: seven days.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// Segments of retry logs are small, because truncation frees only whole segments.
+const RETRY_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The hash that maps keys to partitions. Fixed when the topic is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -309,7 +314,39 @@ impl TopicSettings {
             let conflict = format!("({min_ms}) exceeds {} ({max_ms})", max.name());
             return Err(invalid(min.name(), &conflict));
         }
+        if settings.key_order == KeyOrder::Strict && !settings.contract().is_ordered() {
+            let conflict = format!(
+                "is {}, which reorders keys, but corelog.key_order is strict; use pause-key or pause-partition",
+                settings.contract().name()
+            );
+            return Err(invalid(Setting::OnFailure.name(), &conflict));
+        }
         Ok((settings, partitioner))
+    }
+
+    /// The effective value of `corelog.on_failure`.
+    pub fn contract(&self) -> Contract {
+        let name = self.explicit.value(Setting::OnFailure);
+        let explicit = Contract::ALL.into_iter().find(|it| name == Some(it.name()));
+        explicit.unwrap_or(match self.key_order {
+            KeyOrder::Relaxed => Contract::DeadLetter,
+            KeyOrder::Strict => Contract::PauseKey,
+        })
+    }
+
+    /// The settings of this topic's retry topics. They are derived when a record is applied, so
+    /// changing them requires a new feature level.
+    pub(super) fn for_retry_topic(&self) -> Self {
+        let mut values = self.explicit.values.clone();
+        values.retain(|setting, _| *setting == Setting::MinInsyncReplicas);
+        Self {
+            retention_ms: None,
+            segment_bytes: RETRY_SEGMENT_BYTES,
+            max_message_bytes: BATCH_BYTES_MAX as u32,
+            durability: self.durability,
+            explicit: ExplicitSettings { flags: 0, values },
+            ..Self::default()
+        }
     }
 
     /// Restores `setting` to its value in `defaults` and marks it as not explicit.
@@ -368,6 +405,7 @@ impl TopicSettings {
         match setting {
             Setting::Durability => self.durability.name().to_string(),
             Setting::KeyOrder => self.key_order.name().to_string(),
+Setting::OnFailure => self.contract().name().to_string(),
             Setting::Partitioner => partitioner.name().to_string(),
             Setting::MaxMessageBytes => self.max_message_bytes.to_string(),
             Setting::TimestampType => self.timestamp_type.name().to_string(),

@@ -318,6 +318,8 @@ fn setting_value(setting: Setting) -> Value {
         Domain::Choice(names) => choice(names),
         Domain::Policies => choice(&["delete", ""]),
         Domain::Integer { .. } => pattern("^-?[0-9]{1,19}$"),
+Domain::TopicName => pattern("^[a-zA-Z0-9._-]{0,249}$"),
+Domain::StartPosition => pattern("^(latest|earliest|by_duration:.+)$"),
         Domain::Ratio => pattern(r"^[01](\.[0-9]+)?$"),
         Domain::Replicas => pattern(r"^(\*|[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*)?$"),
     };

@@ -25,7 +25,7 @@ impl Consensus {
     /// has no effect.
     pub fn commit(&mut self, record: MetadataRecord) -> bool {
         let applied = self.image.apply(&record).is_ok();
-        if applied && let MetadataRecord::TopicDeleted { topic, .. } = record {
+        for topic in record.deleted_topics().into_iter().filter(|_| applied) {
             self.deletions.insert(topic, self.records.len());
         }
         self.records.push(record);

@@ -133,7 +133,7 @@ impl World {
         id: BrokerId,
         record: MetadataRecord,
     ) -> CheckResult {
-        if let MetadataRecord::TopicDeleted { topic, .. } = record {
+        for topic in record.deleted_topics() {
             self.on_topic_deleted(id, topic);
         }
         self.step_controller(id, ControllerEvent::Metadata(record))

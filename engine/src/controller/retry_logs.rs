@@ -1,0 +1,87 @@
+//! Keeps each retry log on the brokers, cores and leader of its source partition, so that delivery
+//! reads the source locally. Correctness does not depend on this placement.
+//!
+//! Invariants:
+//! 1. A retry log follows only a source that needs no change itself, and leader balancing ignores
+//!    retry logs, so the moves terminate.
+//! 2. A retry log follows the source's replication factor even if colocation is disabled.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::decisions::Decisions;
+use super::placement::BrokerLoads;
+use super::replica_sets::movable_to_pool;
+use super::view::View;
+use super::work_queue::WorkQueue;
+use super::{RandomId, reassignment};
+use crate::ids::{CoreIndex, PartitionId};
+use crate::metadata::{DetailedRejection, Image, Partition, PartitionAssignment};
+
+/// Maximum moves of retry logs that one step of the partition scan starts.
+const MOVES_PER_STEP_MAX: usize = 64;
+
+/// The source partition of a retry log, or `None` for any other partition.
+pub(super) fn source_of(image: &Image, id: PartitionId) -> Option<PartitionId> {
+    let topic = image.subscription(id.topic)?.source;
+    Some(PartitionId { topic, ..id })
+}
+
+/// Places a new retry log on the brokers of `source`. Without colocation, it gets the next leader
+/// and the next core.
+pub(super) fn place_retry_log(
+    image: &Image,
+    source: &Partition,
+    is_colocated: bool,
+    loads: &mut BrokerLoads<'_>,
+    random_id: RandomId<'_>,
+) -> Result<PartitionAssignment, DetailedRejection> {
+    // While the source's replicas change, a zone may have two of them.
+    let mut brokers = source.target_brokers();
+    brokers.extend(source.replicas.iter().map(|it| it.broker));
+    let mut zones = BTreeSet::new();
+    brokers.retain(|id| zones.insert(image.broker(*id).map(|it| &it.zone)));
+    brokers.truncate(source.replication_factor().max(1));
+    let shift = u16::from(!is_colocated);
+    let mut replicas = Vec::new();
+    for &broker in &brokers {
+        let cores = image.broker(broker).map_or(1, |it| it.cores().max(1));
+        let core = source.replica_on(broker).map(|it| CoreIndex((it.core.0 + shift) % cores));
+        replicas.push(loads.assign(broker, core, random_id)?);
+    }
+    let position = brokers.iter().position(|it| *it == source.leader).unwrap_or(0);
+    let leader = brokers.iter().cycle().nth(position + usize::from(shift));
+    Ok(PartitionAssignment { leader: leader.copied().unwrap_or(source.leader), replicas })
+}
+
+/// Moves the replicas or the leadership of settled retry logs toward their sources.
+pub(super) fn follow_sources<'a>(logs: &[PartitionId], view: &View<'a>, queue: &mut WorkQueue, out: &mut Decisions<'a>) {
+    let started = logs.iter().filter_map(|id| follow_source(*id, view, queue, out));
+    started.take(MOVES_PER_STEP_MAX).for_each(drop);
+}
+
+/// Returns `Some` if a move was started.
+fn follow_source<'a>(id: PartitionId, view: &View<'a>, queue: &mut WorkQueue, out: &mut Decisions<'a>) -> Option<()> {
+    let source_id = source_of(view.image, id)?;
+    let (log, source) = (view.image.partition(id)?, view.image.partition(source_id)?);
+    if queue.contains(id) || !view.is_settled(source) {
+        return None;
+    }
+    let is_colocated = view.settings.colocate_retry_logs;
+    let is_misplaced = log.replicas.len() != source.replicas.len()
+        || is_colocated && source.replicas.iter().any(|it| log.replica_on(it.broker).is_none());
+    if is_misplaced
+        && out.learners_left > 0
+        && movable_to_pool(source_id, source, view).next().is_none()
+        // If a broker is unavailable or full, the next scan tries again.
+        && let Ok(records) = reassignment::plan(id, &source.target_brokers(), view, out)
+        && !records.is_empty()
+    {
+        out.learners_left -= 1;
+        out.propose(records);
+        return Some(());
+    }
+    let target = log.replica_on(source.leader)?;
+    (is_colocated && log.leader != source.leader && view.accepts_replicas(source.leader))
+        .then(|| queue.enqueue(id, log, view.now).handover_target = Some(target.log_id))
+}

@@ -1,0 +1,202 @@
+//! Plans changes to subscriptions, group settings, redrives and default dead-letter topics. A plan
+//! is empty if there is nothing to change.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::RandomId;
+use super::placement::BrokerLoads;
+use super::retry_logs::place_retry_log;
+use super::topic_changes::replication_factor;
+use super::topics::{TopicDefaults, TopicRequest, check_disk, create_topic, find_topic};
+use crate::disk::DiskLevel;
+use crate::ids::{Offset, TenantId, TopicId};
+use crate::limits::BATCH_BYTES_MAX;
+use crate::metadata::{
+    DetailedRejection, FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
+    SubscriptionCreated, Topic,
+};
+use crate::rejection::Rejection;
+use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
+
+/// The retention of a default dead-letter topic: 14 days.
+const DEAD_LETTER_RETENTION_MS: i64 = 14 * 24 * 3_600_000;
+
+/// Maximum partitions of a default dead-letter topic.
+const DEAD_LETTER_PARTITIONS_MAX: u32 = 8;
+
+type Plan = Result<Vec<MetadataRecord>, DetailedRejection>;
+
+/// A request to subscribe a group to a topic.
+#[derive(Clone, Debug)]
+pub struct SubscriptionRequest {
+    /// The group, in the tenant of the source.
+    pub group: String,
+    /// The source topic.
+    pub source: TopicId,
+    /// The messages to deliver.
+    pub kind: SubscriptionKind,
+    /// The first offset of each partition. Missing partitions start at zero.
+    pub start_offsets: Vec<Offset>,
+}
+
+/// Returns the retry topic of an existing subscription, or `None` if one can be created. Workers of
+/// a shadow group use its subscription like that of a share group.
+///
+/// # Errors
+/// - [`Rejection::WrongGroupType`] if the subscription is of another kind;
+/// - [`Rejection::UnsupportedVersion`] until all brokers support [`FeatureLevel::DELIVERY`];
+/// - [`Rejection::UnknownTopicId`], [`Rejection::InvalidGroupId`], or [`Rejection::InvalidTopic`] for an internal topic;
+/// - [`Rejection::InvalidConfig`] if the source is the group's dead-letter topic;
+/// - [`Rejection::MetadataLimitReached`].
+pub fn find_subscription(image: &Image, group: &str, source: TopicId, kind: SubscriptionKind) -> Result<Option<TopicId>, DetailedRejection> {
+    let source = find_topic(image, source)?;
+    let Some(Topic { id, subscription: Some(existing), .. }) = image.retry_topic(group, source.id) else {
+        check_feature_level(image)?;
+        return image.check_subscription(group, source).map(|()| None);
+    };
+    let actual = match existing.kind {
+        same if same == kind => return Ok(Some(*id)),
+        SubscriptionKind::Shadow if kind == SubscriptionKind::Share => return Ok(Some(*id)),
+        SubscriptionKind::Shadow => "shadow",
+        SubscriptionKind::Share => "share",
+        SubscriptionKind::Consumer => "consumer",
+    };
+    let detail = format!("group {group} reads topic {} as a {actual} group; use another group id, or delete the group", source.name);
+    Err(DetailedRejection::new(Rejection::WrongGroupType, detail))
+}
+
+/// Plans a subscription with its retry topic.
+///
+/// # Errors
+/// Those of [`find_subscription`], [`Rejection::PolicyViolation`] while disk space is low, or
+/// [`Rejection::InvalidPartitions`] at a broker's partition limit.
+pub fn subscribe(image: &Image, request: &SubscriptionRequest, defaults: &TopicDefaults, disk: DiskLevel, random_id: RandomId<'_>) -> Plan {
+    if find_subscription(image, &request.group, request.source, request.kind)?.is_some() {
+        return Ok(Vec::new());
+    }
+    check_disk(disk)?;
+    let source = find_topic(image, request.source)?;
+    let mut loads = BrokerLoads::new(image, &source.tenant, defaults.limits.partitions_per_broker_max);
+    let mut partitions = Vec::new();
+    for partition in &source.partitions {
+        partitions.push(place_retry_log(image, partition, defaults.colocate_retry_logs, &mut loads, random_id)?);
+    }
+    let secret = u128::from_le_bytes(random_id());
+    Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(SubscriptionCreated {
+        retry_topic: TopicId(random_id()),
+        source_tag: source.tag(),
+        subscription: Subscription {
+            group: request.group.clone(),
+            source: source.id,
+            kind: request.kind,
+            start_offsets: request.start_offsets.clone(),
+            secret: (secret as u64, (secret >> 64) as u64),
+            redrives: Vec::new(),
+        },
+        partitions,
+    }))])
+}
+
+/// Plans the removal of a subscription. Its dead-letter topic remains.
+pub fn unsubscribe(image: &Image, group: &str, source: TopicId) -> Vec<MetadataRecord> {
+    Vec::from_iter(image.retry_topic(group, source).map(deletion))
+}
+
+/// Plans the removal of a group's subscriptions and settings.
+pub fn remove_group(image: &Image, tenant: TenantId, group: &str) -> Vec<MetadataRecord> {
+    let found = image.registry().tenant(tenant).into_iter();
+    let mut records = Vec::from_iter(found.flat_map(|it| image.retry_topics_of(&it.name, group)).map(deletion));
+    if !image.group_config(tenant, group).values().is_empty() {
+        records.push(MetadataRecord::GroupConfigChanged(GroupConfigChange {
+            tenant,
+            group: group.into(),
+            replaces: true,
+            values: Vec::new(),
+        }));
+    }
+    records
+}
+
+fn deletion(retry_topic: &Topic) -> MetadataRecord {
+    MetadataRecord::TopicDeleted { topic: retry_topic.id, expected: None }
+}
+
+/// Plans a change to a group's settings.
+///
+/// # Errors
+/// [`Rejection::InvalidConfig`] naming the key, [`Rejection::InvalidGroupId`],
+/// [`Rejection::MetadataLimitReached`] or [`Rejection::UnsupportedVersion`].
+pub fn change_group_config(image: &Image, mut change: GroupConfigChange) -> Plan {
+    check_feature_level(image)?;
+    let config = image.changed_group_config(&change)?;
+    // Normalized values are short, which bounds the record.
+    for (name, value) in &mut change.values {
+        *value = config.values().get(name.as_str()).cloned();
+    }
+    Ok(vec![MetadataRecord::GroupConfigChanged(change)])
+}
+
+/// Plans a new redrive, which may evict the oldest finished one.
+///
+/// # Errors
+/// [`Rejection::GroupIdNotFound`] without a subscription, [`Rejection::InvalidRequest`] for a field
+/// outside its limits, or [`Rejection::MetadataLimitReached`].
+pub fn add_redrive(image: &Image, retry_topic: TopicId, redrive: Redrive) -> Plan {
+    change_redrive(image, retry_topic, RedriveChange::Add(Box::new(redrive)))
+}
+
+/// Plans a change to the state of a redrive.
+///
+/// # Errors
+/// [`Rejection::InvalidRequest`] if the redrive is unknown or finished, or
+/// [`Rejection::MetadataLimitReached`] if resuming it would exceed the tenant's rate.
+pub fn set_redrive_state(image: &Image, retry_topic: TopicId, id: RedriveId, state: RedriveState) -> Plan {
+    change_redrive(image, retry_topic, RedriveChange::SetState(id, state))
+}
+
+fn change_redrive(image: &Image, retry_topic: TopicId, change: RedriveChange) -> Plan {
+    image.changed_redrives(retry_topic, &change)?;
+    Ok(vec![MetadataRecord::RedriveChanged(retry_topic, change)])
+}
+
+/// Plans a subscription's default dead-letter topic, unless it exists or the group has configured
+/// another. Low disk space does not prevent this, because delivery would stall.
+///
+/// # Errors
+/// See [`create_topic`].
+pub fn create_dead_letter_topic(image: &Image, retry_topic: TopicId, defaults: &TopicDefaults, random_id: RandomId<'_>) -> Plan {
+    let source = image.subscription(retry_topic).and_then(|it| image.topic(it.source));
+    let Some((source, policy)) = source.zip(image.retry_policy(retry_topic)) else {
+        return Ok(Vec::new());
+    };
+    if !policy.creates_dead_letter_topic || image.topic_named(&source.tenant, &policy.dead_letter_topic).is_some() {
+        return Ok(Vec::new());
+    }
+    let configs = [
+        (Setting::RetentionMs, DEAD_LETTER_RETENTION_MS),
+        (Setting::RetentionBytes, -1),
+        // The topic must accept every record of the source with added headers, whatever limits the
+        // source has now or later.
+        (Setting::MaxMessageBytes, BATCH_BYTES_MAX as i64),
+        (Setting::TimestampAfterMaxMs, i64::MAX),
+        (Setting::MinInsyncReplicas, source.settings.integer(Setting::MinInsyncReplicas)),
+    ];
+    let request = TopicRequest {
+        tenant: source.tenant.clone(),
+        name: policy.dead_letter_topic,
+        partitions: source.partition_count().min(DEAD_LETTER_PARTITIONS_MAX) as i32,
+        replication_factor: replication_factor(source) as i16,
+        configs: configs.map(|(setting, value)| (setting.name().to_string(), Some(value.to_string()))).into(),
+        ..TopicRequest::default()
+    };
+    Ok(create_topic(image, &request, defaults, DiskLevel::Normal, random_id)?.records)
+}
+
+fn check_feature_level(image: &Image) -> Result<(), DetailedRejection> {
+    let supported = image.require_feature_level(FeatureLevel::DELIVERY);
+    supported.map_err(|error| DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string()))
+}
