@@ -237,6 +237,8 @@ settings! {
     fetch_sessions_per_connection_max: usize = 4, "CORELOG_FETCH_SESSIONS_PER_CONNECTION_MAX", "start";
     /// Whether a topic is created automatically when a client first refers to it.
     auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "start";
+    /// Keep the retry logs of share groups on the leader and core of their source partitions. Use the same value on all brokers.
+    colocate_retry_logs: bool = true, "CORELOG_COLOCATE_RETRY_LOGS", "start";
     /// Default number of partitions of a new topic.
     default_partitions: u32 = 1, "CORELOG_DEFAULT_PARTITIONS", "start";
     /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.

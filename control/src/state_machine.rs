@@ -154,7 +154,9 @@ impl Shared {
                     if level > FeatureRange::SUPPORTED.max {
                         return Err(AnyError::new(&ApplyError::UnsupportedFeatureLevel(level)));
                     }
-                    if let Some(maybe_deleted) = &mut state.maybe_deleted { maybe_deleted.extend(record.deleted_topics()); }
+                    if let Some(maybe_deleted) = &mut state.maybe_deleted {
+                        maybe_deleted.extend(record.deleted_topics());
+                    }
                     records.push(AppliedRecord { index, record });
                 }
             }

@@ -121,7 +121,10 @@ impl<'a> Catalog<'a> {
 
     /// The tenant's topics that the principal may describe, ordered by name.
     pub fn topics(self) -> impl Iterator<Item = &'a Topic> {
-        let topics = self.image.topics_of(self.tenant).filter(|it| !it.is_retry_topic());
+        let topics = self
+            .image
+            .topics_of(self.tenant)
+            .filter(|it| !it.is_retry_topic());
         topics.filter(move |topic| (self.authorize)(TopicAccess::Describe, &topic.name).is_ok())
     }
 
@@ -141,7 +144,10 @@ impl<'a> Catalog<'a> {
         match self.topic(name) {
             Err(unknown @ Rejection::UnknownTopicOrPartition) if self.has_other_tenants => {
                 let (tenant, name) = name.split_once('/').unwrap_or((self.tenant, name));
-                self.image.topic_named(tenant, name).filter(|it| it.is_retry_topic()).ok_or(unknown)
+                self.image
+                    .topic_named(tenant, name)
+                    .filter(|it| it.is_retry_topic())
+                    .ok_or(unknown)
             }
             found => found,
         }
@@ -185,13 +191,17 @@ impl<'a> Catalog<'a> {
                     .unwrap_or((self.tenant, name));
                 check_tenant(tenant, name)?;
                 check(name)?;
-                let topic = self.image.topic_named(tenant, name).filter(|it| !it.is_retry_topic());
+                let topic = self
+                    .image
+                    .topic_named(tenant, name)
+                    .filter(|it| !it.is_retry_topic());
                 topic.ok_or(Rejection::UnknownTopicOrPartition)
             }
             TopicRef::Id(id) => {
                 let topic = self
                     .image
-.topic(id).filter(|it| !it.is_retry_topic())
+                    .topic(id)
+                    .filter(|it| !it.is_retry_topic())
                     .filter(|it| spans_tenants || it.tenant == self.tenant);
                 let topic = topic.ok_or(Rejection::UnknownTopicId)?;
                 check_tenant(&topic.tenant, &topic.name)?;

@@ -82,6 +82,8 @@ pub struct BrokerOptions {
     pub authentication: AuthenticationOptions,
     /// Whether an unknown topic is created when a client first uses it.
     pub auto_create_topics: bool,
+    /// Whether retry logs are kept on the brokers, cores and leader of their source partitions.
+    pub colocate_retry_logs: bool,
     /// The default partition count of new topics.
     pub default_partitions: u32,
     /// How long an idle core busy-polls before it sleeps, in microseconds. Applies only if every
@@ -141,6 +143,7 @@ impl BrokerOptions {
             capacity: Capacity::default(),
             authentication: AuthenticationOptions::default(),
             auto_create_topics: true,
+            colocate_retry_logs: true,
             default_partitions: 1,
             busy_poll_us: 0,
             io_backend: IoBackend::Auto,
@@ -279,6 +282,7 @@ impl Broker {
         let defaults = TopicDefaults {
             partitions: options.default_partitions,
             limits: options.capacity.topics,
+            colocate_retry_logs: options.colocate_retry_logs,
             ..TopicDefaults::default()
         };
         let (to_support, support_inbox) = bounded(SUPPORT_MESSAGES_MAX);

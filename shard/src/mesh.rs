@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
 use corelog_engine::controller::AdminCommand;
-use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
+use corelog_engine::controller::{TopicChange, TopicDefaults, TopicPlan, TopicRequest};
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::fairness::Share;
@@ -15,7 +15,7 @@ use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
-use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::UsageTable;
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
@@ -168,6 +168,20 @@ impl fmt::Debug for RegistryRequest {
     }
 }
 
+/// The records of a metadata change, or the reason that it was rejected.
+pub type PlanResult = Result<Vec<MetadataRecord>, DetailedRejection>;
+
+type Planner = dyn Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync;
+
+/// Plans an authorized metadata change on the latest image. It runs again after a conflict.
+pub struct Proposal(pub Arc<Planner>);
+
+impl fmt::Debug for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Proposal")
+    }
+}
+
 /// A message to the support thread.
 #[derive(Debug)]
 pub enum ToSupport {
@@ -190,6 +204,8 @@ pub enum ToSupport {
     ChangeRegistry(RegistryRequest, Reply<RegistryResult>),
     /// Replied to when a user with this tenant and role may change a topic or bump a producer epoch.
     PaceChange((TenantId, Role), Reply<Result<(), DetailedRejection>>),
+    /// Commits a change, which may be empty. Replied to once every core has applied it and all earlier ones.
+    Propose(Proposal, Reply<Result<(), DetailedRejection>>),
     /// Creates a topic. Replied to once every core has applied the change.
     CreateTopic(TopicRequest, Reply<TopicResult>),
     /// Alters a topic. Replied to once every core has applied the change.

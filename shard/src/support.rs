@@ -41,7 +41,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
@@ -51,7 +51,7 @@ pub use self::initial_operator::InitialOperator;
 use self::quotas::QuotaDriver;
 use crate::data_directory::DeletionScan;
 use crate::links::PeerIdentity;
-use crate::mesh::{CoreSenders, ToCore, ToSupport};
+use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
 use crate::resources::Resources;
 
@@ -163,7 +163,7 @@ pub fn start(
                         tokio::spawn(metadata_events::log_events(control.subscribe()));
                         if options.peers.is_some() {
                             tokio::spawn(run_controller(
-                                options.defaults.limits,
+                                options.defaults.clone(),
                                 control.clone(),
                                 broker,
                                 cores.clone(),
@@ -321,6 +321,8 @@ struct Support {
     registry_queues: registry::ChangeQueues,
     paced_queues: registry::ChangeQueues,
     distributed: watch::Receiver<AppliedIndex>,
+    /// Each sender is notified once the records that were applied before it have been sent to the cores.
+    flushes: mpsc::Sender<oneshot::Sender<()>>,
     level: watch::Receiver<DiskLevel>,
     quotas: QuotaDriver,
     /// Held while a block is reserved, so that concurrent requests share the block.
@@ -338,6 +340,7 @@ async fn run(
     quotas: QuotaDriver,
 ) -> Result<(), ControlError> {
     let (progress, distributed) = watch::channel(AppliedIndex(0));
+    let (flushes, flush_requests) = mpsc::channel(1);
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
     tokio::spawn(watch_space(
         options.clone(),
@@ -352,6 +355,7 @@ async fn run(
         registry_queues: registry::ChangeQueues::default(),
         paced_queues: registry::ChangeQueues::default(),
         distributed,
+        flushes,
         level,
         quotas,
         producer_ids: Mutex::default(),
@@ -359,7 +363,12 @@ async fn run(
     };
     let support = Arc::new(support);
     tokio::spawn(Arc::clone(&support).delete_former_replicas());
-    tokio::spawn(distribute(records, Arc::clone(&support), progress));
+    tokio::spawn(distribute(
+        records,
+        Arc::clone(&support),
+        progress,
+        flush_requests,
+    ));
     for topic in scan.deleted {
         tokio::spawn(Arc::clone(&support).clean_up_topic(topic));
     }
@@ -392,6 +401,7 @@ async fn distribute(
     mut records: mpsc::Receiver<AppliedRecord>,
     support: Arc<Support>,
     progress: watch::Sender<AppliedIndex>,
+    mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let (confirm, mut confirmations) = mpsc::channel(1);
     if support.options.peers.is_some() {
@@ -405,6 +415,10 @@ async fn distribute(
             // A confirmation must not overtake the records that it covers.
             biased;
             next = records.recv() => next,
+            Some(done) = flushes.recv() => {
+                let _ = done.send(());
+                continue;
+            }
             Some(time) = confirmations.recv() => {
                 for core in &support.cores {
                     let _ = core.try_send(ToCore::RegistryConfirmed(time));
@@ -459,6 +473,9 @@ impl Support {
             }
             ToSupport::ChangeRegistry(request, reply) => self.change_registry(request, reply).await,
             ToSupport::PaceChange(queue, reply) => self.pace_change(queue, reply).await,
+            ToSupport::Propose(proposal, reply) => {
+                let _ = reply.send(self.propose(proposal).await);
+            }
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
             }
@@ -518,6 +535,21 @@ impl Support {
         .await
     }
 
+    async fn propose(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {
+        self.catch_up().await?;
+        let (defaults, level) = (self.options.defaults.clone(), *self.level.borrow());
+        let decision = move |image: &Image| Ok((plan(image, &defaults, level)?, ()));
+        decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), decision)
+            .await
+            .map_err(to_rejection)?;
+        // An empty plan has no entry to wait for, but may depend on records that are still queued.
+        let (done, flushed) = oneshot::channel();
+        if self.flushes.send(done).await.is_ok() && flushed.await.is_ok() {
+            self.wait_for_cores().await;
+        }
+        Ok(())
+    }
+
     /// Commits a topic creation or change and waits until every core has applied it.
     async fn commit_topic_plan(
         &self,
@@ -552,6 +584,11 @@ impl Support {
         {
             return;
         }
+        self.wait_for_cores().await;
+    }
+
+    /// Waits until every core has processed the messages in its inbox.
+    async fn wait_for_cores(&self) {
         for core in &self.cores {
             let (done, receiver) = reply();
             if core.send(ToCore::Barrier(done)).await.is_ok() {

@@ -51,7 +51,12 @@ impl PartitionScan {
 
     /// Visits the next partitions and queues those that need work. Returns whether a new scan
     /// started. Settled retry logs are added to `retry_logs` instead of being balanced.
-    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue, retry_logs: &mut Vec<PartitionId>) -> bool {
+    pub(super) fn step(
+        &mut self,
+        view: &View<'_>,
+        queue: &mut WorkQueue,
+        retry_logs: &mut Vec<PartitionId>,
+    ) -> bool {
         if view.now < self.next_step {
             return false;
         }
@@ -61,7 +66,9 @@ impl PartitionScan {
         }
         let mut balancer = LeaderBalancer::default();
         for (id, state) in queue.iter() {
-            if let Some(handover) = state.handover && view.image.subscription(id.topic).is_none() {
+            if let Some(handover) = state.handover
+                && view.image.subscription(id.topic).is_none()
+            {
                 balancer.add_move(id, handover.brokers, view);
             }
         }
@@ -76,8 +83,8 @@ impl PartitionScan {
                     queue.enqueue(id, partition, view.now);
                 }
             } else if view.image.subscription(id.topic).is_some() {
-retry_logs.push(id);
-} else if balancer.moves.len() < view.settings.leader_moves_max
+                retry_logs.push(id);
+            } else if balancer.moves.len() < view.settings.leader_moves_max
                 && !queue.contains(id)
                 && let Some(to) = balancer.plan_move(id, partition, view)
             {
@@ -176,7 +183,7 @@ impl<'a> LeaderBalancer<'a> {
         let is_uneven = |[from, to]: [i64; 2]| from - to > 1 + from / IMBALANCE_DIVISOR;
         let is_no_worse = |[from, to]: [i64; 2]| from > to;
         let retry_logs = self.count(Scope::RetryLogs, brokers, view);
-let totals = [0, 1].map(|it| self.totals.get(brokers[it], view.image) - retry_logs[it]);
+        let totals = [0, 1].map(|it| self.totals.get(brokers[it], view.image) - retry_logs[it]);
         let of_tenant = match has_several_tenants(view.image) {
             true => self.count(Scope::Tenant(tenant), brokers, view),
             false => totals,
@@ -189,8 +196,12 @@ let totals = [0, 1].map(|it| self.totals.get(brokers[it], view.image) - retry_lo
     fn count(&mut self, scope: Scope<'a>, brokers: [BrokerId; 2], view: &View<'_>) -> [i64; 2] {
         let counts = self.counts.entry(scope).or_insert_with(|| {
             let topics: Vec<_> = match scope {
-                Scope::Tenant(tenant) => view.image.topics_of(tenant).filter(|it| !it.is_retry_topic()).collect(),
-Scope::RetryLogs => view.image.retry_topics().collect(),
+                Scope::Tenant(tenant) => view
+                    .image
+                    .topics_of(tenant)
+                    .filter(|it| !it.is_retry_topic())
+                    .collect(),
+                Scope::RetryLogs => view.image.retry_topics().collect(),
                 Scope::Topic(id) => view.image.topic(id).into_iter().collect(),
             };
             let mut counts = BTreeMap::new();

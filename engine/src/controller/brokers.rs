@@ -152,12 +152,17 @@ fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {
 /// Assigns a broker's replicas to its cores round-robin. No data moves, because paths do not
 /// include the core. A retry log gets the core of its source.
 fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRecord {
-let mut assigned = BTreeMap::new();
-let place = |(id, _, _)| {
-    let next = CoreIndex((assigned.len() % usize::from(cores)) as u16);
-    (id, *assigned.entry(source_of(image, id).unwrap_or(id)).or_insert(next))
-};
-let placements = image.replicas_on(broker).map(place).collect();
+    let mut assigned = BTreeMap::new();
+    let place = |(id, _, _)| {
+        let next = CoreIndex((assigned.len() % usize::from(cores)) as u16);
+        (
+            id,
+            *assigned
+                .entry(source_of(image, id).unwrap_or(id))
+                .or_insert(next),
+        )
+    };
+    let placements = image.replicas_on(broker).map(place).collect();
     MetadataRecord::CoresChanged {
         broker,
         cores,

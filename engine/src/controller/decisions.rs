@@ -114,8 +114,10 @@ impl<'a> Decisions<'a> {
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
         let source = source_of(view.image, id).filter(|_| view.settings.colocate_retry_logs);
-let source_core = source.and_then(|it| view.image.replica(it, broker)).map(|it| it.core);
-let core = view.image.partition(id)?.core_on(broker).or(source_core);
+        let source_core = source
+            .and_then(|it| view.image.replica(it, broker))
+            .map(|it| it.core);
+        let core = view.image.partition(id)?.core_on(broker).or(source_core);
         let loads = Self::loads(&mut self.loads, view, id);
         loads.assign(broker, core, self.random_id).ok()
     }

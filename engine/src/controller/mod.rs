@@ -65,7 +65,10 @@ pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
-pub use subscriptions::{SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic, find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe};
+pub use subscriptions::{
+    SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic,
+    find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,
+};
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
@@ -556,7 +559,8 @@ impl Controller {
             Applied::Nothing
             | Applied::FeatureLevel(_)
             | Applied::Tenant(_)
-| Applied::GroupConfig | Applied::Redrives(_)
+            | Applied::GroupConfig
+            | Applied::Redrives(_)
             | Applied::Broker(_)
             | Applied::CoresChanged(_)
             | Applied::TopicSettings(_)
@@ -592,8 +596,10 @@ impl Controller {
         }
         let Some(term) = &mut self.term else { return };
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
-let mut settled_retry_logs = Vec::new();
-        let scan_started = term.scan.step(&view, &mut term.queue, &mut settled_retry_logs);
+        let mut settled_retry_logs = Vec::new();
+        let scan_started = term
+            .scan
+            .step(&view, &mut term.queue, &mut settled_retry_logs);
         let learners = term.queue.learner_count();
         let learners_left = self.settings.learners_max.saturating_sub(learners);
         let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);
@@ -606,7 +612,7 @@ let mut settled_retry_logs = Vec::new();
         }
         term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
-retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
+        retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
         for id in term.queue.take_due(now) {
             let next = match (self.image.partition(id), term.queue.get_mut(id)) {
                 (Some(partition), Some(state)) => state.reconcile(id, partition, &view, &mut out),

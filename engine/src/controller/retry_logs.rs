@@ -46,22 +46,42 @@ pub(super) fn place_retry_log(
     let mut replicas = Vec::new();
     for &broker in &brokers {
         let cores = image.broker(broker).map_or(1, |it| it.cores().max(1));
-        let core = source.replica_on(broker).map(|it| CoreIndex((it.core.0 + shift) % cores));
+        let core = source
+            .replica_on(broker)
+            .map(|it| CoreIndex((it.core.0 + shift) % cores));
         replicas.push(loads.assign(broker, core, random_id)?);
     }
-    let position = brokers.iter().position(|it| *it == source.leader).unwrap_or(0);
+    let position = brokers
+        .iter()
+        .position(|it| *it == source.leader)
+        .unwrap_or(0);
     let leader = brokers.iter().cycle().nth(position + usize::from(shift));
-    Ok(PartitionAssignment { leader: leader.copied().unwrap_or(source.leader), replicas })
+    Ok(PartitionAssignment {
+        leader: leader.copied().unwrap_or(source.leader),
+        replicas,
+    })
 }
 
 /// Moves the replicas or the leadership of settled retry logs toward their sources.
-pub(super) fn follow_sources<'a>(logs: &[PartitionId], view: &View<'a>, queue: &mut WorkQueue, out: &mut Decisions<'a>) {
-    let started = logs.iter().filter_map(|id| follow_source(*id, view, queue, out));
+pub(super) fn follow_sources<'a>(
+    logs: &[PartitionId],
+    view: &View<'a>,
+    queue: &mut WorkQueue,
+    out: &mut Decisions<'a>,
+) {
+    let started = logs
+        .iter()
+        .filter_map(|id| follow_source(*id, view, queue, out));
     started.take(MOVES_PER_STEP_MAX).for_each(drop);
 }
 
 /// Returns `Some` if a move was started.
-fn follow_source<'a>(id: PartitionId, view: &View<'a>, queue: &mut WorkQueue, out: &mut Decisions<'a>) -> Option<()> {
+fn follow_source<'a>(
+    id: PartitionId,
+    view: &View<'a>,
+    queue: &mut WorkQueue,
+    out: &mut Decisions<'a>,
+) -> Option<()> {
     let source_id = source_of(view.image, id)?;
     let (log, source) = (view.image.partition(id)?, view.image.partition(source_id)?);
     if queue.contains(id) || !view.is_settled(source) {
@@ -69,7 +89,11 @@ fn follow_source<'a>(id: PartitionId, view: &View<'a>, queue: &mut WorkQueue, ou
     }
     let is_colocated = view.settings.colocate_retry_logs;
     let is_misplaced = log.replicas.len() != source.replicas.len()
-        || is_colocated && source.replicas.iter().any(|it| log.replica_on(it.broker).is_none());
+        || is_colocated
+            && source
+                .replicas
+                .iter()
+                .any(|it| log.replica_on(it.broker).is_none());
     if is_misplaced
         && out.learners_left > 0
         && movable_to_pool(source_id, source, view).next().is_none()

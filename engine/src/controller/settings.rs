@@ -46,7 +46,7 @@ impl Default for ControllerSettings {
             leader_moves_max: 4,
             learners_max: 100,
             partitions_per_broker_max: crate::limits::BROKER_PARTITIONS_MAX,
-colocate_retry_logs: true,
+            colocate_retry_logs: true,
         }
     }
 }

@@ -16,8 +16,8 @@ use crate::disk::DiskLevel;
 use crate::ids::{Offset, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
-    SubscriptionCreated, Topic,
+    DetailedRejection, FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange,
+    Setting, SubscriptionCreated, Topic,
 };
 use crate::rejection::Rejection;
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
@@ -52,9 +52,19 @@ pub struct SubscriptionRequest {
 /// - [`Rejection::UnknownTopicId`], [`Rejection::InvalidGroupId`], or [`Rejection::InvalidTopic`] for an internal topic;
 /// - [`Rejection::InvalidConfig`] if the source is the group's dead-letter topic;
 /// - [`Rejection::MetadataLimitReached`].
-pub fn find_subscription(image: &Image, group: &str, source: TopicId, kind: SubscriptionKind) -> Result<Option<TopicId>, DetailedRejection> {
+pub fn find_subscription(
+    image: &Image,
+    group: &str,
+    source: TopicId,
+    kind: SubscriptionKind,
+) -> Result<Option<TopicId>, DetailedRejection> {
     let source = find_topic(image, source)?;
-    let Some(Topic { id, subscription: Some(existing), .. }) = image.retry_topic(group, source.id) else {
+    let Some(Topic {
+        id,
+        subscription: Some(existing),
+        ..
+    }) = image.retry_topic(group, source.id)
+    else {
         check_feature_level(image)?;
         return image.check_subscription(group, source).map(|()| None);
     };
@@ -65,7 +75,10 @@ pub fn find_subscription(image: &Image, group: &str, source: TopicId, kind: Subs
         SubscriptionKind::Share => "share",
         SubscriptionKind::Consumer => "consumer",
     };
-    let detail = format!("group {group} reads topic {} as a {actual} group; use another group id, or delete the group", source.name);
+    let detail = format!(
+        "group {group} reads topic {} as a {actual} group; use another group id, or delete the group",
+        source.name
+    );
     Err(DetailedRejection::new(Rejection::WrongGroupType, detail))
 }
 
@@ -74,31 +87,49 @@ pub fn find_subscription(image: &Image, group: &str, source: TopicId, kind: Subs
 /// # Errors
 /// Those of [`find_subscription`], [`Rejection::PolicyViolation`] while disk space is low, or
 /// [`Rejection::InvalidPartitions`] at a broker's partition limit.
-pub fn subscribe(image: &Image, request: &SubscriptionRequest, defaults: &TopicDefaults, disk: DiskLevel, random_id: RandomId<'_>) -> Plan {
+pub fn subscribe(
+    image: &Image,
+    request: &SubscriptionRequest,
+    defaults: &TopicDefaults,
+    disk: DiskLevel,
+    random_id: RandomId<'_>,
+) -> Plan {
     if find_subscription(image, &request.group, request.source, request.kind)?.is_some() {
         return Ok(Vec::new());
     }
     check_disk(disk)?;
     let source = find_topic(image, request.source)?;
-    let mut loads = BrokerLoads::new(image, &source.tenant, defaults.limits.partitions_per_broker_max);
+    let mut loads = BrokerLoads::new(
+        image,
+        &source.tenant,
+        defaults.limits.partitions_per_broker_max,
+    );
     let mut partitions = Vec::new();
     for partition in &source.partitions {
-        partitions.push(place_retry_log(image, partition, defaults.colocate_retry_logs, &mut loads, random_id)?);
+        partitions.push(place_retry_log(
+            image,
+            partition,
+            defaults.colocate_retry_logs,
+            &mut loads,
+            random_id,
+        )?);
     }
     let secret = u128::from_le_bytes(random_id());
-    Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(SubscriptionCreated {
-        retry_topic: TopicId(random_id()),
-        source_tag: source.tag(),
-        subscription: Subscription {
-            group: request.group.clone(),
-            source: source.id,
-            kind: request.kind,
-            start_offsets: request.start_offsets.clone(),
-            secret: (secret as u64, (secret >> 64) as u64),
-            redrives: Vec::new(),
+    Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
+        SubscriptionCreated {
+            retry_topic: TopicId(random_id()),
+            source_tag: source.tag(),
+            subscription: Subscription {
+                group: request.group.clone(),
+                source: source.id,
+                kind: request.kind,
+                start_offsets: request.start_offsets.clone(),
+                secret: (secret as u64, (secret >> 64) as u64),
+                redrives: Vec::new(),
+            },
+            partitions,
         },
-        partitions,
-    }))])
+    ))])
 }
 
 /// Plans the removal of a subscription. Its dead-letter topic remains.
@@ -109,7 +140,11 @@ pub fn unsubscribe(image: &Image, group: &str, source: TopicId) -> Vec<MetadataR
 /// Plans the removal of a group's subscriptions and settings.
 pub fn remove_group(image: &Image, tenant: TenantId, group: &str) -> Vec<MetadataRecord> {
     let found = image.registry().tenant(tenant).into_iter();
-    let mut records = Vec::from_iter(found.flat_map(|it| image.retry_topics_of(&it.name, group)).map(deletion));
+    let mut records = Vec::from_iter(
+        found
+            .flat_map(|it| image.retry_topics_of(&it.name, group))
+            .map(deletion),
+    );
     if !image.group_config(tenant, group).values().is_empty() {
         records.push(MetadataRecord::GroupConfigChanged(GroupConfigChange {
             tenant,
@@ -122,7 +157,10 @@ pub fn remove_group(image: &Image, tenant: TenantId, group: &str) -> Vec<Metadat
 }
 
 fn deletion(retry_topic: &Topic) -> MetadataRecord {
-    MetadataRecord::TopicDeleted { topic: retry_topic.id, expected: None }
+    MetadataRecord::TopicDeleted {
+        topic: retry_topic.id,
+        expected: None,
+    }
 }
 
 /// Plans a change to a group's settings.
@@ -154,7 +192,12 @@ pub fn add_redrive(image: &Image, retry_topic: TopicId, redrive: Redrive) -> Pla
 /// # Errors
 /// [`Rejection::InvalidRequest`] if the redrive is unknown or finished, or
 /// [`Rejection::MetadataLimitReached`] if resuming it would exceed the tenant's rate.
-pub fn set_redrive_state(image: &Image, retry_topic: TopicId, id: RedriveId, state: RedriveState) -> Plan {
+pub fn set_redrive_state(
+    image: &Image,
+    retry_topic: TopicId,
+    id: RedriveId,
+    state: RedriveState,
+) -> Plan {
     change_redrive(image, retry_topic, RedriveChange::SetState(id, state))
 }
 
@@ -168,12 +211,23 @@ fn change_redrive(image: &Image, retry_topic: TopicId, change: RedriveChange) ->
 ///
 /// # Errors
 /// See [`create_topic`].
-pub fn create_dead_letter_topic(image: &Image, retry_topic: TopicId, defaults: &TopicDefaults, random_id: RandomId<'_>) -> Plan {
-    let source = image.subscription(retry_topic).and_then(|it| image.topic(it.source));
+pub fn create_dead_letter_topic(
+    image: &Image,
+    retry_topic: TopicId,
+    defaults: &TopicDefaults,
+    random_id: RandomId<'_>,
+) -> Plan {
+    let source = image
+        .subscription(retry_topic)
+        .and_then(|it| image.topic(it.source));
     let Some((source, policy)) = source.zip(image.retry_policy(retry_topic)) else {
         return Ok(Vec::new());
     };
-    if !policy.creates_dead_letter_topic || image.topic_named(&source.tenant, &policy.dead_letter_topic).is_some() {
+    if !policy.creates_dead_letter_topic
+        || image
+            .topic_named(&source.tenant, &policy.dead_letter_topic)
+            .is_some()
+    {
         return Ok(Vec::new());
     }
     let configs = [
@@ -183,14 +237,19 @@ pub fn create_dead_letter_topic(image: &Image, retry_topic: TopicId, defaults: &
         // source has now or later.
         (Setting::MaxMessageBytes, BATCH_BYTES_MAX as i64),
         (Setting::TimestampAfterMaxMs, i64::MAX),
-        (Setting::MinInsyncReplicas, source.settings.integer(Setting::MinInsyncReplicas)),
+        (
+            Setting::MinInsyncReplicas,
+            source.settings.integer(Setting::MinInsyncReplicas),
+        ),
     ];
     let request = TopicRequest {
         tenant: source.tenant.clone(),
         name: policy.dead_letter_topic,
         partitions: source.partition_count().min(DEAD_LETTER_PARTITIONS_MAX) as i32,
         replication_factor: replication_factor(source) as i16,
-        configs: configs.map(|(setting, value)| (setting.name().to_string(), Some(value.to_string()))).into(),
+        configs: configs
+            .map(|(setting, value)| (setting.name().to_string(), Some(value.to_string())))
+            .into(),
         ..TopicRequest::default()
     };
     Ok(create_topic(image, &request, defaults, DiskLevel::Normal, random_id)?.records)
@@ -198,5 +257,6 @@ pub fn create_dead_letter_topic(image: &Image, retry_topic: TopicId, defaults: &
 
 fn check_feature_level(image: &Image) -> Result<(), DetailedRejection> {
     let supported = image.require_feature_level(FeatureLevel::DELIVERY);
-    supported.map_err(|error| DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string()))
+    supported
+        .map_err(|error| DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string()))
 }

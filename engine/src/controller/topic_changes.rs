@@ -83,7 +83,7 @@ pub fn change_topic(
         }
         None => Vec::new(),
     };
-image.check_source_change(topic, &settings, added.len())?;
+    image.check_source_change(topic, &settings, added.len())?;
     let partitions = topic.partition_count() + added.len() as u32;
     check_settings_size(&topic.tenant, &settings, partitions as usize)?;
     check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
@@ -107,7 +107,8 @@ image.check_source_change(topic, &settings, added.len())?;
     })
 }
 
-fn changed_settings(image: &Image,
+fn changed_settings(
+    image: &Image,
     topic: &Topic,
     change: &TopicChange,
     defaults: &TopicDefaults,
@@ -173,8 +174,12 @@ fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), Detaile
             .min(partition.replication_factor())
             >= 2
     };
-let mut topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
-match topics.find_map(|it| it.partitions.iter().position(|partition| !has_two_voters(&partition))) {
+    let mut topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
+    match topics.find_map(|it| {
+        it.partitions
+            .iter()
+            .position(|partition| !has_two_voters(&partition))
+    }) {
         None => Ok(()),
         Some(partition) => Err(DetailedRejection::new(
             Rejection::InvalidConfig,
@@ -201,8 +206,11 @@ fn check_partition_increase(
         format!("partition count {total} exceeds the limit of {TOPIC_PARTITIONS_MAX}")
     } else if settings.key_order == KeyOrder::Strict {
         "cannot add partitions while corelog.key_order is strict, because keys would move".into()
-} else if settings.contract().is_ordered() {
-format!("cannot add partitions while corelog.on_failure is {}, because keys would move", settings.contract().name())
+    } else if settings.contract().is_ordered() {
+        format!(
+            "cannot add partitions while corelog.on_failure is {}, because keys would move",
+            settings.contract().name()
+        )
     } else {
         return Ok(());
     };

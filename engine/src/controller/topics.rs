@@ -87,7 +87,7 @@ impl Default for TopicDefaults {
             replication_factor: None,
             topic: TopicSettings::default(),
             limits: TopicLimits::default(),
-colocate_retry_logs: true,
+            colocate_retry_logs: true,
         }
     }
 }
@@ -230,10 +230,14 @@ pub fn delete_topic(
         return Err(internal_topic_error(&existing.name));
     }
     check_expected_tag(existing, expected)?;
-let retry_topics = Vec::from_iter(image.retry_topics_on(topic).map(|it| it.id));
+    let retry_topics = Vec::from_iter(image.retry_topics_on(topic).map(|it| it.id));
     let record = match retry_topics.is_empty() {
         true => MetadataRecord::TopicDeleted { topic, expected },
-        false => MetadataRecord::SubscribedTopicDeleted { topic, expected, retry_topics },
+        false => MetadataRecord::SubscribedTopicDeleted {
+            topic,
+            expected,
+            retry_topics,
+        },
     };
     Ok(alloc::vec![record])
 }

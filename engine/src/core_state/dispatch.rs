@@ -147,8 +147,11 @@ impl Subsystems {
     pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
-for part in applied.parts() {
-if let Applied::TopicDeleted(topic) = part { self.coordinators.purge_topic(topic.id, &mut self.partitions, cx); }
+        for part in applied.parts() {
+            if let Applied::TopicDeleted(topic) = part {
+                self.coordinators
+                    .purge_topic(topic.id, &mut self.partitions, cx);
+            }
         }
     }
 

@@ -160,7 +160,9 @@ impl CoreState {
                 .topic(replica.partition().topic)
                 .filter(|it| !it.is_cluster_wide());
             if let Some(tenant) = topic.and_then(|it| image.registry().tenant_named(&it.tenant)) {
-                if topic.is_some_and(|it| !it.internal) { table.add_used(tenant.id, Quota::Partitions, 1); }
+                if topic.is_some_and(|it| !it.internal) {
+                    table.add_used(tenant.id, Quota::Partitions, 1);
+                }
                 table.add_used(
                     tenant.id,
                     Quota::StoredBytes,

@@ -113,12 +113,18 @@ impl Image {
             }
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
             MetadataRecord::TopicDeleted { topic, expected } => {
-self.delete_with_retry_topics(*topic, *expected, &[])
-}
-MetadataRecord::SubscribedTopicDeleted { topic, expected, retry_topics } => self.delete_with_retry_topics(*topic, *expected, retry_topics),
-MetadataRecord::SubscriptionCreated(created) => self.create_subscription(created),
-MetadataRecord::GroupConfigChanged(change) => self.change_group_config(change),
-MetadataRecord::RedriveChanged(retry_topic, change) => self.change_redrive(*retry_topic, change),
+                self.delete_with_retry_topics(*topic, *expected, &[])
+            }
+            MetadataRecord::SubscribedTopicDeleted {
+                topic,
+                expected,
+                retry_topics,
+            } => self.delete_with_retry_topics(*topic, *expected, retry_topics),
+            MetadataRecord::SubscriptionCreated(created) => self.create_subscription(created),
+            MetadataRecord::GroupConfigChanged(change) => self.change_group_config(change),
+            MetadataRecord::RedriveChanged(retry_topic, change) => {
+                self.change_redrive(*retry_topic, change)
+            }
             MetadataRecord::TopicChanged {
                 topic,
                 expected,
@@ -363,12 +369,16 @@ MetadataRecord::RedriveChanged(retry_topic, change) => self.change_redrive(*retr
             internal: created.internal,
             settings: created.settings.clone(),
             partitions: self.new_partitions(&created.partitions),
-subscription: None,
+            subscription: None,
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }
 
-    pub(super) fn insert_topic(&mut self, topic: Topic, assignments: &[PartitionAssignment]) -> Applied {
+    pub(super) fn insert_topic(
+        &mut self,
+        topic: Topic,
+        assignments: &[PartitionAssignment],
+    ) -> Applied {
         let id = topic.id;
         self.add_to_broker_counts(assignments);
         let names = self.tenants.entry(topic.tenant.clone()).or_default();
@@ -407,9 +417,11 @@ subscription: None,
         }
         self.check_assignments(id, added, topic.partition_count())?;
         if !topic.internal && !added.is_empty() {
-            self.check_partition_quota(&topic.tenant, added.len()).map_err(ApplyError::Tenant)?;
+            self.check_partition_quota(&topic.tenant, added.len())
+                .map_err(ApplyError::Tenant)?;
         }
-        self.check_source_change(topic, settings, added.len()).map_err(ApplyError::Delivery)?;
+        self.check_source_change(topic, settings, added.len())
+            .map_err(ApplyError::Delivery)?;
         let mut parts = alloc::vec![self.update_topic(id, settings, added)];
         parts.extend(self.change_retry_topics(id, settings, added));
         Ok(Applied::from_parts(parts))
@@ -439,7 +451,12 @@ subscription: None,
     }
 
     /// Replaces a topic's settings and adds validated partitions.
-    pub(super) fn update_topic(&mut self, id: TopicId, settings: &TopicSettings, added: &[PartitionAssignment]) -> Applied {
+    pub(super) fn update_topic(
+        &mut self,
+        id: TopicId,
+        settings: &TopicSettings,
+        added: &[PartitionAssignment],
+    ) -> Applied {
         let new = self.new_partitions(added);
         let topic = self.topics.get_mut(&id);
         let Some(topic) = topic.filter(|it| it.settings != *settings || !added.is_empty()) else {
@@ -452,11 +469,16 @@ subscription: None,
         let partition = PartitionIndex(topic.partition_count());
         topic.partitions.extend(new);
         topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
-        if !topic.internal && let Some(names) = self.tenants.get_mut(&topic.tenant) {
+        if !topic.internal
+            && let Some(names) = self.tenants.get_mut(&topic.tenant)
+        {
             names.partition_count += added.len() as u64;
         }
         self.add_to_broker_counts(added);
-        Applied::PartitionsAdded(PartitionId { topic: id, partition })
+        Applied::PartitionsAdded(PartitionId {
+            topic: id,
+            partition,
+        })
     }
 
     fn initialize_log(

@@ -51,10 +51,14 @@ impl Image {
         }
         if let RegistryChange::DeleteTenant { tenant } = change
             && let Some(tenant) = self.registry.tenant(*tenant)
-            && let topics = Vec::from_iter(self.topics_of(&tenant.name).filter(|it| !it.is_retry_topic()))
-&& let count @ 1.. = topics.len()
+            && let topics = Vec::from_iter(
+                self.topics_of(&tenant.name)
+                    .filter(|it| !it.is_retry_topic()),
+            )
+            && let count @ 1.. = topics.len()
         {
-            let names = topics.into_iter()
+            let names = topics
+                .into_iter()
                 .take(LISTED_TOPICS_MAX)
                 .map(qualified_name);
             let detail = format!(
@@ -113,7 +117,7 @@ impl Image {
             .map_err(ApplyError::Tenant)?;
         if let RegistryChange::DeleteTenant { tenant } = change {
             self.tenant_producer_epochs.remove(tenant);
-self.group_configs.remove(tenant);
+            self.group_configs.remove(tenant);
         }
         Ok(self
             .registry

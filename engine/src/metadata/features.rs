@@ -88,7 +88,10 @@ impl MetadataRecord {
             Self::TopicCreated(created) if created.tenant_id.is_some() => {
                 FeatureLevel::TENANTS.max(created.settings.min_feature_level())
             }
-Self::SubscriptionCreated(_) | Self::SubscribedTopicDeleted { .. } | Self::GroupConfigChanged(_) | Self::RedriveChanged(..) => FeatureLevel::DELIVERY,
+            Self::SubscriptionCreated(_)
+            | Self::SubscribedTopicDeleted { .. }
+            | Self::GroupConfigChanged(_)
+            | Self::RedriveChanged(..) => FeatureLevel::DELIVERY,
             Self::BrokerPoolChanged { .. } => FeatureLevel::TENANTS,
             Self::TopicCreated(created) => created.settings.min_feature_level(),
             Self::TopicChanged { settings, .. } => settings.min_feature_level(),

@@ -12,8 +12,8 @@ use super::producers::ProducerEpochs;
 use super::record::{Address, PARTITIONS_MAX};
 use super::recovery::Recovery;
 use super::settings::{GroupConfig, Partitioner, TopicSettings};
-use super::subscriptions::SubscriptionIndex;
 use super::snapshot::core_count;
+use super::subscriptions::SubscriptionIndex;
 use super::topic_name::normalized_name;
 use super::votes::{Leadership, Votes};
 use super::{
@@ -383,7 +383,9 @@ impl Image {
 
     /// The number of topics, excluding internal topics.
     pub fn user_topic_count(&self) -> usize {
-        self.topics.len() - usize::from(self.offsets_topic().is_some()) - self.retry_topics().count()
+        self.topics.len()
+            - usize::from(self.offsets_topic().is_some())
+            - self.retry_topics().count()
     }
 
     /// All topics, ordered by id.
@@ -494,7 +496,9 @@ impl TopicNames {
             self.partition_count += u64::from(topic.partition_count());
         }
         self.by_name.insert(name.into(), id);
-if let Some(subscription) = &topic.subscription { self.subscriptions.insert(subscription, id); } else         if let Some(normalized) = normalized_name(name) {
+        if let Some(subscription) = &topic.subscription {
+            self.subscriptions.insert(subscription, id);
+        } else if let Some(normalized) = normalized_name(name) {
             self.by_normalized.insert(normalized, id);
         }
     }
@@ -505,7 +509,9 @@ if let Some(subscription) = &topic.subscription { self.subscriptions.insert(subs
             self.partition_count -= u64::from(topic.partition_count());
         }
         self.by_name.remove(name);
-if let Some(subscription) = &topic.subscription { self.subscriptions.remove(subscription); } else         if let Some(normalized) = normalized_name(name) {
+        if let Some(subscription) = &topic.subscription {
+            self.subscriptions.remove(subscription);
+        } else if let Some(normalized) = normalized_name(name) {
             self.by_normalized.remove(&normalized);
         }
     }

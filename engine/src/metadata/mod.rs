@@ -45,13 +45,14 @@ pub use features::{FeatureLevel, FeatureRange};
 pub use frame::DecodeError;
 pub use image::{Broker, Image, Partition, Replica, Topic, TopicTag, group_partition};
 pub use record::{
-    Address, BrokerRegistered, ElectionStarted, LeaderAssigned, LossAccepted, MetadataRecord,
-    PartitionAssignment, ReplicaAssignment, TopicCreated, GroupConfigChange, RedriveChange, SubscriptionCreated,
+    Address, BrokerRegistered, ElectionStarted, GroupConfigChange, LeaderAssigned, LossAccepted,
+    MetadataRecord, PartitionAssignment, RedriveChange, ReplicaAssignment, SubscriptionCreated,
+    TopicCreated,
 };
 pub use rejection::DetailedRejection;
 pub use settings::{
-    GroupConfig, GroupSetting, KeyOrder, ListEdit, Partitioner, Setting, SettingDescription, SettingKind, TimestampType,
-    TopicSettings,
+    GroupConfig, GroupSetting, KeyOrder, ListEdit, Partitioner, Setting, SettingDescription,
+    SettingKind, TimestampType, TopicSettings,
 };
 
 pub use votes::{Leadership, VoterSet, Votes, commit_quorum, fence_quorum};

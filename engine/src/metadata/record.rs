@@ -475,9 +475,11 @@ impl MetadataRecord {
     pub fn deleted_topics(&self) -> Vec<TopicId> {
         match self {
             Self::TopicDeleted { topic, .. } => alloc::vec![*topic],
-            Self::SubscribedTopicDeleted { topic, retry_topics, .. } => {
-                retry_topics.iter().chain([topic]).copied().collect()
-            }
+            Self::SubscribedTopicDeleted {
+                topic,
+                retry_topics,
+                ..
+            } => retry_topics.iter().chain([topic]).copied().collect(),
             _ => Vec::new(),
         }
     }

@@ -40,8 +40,15 @@ impl Image {
                 .map_err(|reason| FORMAT.invalid(reason))?;
         }
         for topic in image.topics() {
-            if topic.subscription.as_ref().is_some_and(|it| !image.is_valid_retry_topic(topic, it)) {
-                return Err(FORMAT.invalid(format_args!("retry topic {} does not match its source", topic.id)));
+            if topic
+                .subscription
+                .as_ref()
+                .is_some_and(|it| !image.is_valid_retry_topic(topic, it))
+            {
+                return Err(FORMAT.invalid(format_args!(
+                    "retry topic {} does not match its source",
+                    topic.id
+                )));
             }
         }
         Ok(image)

@@ -21,7 +21,8 @@ use siphasher::sip128::SipHasher24;
 use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{
     Applied, ApplyError, DetailedRejection, GroupConfig, GroupConfigChange, GroupSetting, Image,
-    PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated, Topic, TopicSettings, TopicTag,
+    PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated, Topic, TopicSettings,
+    TopicTag,
 };
 use crate::ids::{LogId, TenantId, TopicId};
 use crate::rejection::Rejection;
@@ -77,14 +78,25 @@ impl Image {
     }
 
     /// The retry topics of a group, ordered by the id of their source.
-    pub fn retry_topics_of<'a>(&'a self, tenant: &str, group: &str) -> impl Iterator<Item = &'a Topic> + use<'a> {
-        let sources = self.subscription_index(tenant).and_then(|it| it.0.get(group));
-        sources.into_iter().flat_map(BTreeMap::values).filter_map(|id| self.topic(*id))
+    pub fn retry_topics_of<'a>(
+        &'a self,
+        tenant: &str,
+        group: &str,
+    ) -> impl Iterator<Item = &'a Topic> + use<'a> {
+        let sources = self
+            .subscription_index(tenant)
+            .and_then(|it| it.0.get(group));
+        sources
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .filter_map(|id| self.topic(*id))
     }
 
     /// The retry topics of all subscriptions to `source`, ordered by group.
     pub fn retry_topics_on(&self, source: TopicId) -> impl Iterator<Item = &Topic> {
-        let index = self.topic(source).and_then(|it| self.subscription_index(&it.tenant));
+        let index = self
+            .topic(source)
+            .and_then(|it| self.subscription_index(&it.tenant));
         let groups = index.into_iter().flat_map(|it| it.0.values());
         groups.filter_map(move |sources| self.topic(*sources.get(&source)?))
     }
@@ -92,7 +104,10 @@ impl Image {
     /// The retry topics of a tenant, ordered by group.
     pub fn retry_topics_in(&self, tenant: &str) -> impl Iterator<Item = &Topic> {
         let index = self.subscription_index(tenant);
-        index.into_iter().flat_map(SubscriptionIndex::ids).filter_map(|id| self.topic(*id))
+        index
+            .into_iter()
+            .flat_map(SubscriptionIndex::ids)
+            .filter_map(|id| self.topic(*id))
     }
 
     /// All retry topics, ordered by tenant and group.
@@ -113,7 +128,10 @@ impl Image {
 
     /// The groups of a tenant that have settings, ordered by name.
     pub fn configured_groups(&self, tenant: TenantId) -> impl Iterator<Item = &String> {
-        self.group_configs.get(&tenant).into_iter().flat_map(BTreeMap::keys)
+        self.group_configs
+            .get(&tenant)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
     }
 
     /// The effective settings of the subscription that owns a retry topic.
@@ -127,13 +145,22 @@ impl Image {
             let explicit = overrides.iter().find_map(|it| config.explicit(*it));
             u64::try_from(explicit.unwrap_or_else(|| source.settings.integer(setting))).ok()
         };
-        let attempts = [GroupSetting::RetryMaxAttempts, GroupSetting::DeliveryCountLimit];
-        let rate = value(&[GroupSetting::DeadLettersPerMinuteMax], Setting::DeadLettersPerMinuteMax);
+        let attempts = [
+            GroupSetting::RetryMaxAttempts,
+            GroupSetting::DeliveryCountLimit,
+        ];
+        let rate = value(
+            &[GroupSetting::DeadLettersPerMinuteMax],
+            Setting::DeadLettersPerMinuteMax,
+        );
         Some(RetryPolicy {
             contract: source.settings.contract(),
             attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
             backoff_ms: value(&[GroupSetting::RetryBackoffMs], Setting::RetryBackoffMs)?,
-            backoff_max_ms: value(&[GroupSetting::RetryBackoffMaxMs], Setting::RetryBackoffMaxMs)?,
+            backoff_max_ms: value(
+                &[GroupSetting::RetryBackoffMaxMs],
+                Setting::RetryBackoffMaxMs,
+            )?,
             deadline_ms: value(&[GroupSetting::RetryDeadlineMs], Setting::RetryDeadlineMs),
             lease_ms: config.lease_ms(),
             lease_total_ms_max: value(&[GroupSetting::LeaseMaxMs], Setting::LeaseMaxMs)?,
@@ -156,7 +183,11 @@ impl Image {
     }
 
     /// Checks that `group` can add a subscription to `source`.
-    pub(crate) fn check_subscription(&self, group: &str, source: &Topic) -> Result<(), DetailedRejection> {
+    pub(crate) fn check_subscription(
+        &self,
+        group: &str,
+        source: &Topic,
+    ) -> Result<(), DetailedRejection> {
         check_group_id(group)?;
         if source.internal {
             let detail = format!("cannot subscribe to internal topic {}", source.name);
@@ -167,24 +198,47 @@ impl Image {
             return Err(dead_letter_loop(group, source));
         }
         let count = self.retry_topics_on(source.id).count();
-        check_count("subscriptions to the topic", count + 1, TOPIC_SUBSCRIPTIONS_MAX)?;
+        check_count(
+            "subscriptions to the topic",
+            count + 1,
+            TOPIC_SUBSCRIPTIONS_MAX,
+        )?;
         let count = self.retry_topics_in(&source.tenant).count();
-        check_count("subscriptions in the tenant", count + 1, TENANT_SUBSCRIPTIONS_MAX)?;
+        check_count(
+            "subscriptions in the tenant",
+            count + 1,
+            TENANT_SUBSCRIPTIONS_MAX,
+        )?;
         self.check_retry_logs(&source.tenant, source.partitions.len())
     }
 
     fn check_retry_logs(&self, tenant: &str, added: usize) -> Result<(), DetailedRejection> {
         let quotas = self.registry.tenant_named(tenant).map(|it| &it.quotas);
-        let Some(quota) = quotas.and_then(|it| it.get(&Quota::Partitions)).filter(|_| added > 0) else {
+        let Some(quota) = quotas
+            .and_then(|it| it.get(&Quota::Partitions))
+            .filter(|_| added > 0)
+        else {
             return Ok(());
         };
-        let used: usize = self.retry_topics_in(tenant).map(|it| it.partitions.len()).sum();
+        let used: usize = self
+            .retry_topics_in(tenant)
+            .map(|it| it.partitions.len())
+            .sum();
         let max = quota.saturating_mul(RETRY_LOGS_PER_QUOTA_PARTITION);
-        check_count("retry logs under the tenant's partitions quota", used + added, max as usize)
+        check_count(
+            "retry logs under the tenant's partitions quota",
+            used + added,
+            max as usize,
+        )
     }
 
     /// Checks that the subscriptions to `source` permit new settings and `added` more partitions.
-    pub(crate) fn check_source_change(&self, source: &Topic, settings: &TopicSettings, added: usize) -> Result<(), DetailedRejection> {
+    pub(crate) fn check_source_change(
+        &self,
+        source: &Topic,
+        settings: &TopicSettings,
+        added: usize,
+    ) -> Result<(), DetailedRejection> {
         let (old, new) = (source.settings.contract(), settings.contract());
         let count = self.retry_topics_on(source.id).count();
         if count > 0 && old != new && (old.is_ordered() || new.is_ordered()) {
@@ -211,10 +265,14 @@ impl Image {
         })
     }
 
-    pub(super) fn create_subscription(&mut self, created: &SubscriptionCreated) -> Result<Applied, ApplyError> {
+    pub(super) fn create_subscription(
+        &mut self,
+        created: &SubscriptionCreated,
+    ) -> Result<Applied, ApplyError> {
         let (id, subscription) = (created.retry_topic, &created.subscription);
         let source = self.topic_with_tag(subscription.source, Some(created.source_tag))?;
-        self.check_subscription(&subscription.group, source).map_err(ApplyError::Delivery)?;
+        self.check_subscription(&subscription.group, source)
+            .map_err(ApplyError::Delivery)?;
         let name = retry_topic_name(&source.name, &subscription.group);
         if self.topic_named(&source.tenant, &name).is_some() {
             return Err(ApplyError::TopicNameTaken(name));
@@ -223,7 +281,10 @@ impl Image {
             return Err(ApplyError::TopicIdTaken(id));
         }
         if created.partitions.len() != source.partitions.len() {
-            return Err(ApplyError::InvalidPartitionCount(id, created.partitions.len()));
+            return Err(ApplyError::InvalidPartitionCount(
+                id,
+                created.partitions.len(),
+            ));
         }
         self.check_assignments(id, &created.partitions, 0)?;
         let topic = Topic {
@@ -241,7 +302,12 @@ impl Image {
     }
 
     /// Repeats the change of a source topic on its retry topics.
-    pub(super) fn change_retry_topics(&mut self, source: TopicId, settings: &TopicSettings, added: &[PartitionAssignment]) -> Vec<Applied> {
+    pub(super) fn change_retry_topics(
+        &mut self,
+        source: TopicId,
+        settings: &TopicSettings,
+        added: &[PartitionAssignment],
+    ) -> Vec<Applied> {
         let settings = settings.for_retry_topic();
         let ids = Vec::from_iter(self.retry_topics_on(source).map(|it| it.id));
         let change = |id: TopicId| {
@@ -256,37 +322,70 @@ impl Image {
     }
 
     /// Deletes a topic, provided that `retry_topics` lists all of its retry topics.
-    pub(super) fn delete_with_retry_topics(&mut self, id: TopicId, expected: Option<TopicTag>, retry_topics: &[TopicId]) -> Result<Applied, ApplyError> {
+    pub(super) fn delete_with_retry_topics(
+        &mut self,
+        id: TopicId,
+        expected: Option<TopicTag>,
+        retry_topics: &[TopicId],
+    ) -> Result<Applied, ApplyError> {
         self.topic_with_tag(id, expected)?;
         if !self.retry_topics_on(id).map(|it| &it.id).eq(retry_topics) {
             let detail = format!("the subscriptions to topic {id} were changed concurrently");
-            return Err(ApplyError::Delivery(DetailedRejection::new(Rejection::TopicChanged, detail)));
+            return Err(ApplyError::Delivery(DetailedRejection::new(
+                Rejection::TopicChanged,
+                detail,
+            )));
         }
-        let deleted = retry_topics.iter().copied().chain([id]).map(|id| self.delete_topic(id));
+        let deleted = retry_topics
+            .iter()
+            .copied()
+            .chain([id])
+            .map(|id| self.delete_topic(id));
         deleted.collect::<Result<_, _>>().map(Applied::from_parts)
     }
 
     /// The settings that a group has after `change`.
-    pub(crate) fn changed_group_config(&self, change: &GroupConfigChange) -> Result<GroupConfig, DetailedRejection> {
+    pub(crate) fn changed_group_config(
+        &self,
+        change: &GroupConfigChange,
+    ) -> Result<GroupConfig, DetailedRejection> {
         check_group_id(&change.group)?;
-        let tenant = self.registry.tenant(change.tenant).ok_or(Rejection::UnknownTenant)?;
+        let tenant = self
+            .registry
+            .tenant(change.tenant)
+            .ok_or(Rejection::UnknownTenant)?;
         let current = self.group_config(tenant.id, &change.group);
-        let base = if change.replaces { GroupConfig::EMPTY } else { current };
+        let base = if change.replaces {
+            GroupConfig::EMPTY
+        } else {
+            current
+        };
         let config = base.with_values(&change.values)?;
-        if let Some(topic) = config.dead_letter_topic().and_then(|it| self.topic_named(&tenant.name, it))
+        if let Some(topic) = config
+            .dead_letter_topic()
+            .and_then(|it| self.topic_named(&tenant.name, it))
             && self.retry_topic(&change.group, topic.id).is_some()
         {
             return Err(dead_letter_loop(&change.group, topic));
         }
         if current.values().is_empty() && !config.values().is_empty() {
             let count = self.group_configs.get(&tenant.id).map_or(0, BTreeMap::len);
-            check_count("groups with settings in the tenant", count + 1, TENANT_GROUP_CONFIGS_MAX)?;
+            check_count(
+                "groups with settings in the tenant",
+                count + 1,
+                TENANT_GROUP_CONFIGS_MAX,
+            )?;
         }
         Ok(config)
     }
 
-    pub(super) fn change_group_config(&mut self, change: &GroupConfigChange) -> Result<Applied, ApplyError> {
-        let config = self.changed_group_config(change).map_err(ApplyError::Delivery)?;
+    pub(super) fn change_group_config(
+        &mut self,
+        change: &GroupConfigChange,
+    ) -> Result<Applied, ApplyError> {
+        let config = self
+            .changed_group_config(change)
+            .map_err(ApplyError::Delivery)?;
         let groups = self.group_configs.entry(change.tenant).or_default();
         match config.values().is_empty() {
             true => groups.remove(&change.group),
@@ -310,8 +409,12 @@ fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedReje
     if count <= max {
         return Ok(());
     }
-    let detail = format!("there would be {count} {items}, and the limit is {max}; delete unused groups");
-    Err(DetailedRejection::new(Rejection::MetadataLimitReached, detail))
+    let detail =
+        format!("there would be {count} {items}, and the limit is {max}; delete unused groups");
+    Err(DetailedRejection::new(
+        Rejection::MetadataLimitReached,
+        detail,
+    ))
 }
 
 fn dead_letter_loop(group: &str, topic: &Topic) -> DetailedRejection {

@@ -57,16 +57,29 @@ pub(super) fn retry_topic_name(source: &str, group: &str) -> String {
 pub(super) fn dead_letter_names(source: &str, group: &str) -> (Option<String>, String) {
     let plain = format!("{source}.{group}.dlq");
     let is_usable = !group.contains('.') && check_topic_name(&plain).is_ok();
-    let hashed = format!("{source:.160}.{}.dlq-{:016x}", escape(group), name_hash(source, group));
+    let hashed = format!(
+        "{source:.160}.{}.dlq-{:016x}",
+        escape(group),
+        name_hash(source, group)
+    );
     (is_usable.then_some(plain), hashed)
 }
 
 /// The first 64 characters of a group id, with `-` for dots and illegal characters.
 fn escape(group: &str) -> String {
-    let escape = |it: char| if it.is_ascii_alphanumeric() || it == '_' { it } else { '-' };
+    let escape = |it: char| {
+        if it.is_ascii_alphanumeric() || it == '_' {
+            it
+        } else {
+            '-'
+        }
+    };
     group.chars().take(64).map(escape).collect()
 }
 
 fn name_hash(source: &str, group: &str) -> u64 {
-    SipHasher24::new().hash(format!("{source}/{group}").as_bytes()).as_u64().0
+    SipHasher24::new()
+        .hash(format!("{source}/{group}").as_bytes())
+        .as_u64()
+        .0
 }

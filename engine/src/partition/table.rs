@@ -149,7 +149,7 @@ impl Partitions {
     /// Handles a change of the metadata image.
     pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
         match applied {
-Applied::Several(parts) => parts.iter().for_each(|it| self.on_metadata(it, cx)),
+            Applied::Several(parts) => parts.iter().for_each(|it| self.on_metadata(it, cx)),
             Applied::TopicCreated(topic) => self.queue_from(*partitions_of(*topic).start(), cx.env),
             Applied::PartitionsAdded(first) => {
                 self.apply_topic_settings(first.topic, cx.env);
@@ -175,7 +175,8 @@ Applied::Several(parts) => parts.iter().for_each(|it| self.on_metadata(it, cx)),
             Applied::Nothing
             | Applied::FeatureLevel(_)
             | Applied::Tenant(_)
-| Applied::GroupConfig | Applied::Redrives(_)
+            | Applied::GroupConfig
+            | Applied::Redrives(_)
             | Applied::Broker(_)
             | Applied::BrokerStarted(_)
             | Applied::CoresChanged(_)

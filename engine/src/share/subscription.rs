@@ -8,8 +8,8 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::ErrorClass;
-use crate::ids::{Offset, TopicId};
 use crate::encoding::bounded;
+use crate::ids::{Offset, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::STRING_BYTES_MAX;
 
@@ -44,7 +44,12 @@ pub enum Contract {
 
 impl Contract {
     /// All contracts.
-    pub const ALL: [Self; 4] = [Self::DeadLetter, Self::ConvergeByVersion, Self::PauseKey, Self::PausePartition];
+    pub const ALL: [Self; 4] = [
+        Self::DeadLetter,
+        Self::ConvergeByVersion,
+        Self::PauseKey,
+        Self::PausePartition,
+    ];
 
     /// The value of `corelog.on_failure`.
     pub const fn name(self) -> &'static str {
@@ -101,7 +106,10 @@ pub struct Subscription {
     #[n(2)]
     pub kind: SubscriptionKind,
     /// The first offset of each partition. A partition that was added later starts at zero.
-    #[cbor(n(3), decode_with = "bounded::<{ TOPIC_PARTITIONS_MAX as usize }, _, _>")]
+    #[cbor(
+        n(3),
+        decode_with = "bounded::<{ TOPIC_PARTITIONS_MAX as usize }, _, _>"
+    )]
     pub start_offsets: Vec<Offset>,
     /// A random SipHash key for receipts, key hashes and jitter. Clients never see it.
     #[n(4)]

@@ -72,7 +72,13 @@ pub enum GroupAccess {
 
 impl GroupAccess {
     /// Every kind of access.
-    pub const ALL: [Self; 5] = [Self::Describe, Self::Read, Self::Delete, Self::DescribeConfigs, Self::AlterConfigs];
+    pub const ALL: [Self; 5] = [
+        Self::Describe,
+        Self::Read,
+        Self::Delete,
+        Self::DescribeConfigs,
+        Self::AlterConfigs,
+    ];
 
     /// The ACL operation that grants the access.
     pub const fn operation(self) -> AclOperation {
@@ -80,9 +86,9 @@ impl GroupAccess {
             Self::Describe => AclOperation::Describe,
             Self::Read => AclOperation::Read,
             Self::Delete => AclOperation::Delete,
-Self::DescribeConfigs => AclOperation::DescribeConfigs,
-Self::AlterConfigs => AclOperation::AlterConfigs,
-}
+            Self::DescribeConfigs => AclOperation::DescribeConfigs,
+            Self::AlterConfigs => AclOperation::AlterConfigs,
+        }
     }
 }
 
@@ -148,8 +154,8 @@ impl<'a> Action<'a> {
             Self::Group(GroupAccess::Describe, name) => ("describe", "group", name),
             Self::Group(GroupAccess::Read, name) => ("read", "group", name),
             Self::Group(GroupAccess::Delete, name) => ("delete", "group", name),
-Self::Group(GroupAccess::DescribeConfigs, name) => ("describe_configs", "group", name),
-Self::Group(GroupAccess::AlterConfigs, name) => ("alter_configs", "group", name),
+            Self::Group(GroupAccess::DescribeConfigs, name) => ("describe_configs", "group", name),
+            Self::Group(GroupAccess::AlterConfigs, name) => ("alter_configs", "group", name),
             Self::Tenant(TenantAccess::Describe, name) => ("describe", "tenant", name),
             Self::Tenant(TenantAccess::DescribeAcls, name) => ("describe_acls", "tenant", name),
             Self::Tenant(TenantAccess::AlterAcls, name) => ("alter_acls", "tenant", name),

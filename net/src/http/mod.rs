@@ -31,6 +31,7 @@ pub mod cluster_health;
 pub mod deletion;
 pub mod fetch;
 pub mod group;
+pub mod group_settings;
 mod head;
 pub mod limits;
 mod messages;

@@ -175,6 +175,17 @@ routes! {
     describe_group: GET "/v1/groups/{group}" => DescribeGroup { group: String }, NO_BODY,
     [response::<group::GroupView>(200).forwarded().errors(&[404])];
 
+    /// Describe the settings of a group.
+    describe_group_settings: GET "/v1/groups/{group}/settings"
+    => DescribeGroupSettings { group: String }, NO_BODY,
+    [response::<group_settings::GroupSettingsView>(200)];
+
+    /// Change the settings of a group, which need not exist yet.
+    change_group_settings: PATCH "/v1/groups/{group}/settings"
+    => ChangeGroupSettings { group: String }, PATCH_BODY,
+    [request::<group_settings::ChangeGroupSettingsBody>()
+        .response::<group_settings::GroupSettingsView>(200).forwarded().errors(&[404, 409])];
+
     /// Delete an empty group.
     delete_group: DELETE "/v1/groups/{group}" => DeleteGroup { group: String }, NO_BODY,
     [no_content().forwarded().errors(&[404, 409])];

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use corelog_engine::controller::TopicChange;
+use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::{
-    DetailedRejection, ListEdit, SettingDescription, SettingKind, Topic,
+    DetailedRejection, GroupConfig, ListEdit, SettingDescription, SettingKind, Topic,
 };
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
@@ -19,6 +20,8 @@ use super::{error_code, error_code_and_message};
 pub const RESOURCE_TOPIC: i8 = 2;
 /// Resource type of a broker.
 pub const RESOURCE_BROKER: i8 = 4;
+/// Resource type of a group (KIP-848).
+pub const RESOURCE_GROUP: i8 = 32;
 
 /// Config source of a value set explicitly on the topic.
 pub(super) const SOURCE_TOPIC: i8 = 1;
@@ -26,6 +29,8 @@ pub(super) const SOURCE_TOPIC: i8 = 1;
 const SOURCE_STATIC: i8 = 4;
 /// Config source of a default value.
 pub(super) const SOURCE_DEFAULT: i8 = 5;
+/// Config source of a value set explicitly on the group.
+const SOURCE_GROUP: i8 = 8;
 
 /// The optional fields to include in a DescribeConfigs response.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,6 +49,15 @@ pub fn topic_configs(
 ) -> DescribeConfigsResult {
     let settings = topic.settings.describe(topic.partitioner);
     describe_resource(resource, settings, SOURCE_TOPIC, options)
+}
+
+/// Builds the DescribeConfigs result for a group.
+pub fn group_configs(
+    resource: &DescribeConfigsResource,
+    config: &GroupConfig,
+    options: DescribeConfigsOptions,
+) -> DescribeConfigsResult {
+    describe_resource(resource, config.describe(), SOURCE_GROUP, options)
 }
 
 /// Describes a read-only broker setting that is fixed at startup.
@@ -149,10 +163,10 @@ fn empty_result(resource: &DescribeConfigsResource) -> DescribeConfigsResult {
 /// Checks that resources of this type can be altered.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] for any type other than topic.
+/// [`Rejection::InvalidRequest`] for any type other than topic and group.
 pub fn check_alterable(resource_type: i8) -> Result<(), DetailedRejection> {
     let detail = match resource_type {
-        RESOURCE_TOPIC => return Ok(()),
+        RESOURCE_TOPIC | RESOURCE_GROUP => return Ok(()),
         RESOURCE_BROKER => {
             "broker settings cannot be altered at runtime; edit the configuration file and \
              restart the broker"
@@ -169,7 +183,7 @@ pub fn check_alterable(resource_type: i8) -> Result<(), DetailedRejection> {
 /// # Errors
 /// [`Rejection::InvalidRequest`] for a duplicate name or a null value.
 pub fn alter_configs_change(
-    topic: &Topic,
+    topic: TopicId,
     configs: &[AlterableConfig],
 ) -> Result<TopicChange, DetailedRejection> {
     let mut seen = BTreeSet::new();
@@ -179,7 +193,7 @@ pub fn alter_configs_change(
         Ok((config.name.to_string(), Some(value.to_string())))
     });
     Ok(TopicChange {
-        topic: topic.id,
+        topic,
         settings: settings.collect::<Result<_, DetailedRejection>>()?,
         replaces_settings: true,
         ..TopicChange::default()
@@ -191,12 +205,12 @@ pub fn alter_configs_change(
 /// # Errors
 /// [`Rejection::InvalidRequest`] for a duplicate name, a missing value or an unknown operation.
 pub fn incremental_alter_configs_change(
-    topic: &Topic,
+    topic: TopicId,
     configs: &[IncrementalAlterableConfig],
 ) -> Result<TopicChange, DetailedRejection> {
     let mut seen = BTreeSet::new();
     let mut change = TopicChange {
-        topic: topic.id,
+        topic,
         ..TopicChange::default()
     };
     for config in configs {

@@ -35,8 +35,10 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
     let service = &context.service;
     let command = service.plan_commands(|_, _| match change.partition() {
         Some((name, index)) => {
-            service.require_partition(name, index)?;
-            service.topic(name, |topic| change.to_admin_command(Some(topic)))
+            if !service.administered_topic(name, |topic| topic.is_retry_topic())? {
+                service.require_partition(name, index)?;
+            }
+            service.administered_topic(name, |topic| change.to_admin_command(Some(topic)))
         }
         None => Ok(change.to_admin_command(None)),
     })??;
@@ -47,14 +49,14 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
 
 /// Replaces the topic id in a controller error with the topic name, which users recognize.
 fn with_topic_name(context: &RequestContext, rejection: DetailedRejection) -> DetailedRejection {
-    let rewritten = context.service.catalog(|catalog| {
-        let topics = catalog.administered_topics();
-        let found = topics
+    let rewritten = context.service.plan_commands(|catalog, image| {
+        let found = image
+            .topics()
             .map(|topic| (topic.id.to_string(), catalog.name(topic)))
             .find(|(id, _)| rejection.detail.contains(id));
         found.map(|(id, name)| rejection.detail.replace(&id, &name))
     });
-    match rewritten {
+    match rewritten.ok().flatten() {
         Some(detail) => DetailedRejection::new(rejection.rejection, detail),
         None => rejection,
     }

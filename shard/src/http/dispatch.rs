@@ -189,6 +189,8 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::LeaveGroup { group } => groups::leave(context, group).await,
         Route::ListGroups(page) => groups::list(context, page).await,
         Route::DescribeGroup { group } => groups::describe(context, group).await,
+        Route::DescribeGroupSettings { group } => groups::settings(context, group),
+        Route::ChangeGroupSettings { group } => groups::change_settings(context, group).await,
         Route::DeleteGroup { group } => groups::delete(context, group).await,
         Route::WhoAmI => users::whoami(context),
         Route::ListTenants(page) => tenants::list(context, page),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{DeleteGroup, DescribeGroup, Heartbeat, JoinOutcome, Leave};
+use corelog_engine::operation::{DescribeGroup, Heartbeat, JoinOutcome, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupListing, GroupState, Join, Joined, LeavingMember, MemberFence, Sync,
@@ -12,6 +12,7 @@ use corelog_net::http::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
     join_response, list_groups_response,
 };
+use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
 use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
 use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
 use hyper::header::USER_AGENT;
@@ -162,8 +163,30 @@ pub(super) async fn describe(
     Ok(describe_group_response(group, &description, &lags, now_ms))
 }
 
-/// Removes an empty group and its offsets.
+/// Removes an empty group with its offsets, subscriptions and settings.
 pub(super) async fn delete(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
-    context.service.call_group(group, DeleteGroup).await?;
+    context.service.delete_group(group).await?;
     Ok(HttpResponse::no_content())
+}
+
+/// Returns the group's explicit settings.
+pub(super) fn settings(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
+    Ok(group_settings_response(
+        group,
+        &context.service.group_config(group)?,
+    ))
+}
+
+/// Changes the group's settings and returns them.
+pub(super) async fn change_settings(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_body(1).await?;
+    let values = Vec::from_iter(parse_body::<ChangeGroupSettingsBody>(&body)?.settings);
+    context
+        .service
+        .alter_group_config(group, values, false, false)
+        .await?;
+    settings(context, group)
 }

@@ -96,7 +96,7 @@ pub(super) async fn describe(
 ) -> Result<HttpResponse, Problem> {
     let info = context
         .service
-        .topic(topic, |found| topic_info(context, topic, found))?;
+        .administered_topic(topic, |found| topic_info(context, topic, found))?;
     let partitions: Vec<PartitionId> = (0..info.partitions)
         .map(|partition| PartitionId {
             topic: info.id,

@@ -3,14 +3,15 @@
 use corelog_engine::admission::INTERNAL_PREFIX;
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
+use corelog_engine::ids::TopicId;
 use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
-    DescribeConfigsOptions, RESOURCE_BROKER, RESOURCE_TOPIC, alter_configs_change, alter_result,
-    broker_configs, broker_setting, check_alterable, describe_error,
+    DescribeConfigsOptions, RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC, alter_configs_change,
+    alter_result, broker_configs, broker_setting, check_alterable, describe_error, group_configs,
     incremental_alter_configs_change, topic_configs,
 };
 use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, error_code, reject_duplicates, unique_by};
@@ -28,7 +29,7 @@ use super::call::Call;
 /// The broker setting through which any client can discover the HTTP API.
 const HTTP_ADDRESS: &str = "corelog.http";
 
-/// DescribeConfigs: returns the settings of topics and of this broker.
+/// DescribeConfigs: returns the settings of topics, groups and this broker.
 pub(super) async fn describe(
     call: &Call,
     request: DescribeConfigsRequest,
@@ -58,11 +59,15 @@ fn describe_resource(
             &resource.resource_name,
             |topic| topic_configs(resource, topic, detail),
         ),
+        RESOURCE_GROUP => match call.service.group_config(&resource.resource_name) {
+            Ok(config) => Ok(group_configs(resource, &config, detail)),
+            Err(rejection) => Err(rejection.into()),
+        },
         RESOURCE_BROKER => describe_broker(call, resource, detail),
         other => Err(DetailedRejection::new(
             Rejection::InvalidRequest,
             format!(
-                "resource type {other} is not supported; only topics and brokers have settings"
+                "resource type {other} is not supported; only topics, groups and brokers have settings"
             ),
         )),
     };
@@ -176,7 +181,7 @@ pub(super) async fn alter_configs(
 ) -> AlterConfigsResponse {
     let resource_key =
         |resource: &AlterConfigsResource| (resource.resource_type, resource.resource_name.clone());
-    let change = |topic: &Topic, resource: &AlterConfigsResource| {
+    let change = |topic: TopicId, resource: &AlterConfigsResource| {
         alter_configs_change(topic, &resource.configs)
     };
     let validate_only = request.validate_only;
@@ -201,7 +206,7 @@ pub(super) async fn incremental_alter_configs(
     type Resource = IncrementalAlterConfigsResource;
     let resource_key =
         |resource: &Resource| (resource.resource_type, resource.resource_name.clone());
-    let change = |topic: &Topic, resource: &Resource| {
+    let change = |topic: TopicId, resource: &Resource| {
         incremental_alter_configs_change(topic, &resource.configs)
     };
     let validate_only = request.validate_only;
@@ -218,13 +223,13 @@ pub(super) async fn incremental_alter_configs(
     }
 }
 
-/// Alters the topics sequentially, each atomically. `resource_key` returns a resource's type and
-/// name, and `change` builds the change to its topic.
+/// Alters the resources sequentially, each atomically. `resource_key` returns a resource's type and
+/// name, and `change` builds the change. For a group, only its settings are used.
 async fn alter_each<R>(
     call: &Call,
     resources: &[R],
     resource_key: impl Fn(&R) -> (i8, WireString),
-    change: impl Fn(&Topic, &R) -> Result<TopicChange, DetailedRejection>,
+    change: impl Fn(TopicId, &R) -> Result<TopicChange, DetailedRejection>,
     validate_only: bool,
 ) -> Vec<AlterConfigsResourceResponse> {
     let mut responses = Vec::new();
@@ -237,20 +242,38 @@ async fn alter_each<R>(
                 call.service.require_operator()?;
             }
             check_alterable(kind)?;
+            if kind == RESOURCE_GROUP {
+                call.service
+                    .require_group(GroupAccess::AlterConfigs, &name)?;
+                let change = change(TopicId::default(), resource)?;
+                if !change.list_edits.is_empty() {
+                    let detail = "group settings are not lists: they can only be set or deleted";
+                    return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+                }
+                return call
+                    .service
+                    .alter_group_config(
+                        &name,
+                        change.settings,
+                        change.replaces_settings,
+                        validate_only,
+                    )
+                    .await;
+            }
             let mut change =
                 call.service
                     .topic_for(TopicAccess::AlterConfigs, &name, |topic| {
-                        change(topic, resource)
+                        change(topic.id, resource)
                     })??;
             change.validate_only = validate_only;
-            call.service.alter_topic(change).await
+            call.service.alter_topic(change).await.map(drop)
         };
         responses.push(alter_result(kind, &name, &outcome.await));
     }
     responses
 }
 
-/// ListConfigResources (KIP-1142): the tenant's topics and the live brokers.
+/// ListConfigResources (KIP-1142): the tenant's topics and configured groups, and the live brokers.
 pub(super) fn list_resources(
     call: &Call,
     request: ListConfigResourcesRequest,
@@ -264,8 +287,8 @@ pub(super) fn list_resources(
 }
 
 fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rejection> {
-    /// Broker loggers (8), client metrics (16) and groups (32) are valid types that have no settings here.
-    const VALID_TYPES: [i8; 5] = [RESOURCE_TOPIC, RESOURCE_BROKER, 8, 16, 32];
+    /// Broker loggers (8) and client metrics (16) are valid types that have no settings here.
+    const VALID_TYPES: [i8; 5] = [RESOURCE_TOPIC, RESOURCE_BROKER, RESOURCE_GROUP, 8, 16];
     if !types.iter().all(|kind| VALID_TYPES.contains(kind)) {
         return Err(Rejection::UnsupportedVersion);
     }
@@ -286,5 +309,13 @@ fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rej
                 listed.extend(nodes.map(|node| resource(RESOURCE_BROKER, &node.id.to_string())));
             }
         })?;
+    if lists_all || types.contains(&RESOURCE_GROUP) {
+        listed.extend(
+            call.service
+                .configured_groups()
+                .iter()
+                .map(|group| resource(RESOURCE_GROUP, group)),
+        );
+    }
     Ok(listed)
 }

@@ -1,6 +1,6 @@
 //! Consumer group membership and administration.
 
-use corelog_engine::operation::{DeleteGroup, DescribeGroup, GroupOperation, Heartbeat, Leave};
+use corelog_engine::operation::{DescribeGroup, GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::groups::{self, JoiningClient, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
@@ -133,8 +133,10 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
 /// DeleteGroups.
 pub(super) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let names = request.groups_names;
-    let deletions = names.iter().map(|name| (name.as_str(), DeleteGroup));
-    let results = call.service.call_groups(deletions).await;
+    let results = call
+        .service
+        .delete_groups(names.iter().map(|name| name.as_str()))
+        .await;
     let entry = |(group_id, result)| DeletableGroupResult {
         group_id,
         error_code: result_code(result),

@@ -99,6 +99,12 @@ impl Service {
             Request::FindOffset(find) => (TopicAccess::Describe, find.partition),
             Request::FindEpochEnd(find) => (TopicAccess::Describe, find.partition),
             Request::DescribePartition(id) | Request::DescribeReplicas(id) => {
+                if self
+                    .shard
+                    .image(|image| image.subscription(id.topic).is_some())
+                {
+                    return self.authorize(Action::DescribeCluster);
+                }
                 (TopicAccess::Describe, *id)
             }
             Request::DeleteRecords(id, _) => (TopicAccess::Delete, *id),

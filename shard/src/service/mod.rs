@@ -22,6 +22,7 @@ mod fetch;
 mod quotas;
 mod groups;
 mod tenants;
+mod subscriptions;
 mod users;
 mod topics;
 mod cluster;
@@ -106,6 +107,16 @@ impl Service {
         read: impl FnOnce(&Topic) -> T,
     ) -> Result<T, DetailedRejection> {
         let found = self.catalog(|catalog| catalog.topic_for(access, name).map(read));
+        found.map_err(|rejection| topic_error(name, rejection))
+    }
+
+    /// Like [`Self::topic`], but an operator also finds retry topics.
+    pub fn administered_topic<T>(
+        &self,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self.catalog(|catalog| catalog.administered_topic(name).map(read));
         found.map_err(|rejection| topic_error(name, rejection))
     }
 

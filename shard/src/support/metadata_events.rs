@@ -15,7 +15,9 @@ pub(super) async fn log_events(mut subscription: Subscription) {
 
 fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
     match applied {
-Applied::Several(parts) => parts.into_iter().for_each(|it| log_event(image, record, it)),
+        Applied::Several(parts) => parts
+            .into_iter()
+            .for_each(|it| log_event(image, record, it)),
         Applied::BrokerStarted(id) => tracing::info!("broker {id} started"),
         Applied::Broker(id) => match (record, image.broker(id)) {
             (MetadataRecord::BrokerFenced { fenced: true, .. }, _) => {

@@ -104,7 +104,8 @@ impl Support {
         }
     }
 
-    async fn commit_registry_change(&self, request: RegistryRequest) -> RegistryResult {
+    /// Waits until the control plane's image has all changes that any broker has acknowledged.
+    pub(super) async fn catch_up(&self) -> Result<(), DetailedRejection> {
         let catch_up = async {
             while self.control.catch_up().await.is_err() {
                 sleep(RETRY_DELAY).await;
@@ -113,7 +114,11 @@ impl Support {
         timeout(PROPOSAL_TIMEOUT, catch_up).await.map_err(|_| {
             let detail = "no controller has a quorum; the change was not applied";
             DetailedRejection::new(Rejection::RequestTimedOut, detail)
-        })?;
+        })
+    }
+
+    async fn commit_registry_change(&self, request: RegistryRequest) -> RegistryResult {
+        self.catch_up().await?;
         let RegistryRequest {
             author,
             resolve,

@@ -11,16 +11,18 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use self::Domain::{Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas, StartPosition, TopicName};
+use self::Domain::{
+    Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas, StartPosition, TopicName,
+};
 use super::group::start_position;
 use super::{RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind};
+use crate::admission::INTERNAL_PREFIX;
 use crate::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
     TIMESTAMP_AHEAD_MS_DEFAULT,
 };
 use crate::metadata::FeatureLevel;
 use crate::metadata::topic_name::check_topic_name;
-use crate::admission::INTERNAL_PREFIX;
 use crate::share::{DELAY_MS_MAX, LEASE_MS};
 
 const INT_MAX: i64 = i32::MAX as i64;
@@ -205,8 +207,10 @@ settings! {
 }
 
 /// The last setting that each feature level added.
-const FEATURE_LEVELS: &[(Setting, FeatureLevel)] =
-    &[(Setting::UncleanElection, FeatureLevel::INITIAL), (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY)];
+const FEATURE_LEVELS: &[(Setting, FeatureLevel)] = &[
+    (Setting::UncleanElection, FeatureLevel::INITIAL),
+    (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY),
+];
 
 impl Setting {
     /// The feature level that added the setting. A setting without one can never be stored.
@@ -241,7 +245,7 @@ impl Domain {
             Ratio => "0.5".into(),
             Policies => "delete".into(),
             Replicas | TopicName => String::new(),
-StartPosition => "latest".into(),
+            StartPosition => "latest".into(),
         }
     }
 
@@ -259,9 +263,11 @@ StartPosition => "latest".into(),
                 let number: i64 = value.parse().ok()?;
                 ((min..=max).contains(&number) || number == default).then(|| number.to_string())
             }
-TopicName if value.starts_with(INTERNAL_PREFIX) => None,
-TopicName => (value.is_empty() || check_topic_name(value).is_ok()).then(|| value.into()),
-StartPosition => start_position(value, 0).map(|_| value.into()),
+            TopicName if value.starts_with(INTERNAL_PREFIX) => None,
+            TopicName => {
+                (value.is_empty() || check_topic_name(value).is_ok()).then(|| value.into())
+            }
+            StartPosition => start_position(value, 0).map(|_| value.into()),
             Ratio => {
                 let ratio: f64 = value.parse().ok()?;
                 (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
@@ -292,8 +298,10 @@ StartPosition => start_position(value, 0).map(|_| value.into()),
             Integer { min, max, default } => {
                 format!("an integer from {min} to {max} (default: {default})")
             }
-TopicName => "the name of a topic that is not internal".into(),
-StartPosition => "latest, earliest or an ISO 8601 duration such as by_duration:PT1H".into(),
+            TopicName => "the name of a topic that is not internal".into(),
+            StartPosition => {
+                "latest, earliest or an ISO 8601 duration such as by_duration:PT1H".into()
+            }
             Ratio => "a number from 0 to 1".into(),
             Policies => "delete or empty (compaction is not supported yet)".into(),
             Replicas => format!(

@@ -17,7 +17,11 @@ use crate::metadata::DetailedRejection;
 use crate::request::OffsetQuery;
 use crate::share::LEASE_MS;
 
-const SESSION_TIMEOUT: Domain = int(*SESSION_TIMEOUT_MS.start() as i64, *SESSION_TIMEOUT_MS.end() as i64, 45_000);
+const SESSION_TIMEOUT: Domain = int(
+    *SESSION_TIMEOUT_MS.start() as i64,
+    *SESSION_TIMEOUT_MS.end() as i64,
+    45_000,
+);
 const HEARTBEAT_INTERVAL: Domain = int(50, 600_000, 5_000);
 
 settings! {
@@ -65,7 +69,9 @@ impl<C> Decode<'_, C> for GroupConfig {
         let mut config = Self::default();
         for entry in decoder.map_iter::<&str, &str>()? {
             let (name, value) = entry?;
-            config.set(name, Some(value)).map_err(decode::Error::message)?;
+            config
+                .set(name, Some(value))
+                .map_err(decode::Error::message)?;
         }
         Ok(config)
     }
@@ -107,20 +113,25 @@ impl GroupConfig {
 
     /// The configured dead-letter topic.
     pub fn dead_letter_topic(&self) -> Option<&str> {
-        self.value(GroupSetting::DeadLetterTopic).filter(|name| !name.is_empty())
+        self.value(GroupSetting::DeadLetterTopic)
+            .filter(|name| !name.is_empty())
     }
 
     /// The start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
     pub fn start(&self, now_ms: u64) -> OffsetQuery {
         let value = self.value(GroupSetting::AutoOffsetReset);
-        value.and_then(|it| start_position(it, now_ms)).unwrap_or(OffsetQuery::Latest)
+        value
+            .and_then(|it| start_position(it, now_ms))
+            .unwrap_or(OffsetQuery::Latest)
     }
 
     /// Describes all settings, sorted by name.
     pub fn describe(&self) -> Vec<SettingDescription> {
         let describe = |&setting: &GroupSetting| SettingDescription {
             name: setting.name(),
-            value: self.value(setting).map_or_else(|| setting.domain().default_value(), String::from),
+            value: self
+                .value(setting)
+                .map_or_else(|| setting.domain().default_value(), String::from),
             is_default: self.value(setting).is_none(),
             read_only: false,
             kind: setting.kind(),
@@ -130,7 +141,10 @@ impl GroupConfig {
     }
 
     /// Returns these settings with `values` applied. `None` restores the default.
-    pub(crate) fn with_values(&self, values: &[(String, Option<String>)]) -> Result<Self, DetailedRejection> {
+    pub(crate) fn with_values(
+        &self,
+        values: &[(String, Option<String>)],
+    ) -> Result<Self, DetailedRejection> {
         let mut config = self.clone();
         for (index, (name, value)) in values.iter().enumerate() {
             if values.iter().take(index).any(|(other, _)| other == name) {
@@ -139,12 +153,21 @@ impl GroupConfig {
             config.set(name, value.as_deref())?;
         }
         for (heartbeat, session) in [
-            (GroupSetting::ConsumerHeartbeatIntervalMs, GroupSetting::ConsumerSessionTimeoutMs),
-            (GroupSetting::ShareHeartbeatIntervalMs, GroupSetting::ShareSessionTimeoutMs),
+            (
+                GroupSetting::ConsumerHeartbeatIntervalMs,
+                GroupSetting::ConsumerSessionTimeoutMs,
+            ),
+            (
+                GroupSetting::ShareHeartbeatIntervalMs,
+                GroupSetting::ShareSessionTimeoutMs,
+            ),
         ] {
             let (heartbeat_ms, session_ms) = (config.integer(heartbeat), config.integer(session));
             if heartbeat_ms >= session_ms {
-                let conflict = format!("({heartbeat_ms}) must be less than {} ({session_ms})", session.name());
+                let conflict = format!(
+                    "({heartbeat_ms}) must be less than {} ({session_ms})",
+                    session.name()
+                );
                 return Err(invalid(heartbeat.name(), &conflict));
             }
         }
@@ -154,14 +177,20 @@ impl GroupConfig {
     fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), DetailedRejection> {
         let Some(domain) = GroupSetting::named(name).map(GroupSetting::domain) else {
             let names = Vec::from_iter(GroupSetting::ALL.iter().map(|it| it.name())).join(", ");
-            return Err(invalid(name, &format!("is not a group setting; the settings are {names}")));
+            return Err(invalid(
+                name,
+                &format!("is not a group setting; the settings are {names}"),
+            ));
         };
         let Some(value) = value else {
             self.0.remove(name);
             return Ok(());
         };
         let normalized = domain.normalize(value).ok_or_else(|| {
-            invalid(name, &format!("is \"{value:.100}\" but must be {}", domain.requirement()))
+            invalid(
+                name,
+                &format!("is \"{value:.100}\" but must be {}", domain.requirement()),
+            )
         })?;
         self.0.insert(name.into(), normalized);
         Ok(())
@@ -183,7 +212,9 @@ pub(super) fn start_position(value: &str, now_ms: u64) -> Option<OffsetQuery> {
 
 /// Parses an ISO 8601 duration of the form `PnDTnHnMn.nS`.
 fn duration_ms(text: &str) -> Option<u64> {
-    let text = text.strip_prefix('P').filter(|it| !it.is_empty() && !it.ends_with('T'))?;
+    let text = text
+        .strip_prefix('P')
+        .filter(|it| !it.is_empty() && !it.ends_with('T'))?;
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
     let sum = |mut rest: &str, units: &[(char, f64)]| {
         let mut total = 0.0_f64;

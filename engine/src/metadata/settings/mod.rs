@@ -18,7 +18,9 @@ pub use self::catalog::{Domain, Setting};
 pub use self::group::{GroupConfig, GroupSetting};
 use super::FeatureLevel;
 use super::rejection::DetailedRejection;
-use crate::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX};
+use crate::limits::{
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
+};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 use crate::share::Contract;
@@ -405,7 +407,7 @@ impl TopicSettings {
         match setting {
             Setting::Durability => self.durability.name().to_string(),
             Setting::KeyOrder => self.key_order.name().to_string(),
-Setting::OnFailure => self.contract().name().to_string(),
+            Setting::OnFailure => self.contract().name().to_string(),
             Setting::Partitioner => partitioner.name().to_string(),
             Setting::MaxMessageBytes => self.max_message_bytes.to_string(),
             Setting::TimestampType => self.timestamp_type.name().to_string(),

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 
 use corelog_engine::limits::{SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_engine::metadata::settings::{Domain, Setting};
+use corelog_engine::metadata::settings::{Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request;
 use corelog_engine::tenant::Quota;
@@ -46,7 +46,7 @@ named_schemas! {
     Weight = integer(*WEIGHTS.start(), *WEIGHTS.end());
     Quotas = quotas(|limit| limit);
     QuotaChanges = quotas(nullable);
-    QualifiedTopicName = pattern(&format!(r"^([a-zA-Z0-9._-]+/)?(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}$"));
+    QualifiedTopicName = pattern(&format!(r"^([a-zA-Z0-9._-]+/)?(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}(~[a-zA-Z0-9_~-]+\.retry)?$"));
     HeaderName = pattern(r"^(?!corelog\.)");
     MessageId = json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX });
     Base64 = json!({
@@ -74,6 +74,8 @@ named_schemas! {
     TopicSettings = settings(|setting| Some(setting_value(setting)));
     TopicSettingChanges =
         settings(|setting| (!setting.read_only()).then(|| nullable(setting_value(setting))));
+    GroupSettings = group_settings(|value| value);
+    GroupSettingChanges = group_settings(nullable);
     QueryHeaders = array(pattern(r"^(?!corelog\.)[^:]+:"), 0, MESSAGE_HEADERS_MAX);
     PublishHeaders = json!({ "anyOf": [
         {
@@ -312,17 +314,33 @@ fn quotas(wrap: fn(Value) -> Value) -> Value {
 }
 
 fn setting_value(setting: Setting) -> Value {
-    let mut schema = match setting.domain() {
+    domain_value(setting.domain(), setting.documentation())
+}
+
+/// An object of group settings, in which `wrap` adapts the schema of each value.
+fn group_settings(wrap: fn(Value) -> Value) -> Value {
+    let property = |it: &GroupSetting| {
+        (
+            it.name().to_owned(),
+            wrap(domain_value(it.domain(), it.documentation())),
+        )
+    };
+    let properties = Map::from_iter(GroupSetting::ALL.iter().map(property));
+    json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
+fn domain_value(domain: Domain, documentation: &str) -> Value {
+    let mut schema = match domain {
         Domain::Flag => choice(&["false", "true"]),
         Domain::Disabled(_) => choice(&["false"]),
         Domain::Choice(names) => choice(names),
         Domain::Policies => choice(&["delete", ""]),
         Domain::Integer { .. } => pattern("^-?[0-9]{1,19}$"),
-Domain::TopicName => pattern("^[a-zA-Z0-9._-]{0,249}$"),
-Domain::StartPosition => pattern("^(latest|earliest|by_duration:.+)$"),
+        Domain::TopicName => pattern("^[a-zA-Z0-9._-]{0,249}$"),
+        Domain::StartPosition => pattern("^(latest|earliest|by_duration:.+)$"),
         Domain::Ratio => pattern(r"^[01](\.[0-9]+)?$"),
         Domain::Replicas => pattern(r"^(\*|[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*)?$"),
     };
-    schema["description"] = json!(setting.documentation());
+    schema["description"] = json!(documentation);
     schema
 }

@@ -38,7 +38,7 @@ fn incremental_config_operations_map_to_topic_changes() {
     with_topic(|topic| {
         let change = |operation, value| {
             let changes = [incremental_config("cleanup.policy", operation, value)];
-            incremental_alter_configs_change(topic, &changes)
+            incremental_alter_configs_change(topic.id, &changes)
                 .unwrap()
                 .settings
                 .remove(0)
@@ -52,14 +52,14 @@ fn incremental_config_operations_map_to_topic_changes() {
                 operation,
                 Some("delete"),
             )];
-            let edit = incremental_alter_configs_change(topic, &changes)
+            let edit = incremental_alter_configs_change(topic.id, &changes)
                 .unwrap()
                 .list_edits
                 .remove(0);
             assert_eq!((edit.items.as_str(), edit.appends), ("delete", appends));
         }
         let rejection_for = |changes: &[_]| {
-            incremental_alter_configs_change(topic, changes)
+            incremental_alter_configs_change(topic.id, changes)
                 .unwrap_err()
                 .rejection
         };
@@ -80,10 +80,10 @@ fn alter_configs_resets_unspecified_settings() {
         value,
     };
     with_topic(|topic| {
-        let change = alter_configs_change(topic, &[config(Some(text("7")))]).unwrap();
+        let change = alter_configs_change(topic.id, &[config(Some(text("7")))]).unwrap();
         assert!(change.replaces_settings);
         assert_eq!(change.settings, [("segment.ms".into(), Some("7".into()))]);
-        let rejection = alter_configs_change(topic, &[config(None)]).unwrap_err();
+        let rejection = alter_configs_change(topic.id, &[config(None)]).unwrap_err();
         assert_eq!(rejection.rejection, Rejection::InvalidRequest);
     });
     assert!(check_alterable(RESOURCE_BROKER).is_err());
