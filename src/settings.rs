@@ -246,6 +246,9 @@ settings! {
     /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`. `auto`: an
     /// eighth of that, and at least 8 MiB. New producers are throttled when active ones fill it.
     producer_state_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_PRODUCER_STATE_BYTES_PER_CORE", "start";
+    /// Memory for the leases, parked-message indexes and read buffers of share groups on each core, in bytes, in addition to
+    /// `memory_bytes_per_core`. `auto`: a quarter of that. A partition that reaches its part takes on no new messages.
+    share_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_SHARE_BYTES_PER_CORE", "start";
     /// Kernel interface for I/O: `io_uring`, `epoll` (with a thread pool for files), or `auto`, which prefers io_uring and falls
     /// back to epoll with a warning. Durability is the same.
     io_backend: IoBackend = IoBackend::Auto, "CORELOG_IO_BACKEND", "start";
@@ -310,6 +313,7 @@ impl Settings {
             tail_cache_bytes: self.tail_cache_bytes_per_core.value(),
             group_bytes: self.group_bytes_per_core.value(),
             producer_state_bytes: self.producer_state_bytes_per_core.value(),
+share_bytes: self.share_bytes_per_core.value(),
             connections: self.connections_per_core_max.value(),
             open_files: self.open_files_per_core_max.value(),
             disk_low_free_bytes: self.disk_low_free_bytes.value(),

@@ -5,11 +5,15 @@ use alloc::vec::Vec;
 
 use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
 use crate::group::RebalanceEvent;
-use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId, TenantId};
+use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId, TenantId, TopicId};
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use crate::request::{Request, RequestId, RequestResult};
 use crate::time::Wall;
+
+/// Correlates an [`Effect::Call`] with its response. Unique on its core until the broker restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CallId(pub u64);
 
 /// An input to a core's state machine.
 #[derive(Debug)]
@@ -24,6 +28,13 @@ pub enum Event {
     /// The caller needs a response now, or has disconnected. Completes a waiting fetch or cancels a
     /// pending group request. Ignored for other requests.
     CompleteEarly(RequestId),
+    /// The response to an [`Effect::Call`]. Ignored if the call has timed out.
+    Response {
+        /// The id of the call.
+        id: CallId,
+        /// The response or error.
+        result: RequestResult,
+    },
     /// A disk request completed.
     Disk {
         /// The id of the disk request.
@@ -71,6 +82,17 @@ pub enum Effect {
         /// The response or error.
         response: RequestResult,
     },
+    /// Send a request to the leader of a partition, on any core or broker, and report [`Event::Response`].
+    Call {
+        /// The id to return with the response.
+        id: CallId,
+        /// The target partition.
+        partition: PartitionId,
+        /// The request.
+        request: alloc::boxed::Box<Request>,
+    },
+    /// Create the default dead-letter topic for this retry topic. Repeated until the topic exists.
+    CreateDeadLetterTopic(TopicId),
     /// Propose a metadata record to the control plane. Once committed, it arrives as
     /// [`Event::Metadata`].
     Propose(MetadataRecord),

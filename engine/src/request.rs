@@ -62,6 +62,18 @@ pub enum Request {
     Share(#[n(0)] PartitionId, #[n(1)] ShareAction),
 }
 
+impl Request {
+    /// When a broker that sends this request at `now` considers it lost: ten seconds after its own timeout.
+    pub fn response_deadline(&self, now: Monotonic) -> Monotonic {
+        let timeout = match self {
+            Self::Publish(publish) => publish.deadline,
+            Self::Fetch(fetch) => fetch.wait_until,
+            _ => now,
+        };
+        timeout.max(now).plus_ms(10_000)
+    }
+}
+
 /// A response, or an error that applies to the entire request.
 pub type RequestResult = Result<Response, Rejection>;
 

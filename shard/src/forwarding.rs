@@ -9,7 +9,7 @@
 //!    unknown outcome.
 //! 2. The send queue and the number of pending requests are bounded, and one tenant cannot
 //!    exhaust either for the others.
-//! 3. A request carries the client's principal, and the receiver's service layer authorizes it again.
+//! 3. A client's request carries its principal, and the receiver's service layer authorizes it again.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -28,6 +28,7 @@ use corelog_runtime::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
 };
 use corelog_runtime::{Stream, spawn_local, timeout};
+use futures_lite::FutureExt;
 
 use crate::counters::AdmissionRejection;
 use crate::links::{CONNECT_TIMEOUT, PeerIdentity, connect, read_frame};
@@ -42,6 +43,15 @@ const QUEUED_FRAMES_MAX: usize = 1_024;
 
 /// The broker and core that own a replica.
 pub type Owner = (BrokerId, CoreIndex);
+
+/// The party on whose behalf a request is sent.
+#[derive(Clone, Copy, Debug)]
+pub enum Origin<'a> {
+    /// A client.
+    Client(&'a Principal),
+    /// The broker itself, for a retry log of this tenant.
+    Broker(TenantId),
+}
 
 /// The send queue and pending requests of one connection.
 #[derive(Debug)]
@@ -123,7 +133,7 @@ impl Forwarder {
         identity: &PeerIdentity,
         owner: Owner,
         (id, request): (RequestId, Request),
-        principal: &Principal,
+        origin: Origin<'_>,
     ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
         let mut connections = self.0.borrow_mut();
         let connection = connections.entry(owner).or_insert_with(|| {
@@ -140,14 +150,16 @@ impl Forwarder {
             connection
         });
         let now = shard.now().monotonic;
-        let message = match principal.version {
-            None => ForwardedRequest::Request(id, Box::new(request)),
-            Some(_) => ForwardedRequest::Authenticated(id, Box::new(request), principal.clone()),
+        let request = Box::new(request);
+        let (tenant, message) = match origin {
+            Origin::Broker(tenant) => (tenant, ForwardedRequest::Internal(id, request)),
+            Origin::Client(it) if it.version.is_none() => (it.tenant_id, ForwardedRequest::Request(id, request)),
+            Origin::Client(it) => (it.tenant_id, ForwardedRequest::Authenticated(id, request, it.clone())),
         };
         let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
         connection
-            .submit(principal.tenant_id, id, frame)
+            .submit(tenant, id, frame)
             .ok_or_else(|| {
                 shard
                     .counters
@@ -268,13 +280,17 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
                     .for_each(|local_id| shard.complete_early(shard.core(), local_id));
                 continue;
             }
-            Ok(ForwardedRequest::Request(id, request)) => (id, request, anonymous.clone()),
+            Ok(ForwardedRequest::Request(id, request)) => (id, request, Some(anonymous.clone())),
+Ok(ForwardedRequest::Internal(id, request)) => (id, request, None),
             Ok(ForwardedRequest::Authenticated(id, request, principal)) => {
-                (id, request, Service::new(shard, principal, Routing::Broker))
+                (id, request, Some(Service::new(shard, principal, Routing::Broker)))
             }
             Err(error) => break io::Error::other(error),
         };
-        let (local_id, pending) = service.serve_forwarded(*request);
+        let (local_id, pending) = match service {
+Some(service) => { let (id, pending) = service.serve_forwarded(*request); (id, pending.boxed_local()) }
+None => { let pending = shard.send_to_core(shard.core(), *request); (Some(pending.id()), pending.boxed_local()) }
+};
         local_ids
             .borrow_mut()
             .extend(local_id.map(|local_id| (id, local_id)));

@@ -63,6 +63,8 @@ pub struct ResourceOptions {
     pub group_bytes: Option<usize>,
     /// See [`Resources::producer_state_bytes`].
     pub producer_state_bytes: Option<usize>,
+    /// See [`Resources::share_bytes`].
+    pub share_bytes: Option<usize>,
     /// See [`Resources::connections`].
     pub connections: Option<usize>,
     /// See [`Resources::open_files`].
@@ -86,6 +88,8 @@ pub struct Resources {
     pub group_bytes: usize,
     /// Memory per core for the state of idempotent producers.
     pub producer_state_bytes: usize,
+    /// Memory per core for the delivery state of share groups.
+    pub share_bytes: usize,
     /// Registered I/O memory per core.
     pub io_memory_bytes: usize,
     /// Client connections per core.
@@ -154,6 +158,7 @@ impl ResourceOptions {
             tail_cache_bytes_per_core = resources.tail_cache_bytes,
             group_bytes_per_core = resources.group_bytes,
             producer_state_bytes_per_core = resources.producer_state_bytes,
+            share_bytes_per_core = resources.share_bytes,
             connections_per_core_max = resources.connections,
             open_files_per_core_max = resources.open_files,
             disk_low_free_bytes = resources.disk_low_free_bytes,
@@ -208,6 +213,7 @@ impl ResourceOptions {
             producer_state_bytes: self
                 .producer_state_bytes
                 .unwrap_or((memory_bytes / 8).max(8 << 20)),
+share_bytes: self.share_bytes.unwrap_or(memory_bytes / 4),
             io_memory_bytes: (memory_bytes / 8).next_power_of_two().min(IO_MEMORY_BYTES),
             connections: connections.min(usable.saturating_sub(open_files)).max(1),
             admin_connections,
@@ -261,6 +267,7 @@ impl Resources {
         core.preallocation.limit_bytes = 0;
         core.fetches_waiting_max = capacity.fetches_waiting_per_core;
         core.group.bytes_max = self.group_bytes;
+        core.share.memory_bytes = self.share_bytes;
         core.group.groups_max = capacity.groups_per_core;
         core.group.members_max = capacity.members_per_group;
         core.group.offsets_max = capacity.offsets_per_group;

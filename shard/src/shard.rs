@@ -47,6 +47,7 @@ use crate::stop_signal::{StopSignal, StopWait};
 use crate::tls::CoreTls;
 use reports::log_report;
 
+mod calls;
 mod pending;
 mod routing;
 mod api_settings;
@@ -280,6 +281,8 @@ impl Shard {
                     background,
                 }),
                 Effect::Reply { id, response } => self.respond(id, response),
+Effect::Call { id, partition, request } => calls::spawn(self, id, partition, request),
+Effect::CreateDeadLetterTopic(_) => {}
                 Effect::Propose(record) => self.propose(record),
                 Effect::Send {
                     broker,

@@ -22,6 +22,8 @@ pub struct Counters {
     pub disk_reads: u64,
     /// Publishes detected as duplicates.
     pub duplicate_publishes: u64,
+    /// Settlements that repeated an earlier one.
+    pub duplicate_settlements: u64,
     /// Publishes from producers that were not in the producer table.
     pub unknown_producers: u64,
     /// Idle producers evicted or expired from producer tables.
@@ -69,6 +71,7 @@ impl Default for Counters {
             cache_hits: 0,
             disk_reads: 0,
             duplicate_publishes: 0,
+duplicate_settlements: 0,
             unknown_producers: 0,
             producers_evicted: 0,
             publish_timeouts: 0,

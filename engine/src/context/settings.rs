@@ -6,6 +6,7 @@ use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
 use crate::log::{LogSettings, PreallocationSettings};
 use crate::partition::protocol::ReplicationSettings;
 use crate::producer::ProducerLimits;
+use crate::share::ShareSettings;
 
 /// The configuration of one core.
 #[derive(Clone, Debug)]
@@ -28,6 +29,8 @@ pub struct CoreSettings {
     pub log: LogSettings,
     /// Group coordinator settings.
     pub group: group::Settings,
+    /// The limits of share groups.
+    pub share: ShareSettings,
     /// Producer state expires this long after the last publish, in milliseconds of log time.
     pub producer_expiry_ms: u64,
     /// Limits on producer state.
@@ -49,6 +52,7 @@ impl CoreSettings {
             fetches_waiting_max: FETCHES_WAITING_PER_CORE_MAX,
             log: LogSettings::default(),
             group: group::Settings::default(),
+share: ShareSettings::default(),
             producer_expiry_ms: 7 * 24 * 3_600_000,
             producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),

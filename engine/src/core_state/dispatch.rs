@@ -12,6 +12,7 @@ use super::coordinators::Coordinators;
 use super::fetch::{Fetches, Sources};
 use super::lookups::Lookups;
 use super::producers::ProducerAdmission;
+use super::shares::Shares;
 use crate::context::{Context, Environment};
 use crate::effect::Event;
 use crate::ids::PartitionId;
@@ -35,6 +36,7 @@ pub(super) struct Subsystems {
     pub producers: ProducerAdmission,
     pub cache: Cache,
     pub coordinators: Coordinators,
+    pub shares: Shares,
     fetches: Fetches,
     lookups: Lookups,
     next_timeout_check: Monotonic,
@@ -48,6 +50,7 @@ impl Subsystems {
             producers: ProducerAdmission::new(env.settings.producers),
             cache: Cache::default(),
             coordinators: Coordinators::default(),
+shares: Shares::new(&env.settings),
             fetches: Fetches::new(&env.settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
@@ -65,9 +68,11 @@ impl Subsystems {
             }
             Event::CompleteEarly(id) => {
                 self.coordinators.cancel(id, cx);
+self.shares.complete_early(id, cx);
                 self.fetches
                     .complete_early(id, &mut Sources { partitions, cache }, cx);
             }
+Event::Response { id, result } => self.shares.on_response(id, result, cx),
             Event::Disk { operation, result } => {
                 if let Some((id, progress)) = partitions.on_disk(operation, result, cx) {
                     self.on_log_progress(id, progress, cx);
@@ -96,6 +101,7 @@ impl Subsystems {
             Event::Stop => {
                 self.fetches.stop(&mut Sources { partitions, cache }, cx);
                 self.coordinators.stop(cx);
+self.shares.stop(cx);
                 partitions.stop(cx);
             }
             // Handled by `Environment::update`.
@@ -119,7 +125,8 @@ impl Subsystems {
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, cx),
             Request::Group(request) => self.coordinators.handle(id, request, partitions, cx)?,
-            Request::ShareFetch(_) | Request::Share(..) => return Err(Rejection::NotLeader),
+Request::ShareFetch(fetch) => self.shares.fetch(id, fetch, partitions, cx)?,
+Request::Share(log, action) => self.shares.handle(id, log, action, partitions, cx)?,
             Request::DeleteRecords(partition, before) => {
                 partitions.delete_records(id, partition, before, cx)?
             }
@@ -145,6 +152,7 @@ impl Subsystems {
     }
 
     pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
+self.shares.on_metadata(cx);
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
         for part in applied.parts() {
@@ -160,6 +168,7 @@ impl Subsystems {
         partitions.fire_timers(cx);
         self.fetches.expire(&mut Sources { partitions, cache }, cx);
         self.coordinators.tick(partitions, cx);
+self.shares.tick(partitions, cx);
         if cx.now >= self.next_timeout_check {
             self.next_timeout_check = cx.now.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
             partitions.expire_requests(cx);
@@ -170,6 +179,7 @@ impl Subsystems {
             partitions.maintain_storage(cx);
             self.deliver_events(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
+self.shares.maintain(&mut self.partitions, cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
         }
@@ -183,6 +193,8 @@ impl Subsystems {
                 self.poll_log(id, cx);
             } else if let Some(id) = cx.scheduler.next_dirty() {
                 self.advance_replica(id, cx);
+} else if self.shares.advance_next(&mut self.partitions, cx) {
+self.deliver_events(cx);
             } else {
                 break;
             }
@@ -237,6 +249,7 @@ impl Subsystems {
             producers,
             cache,
             coordinators,
+shares,
             fetches,
             lookups,
             ..
@@ -253,6 +266,7 @@ impl Subsystems {
             PartitionEvent::CoordinatorAppend(token, outcome) => {
                 coordinators.on_appended(id, token, outcome, partitions, cx)
             }
+PartitionEvent::RetryLogAppend(outcome) => shares.on_appended(id, outcome, partitions, cx),
             PartitionEvent::Read(read, result) => {
                 if fetches.owns_read(id, read) {
                     fetches.on_read(id, read, result, &mut Sources { partitions, cache }, cx);
@@ -268,17 +282,20 @@ impl Subsystems {
                 let result = result.map_err(|error| rejection_of(&error));
                 lookups.complete(id, read, result, partitions, cx);
             }
-            PartitionEvent::LeaderReady => coordinators.load(id, partitions, cx),
+            PartitionEvent::LeaderReady => { coordinators.load(id, partitions, cx); shares.load(id, partitions, cx.env); }
             PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),
             PartitionEvent::SteppedDown => {
+shares.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 fetches.retry_parked(id, &mut Sources { partitions, cache }, cx);
             }
             PartitionEvent::LogFailed => {
+shares.unload(id, Rejection::StorageError, cx);
                 coordinators.resign(id, cx);
                 fetches.wake(id, &mut Sources { partitions, cache }, cx);
             }
             PartitionEvent::Closed => {
+shares.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 producers.on_closed(id);
                 cache.on_closed(id, cx.memory);
@@ -294,6 +311,7 @@ impl Subsystems {
             scheduler.next_deadline(),
             self.fetches.next_deadline(),
             self.coordinators.next_deadline(),
+self.shares.next_deadline(),
         ];
         let deadlines = deadlines.into_iter().flatten();
         deadlines.fold(self.next_maintenance, Monotonic::min)

@@ -10,6 +10,7 @@
 //! | [`lookups`] | Timestamp lookups that are in flight or queued. |
 //! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
+//! | [`shares`] | The delivery state of the retry logs that this core leads. |
 //!
 //! Invariants:
 //! 1. Every request gets exactly one response (`Effect::Reply`), including canceled fetches.
@@ -24,6 +25,7 @@ mod fetch;
 mod lookups;
 mod producers;
 mod readahead;
+mod shares;
 #[cfg(test)]
 mod tests;
 
@@ -38,6 +40,7 @@ use crate::partition::Replica;
 use crate::quota::UsageTable;
 use crate::rejection::Rejection;
 use crate::request::PartitionDescription;
+use crate::share::ShareStatus;
 use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
 use dispatch::Subsystems;
@@ -221,6 +224,16 @@ impl CoreState {
     /// Memory that producer state uses, and its limit, in bytes.
     pub fn producer_state_bytes(&self) -> (usize, usize) {
         self.subsystems.producers.bytes()
+    }
+
+    /// The status of each retry log that this core leads and has loaded.
+    pub fn share_statuses(&self) -> impl Iterator<Item = (PartitionId, ShareStatus)> {
+        self.subsystems.shares.statuses()
+    }
+
+    /// Memory that those retry logs use, in bytes.
+    pub fn share_memory_bytes(&self) -> usize {
+        self.subsystems.shares.memory_bytes()
     }
 
     /// The core's counters.

@@ -42,9 +42,18 @@ impl SharedLimit {
 
     /// Whether the tenant may take `amount` more.
     pub fn fits(&self, tenant: TenantId, amount: usize) -> bool {
+        self.weighted_use(tenant).saturating_add(amount) <= self.limit
+    }
+
+    /// The largest amount that the tenant may take.
+    pub fn available(&self, tenant: TenantId) -> usize {
+        self.limit.saturating_sub(self.weighted_use(tenant))
+    }
+
+    fn weighted_use(&self, tenant: TenantId) -> usize {
         let own = self.used(tenant);
         let others = self.capped_total - own.min(self.limit);
-        (own + others - others / 5).saturating_add(amount) <= self.limit
+        own + others - others / 5
     }
 
     /// Takes `amount`, whether or not it fits.

@@ -30,6 +30,8 @@ pub(crate) enum Waiter {
     InSyncRequest(RequestId),
     /// The partition's group coordinator, with its append token.
     Coordinator(AppendToken),
+    /// The share partition of a retry log, which also waits for `min.insync.replicas`.
+    RetryLog,
 }
 
 /// An appended or duplicate publish that is waiting to be committed.
@@ -51,7 +53,7 @@ pub(super) struct PendingPublish {
 
 impl PendingPublish {
     fn needs_min_insync(&self) -> bool {
-        matches!(self.waiter, Waiter::InSyncRequest(_))
+        matches!(self.waiter, Waiter::InSyncRequest(_) | Waiter::RetryLog)
     }
 
     fn complete(&self, partition: PartitionId, outcome: Result<(), Rejection>, cx: &mut Context) {
@@ -74,6 +76,7 @@ impl PendingPublish {
                 };
                 cx.reply(id, response);
             }
+            Waiter::RetryLog => cx.scheduler.notify(partition, PartitionEvent::RetryLogAppend(outcome.map(|()| self.end))),
             Waiter::Coordinator(token) => {
                 let outcome = outcome.map(|()| self.published.first_offset);
                 let event = PartitionEvent::CoordinatorAppend(token, outcome);

@@ -28,6 +28,9 @@ pub enum ForwardedRequest {
     /// build that cannot decode this never receives it.
     #[n(2)]
     Authenticated(#[n(0)] RequestId, #[n(1)] Box<Request>, #[n(2)] Principal),
+    /// A request of a retry log, which has no client. Sent only at feature level 3 and above.
+    #[n(3)]
+    Internal(#[n(0)] RequestId, #[n(1)] Box<Request>),
 }
 
 /// A response from the partition leader. Responses may arrive in any order.
@@ -80,7 +83,7 @@ fn map_deadline(
     mut message: ForwardedRequest,
     convert: impl Fn(Monotonic) -> Monotonic,
 ) -> ForwardedRequest {
-    let (ForwardedRequest::Request(_, request) | ForwardedRequest::Authenticated(_, request, _)) =
+    let (ForwardedRequest::Request(_, request) | ForwardedRequest::Internal(_, request) | ForwardedRequest::Authenticated(_, request, _)) =
         &mut message
     else {
         return message;

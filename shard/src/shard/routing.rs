@@ -13,7 +13,7 @@ use corelog_runtime::tenants;
 use super::pending::ResponseState;
 use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
 use crate::counters::AdmissionRejection;
-use crate::forwarding::{Forwarder, Owner};
+use crate::forwarding::{Forwarder, Origin, Owner};
 use crate::mesh::ToCore;
 
 impl Shard {
@@ -74,12 +74,16 @@ impl Shard {
         request: Request,
         principal: &Principal,
     ) -> PendingResponse {
+self.send_from(Origin::Client(principal), owner, request)
+}
+
+pub(super) fn send_from(self: &Rc<Self>, origin: Origin<'_>, owner: Owner, request: Request) -> PendingResponse {
         match &self.settings.peers {
             Some(peers) if owner.0 != self.settings.broker => {
                 let id = self.next_request_id();
                 match self
                     .forwarder
-                    .send_request(self, peers, owner, (id, request), principal)
+                    .send_request(self, peers, owner, (id, request), origin)
                 {
                     Ok(receiver) => {
                         PendingResponse::forwarded(Rc::clone(self), owner, id, receiver)

@@ -1,0 +1,340 @@
+//! Runs a [`SharePartition`](crate::share::SharePartition) for each retry log that this core leads.
+//!
+//! Invariants:
+//! 1. A retry log is loaded only on a leader whose high watermark is current, and is unloaded in the
+//!    step in which that leadership ends or an append fails.
+//! 2. A retry log that changed is polled and flushed before the step ends.
+
+mod calls;
+mod fetches;
+mod retry_log;
+mod writer;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use self::calls::Calls;
+use self::fetches::ShareFetches;
+use self::retry_log::RetryLog;
+use crate::context::{Context, CoreSettings, Environment};
+use crate::effect::CallId;
+use crate::fairness::{Share, SharedLimit};
+use crate::ids::{Offset, PartitionId};
+use crate::partition::Partitions;
+use crate::rejection::Rejection;
+use crate::request::{RequestId, RequestResult};
+use crate::share::{Availability, LEASE_MS, Leased, ShareAction, ShareFetch, ShareFetched, ShareStatus};
+use crate::time::Monotonic;
+
+/// The delay before more fetches are woken for messages that are still available, in milliseconds.
+const SERVE_AGAIN_MS: u64 = 2;
+
+/// The retry logs of one core, and the requests that wait for them.
+#[derive(Debug)]
+pub(super) struct Shares {
+    logs: Logs,
+    fetches: ShareFetches,
+    calls: Calls,
+    timers: BTreeSet<(Monotonic, PartitionId)>,
+    armed: BTreeMap<PartitionId, Monotonic>,
+    memory: SharedLimit,
+}
+
+#[derive(Debug, Default)]
+struct Logs {
+    loaded: BTreeMap<PartitionId, RetryLog>,
+    /// The logs that must be polled in this step.
+    changed: BTreeSet<PartitionId>,
+}
+
+/// The result of one pass of a fetch over its logs.
+#[derive(Default)]
+struct Pass {
+    logs: Vec<ShareFetched>,
+    leases: usize,
+    /// The number of logs that were examined before the limits were reached.
+    reached: usize,
+    /// Whether there are messages, or an error after which the caller must route the fetch again.
+    is_final: bool,
+    is_reading: bool,
+}
+
+impl Logs {
+    /// Returns a log whose leader can commit.
+    fn writable(&mut self, id: PartitionId, partitions: &mut Partitions, env: &Environment) -> Result<&mut RetryLog, Rejection> {
+        partitions.readable_leader(id, None, env)?.check_writable(env)?;
+        self.readable(id, partitions, env)
+    }
+
+    fn readable(&mut self, id: PartitionId, partitions: &mut Partitions, env: &Environment) -> Result<&mut RetryLog, Rejection> {
+        if partitions.readable_leader(id, None, env)?.store.has_failed() {
+            return Err(Rejection::StorageError);
+        }
+        self.loaded.get_mut(&id).ok_or(Rejection::NotLeader)
+    }
+
+    /// Leases or counts the available messages of a fetch.
+    fn collect(&mut self, id: RequestId, fetch: &ShareFetch, partitions: &mut Partitions, env: &Environment) -> Pass {
+        let (mut pass, mut remaining) = (Pass::default(), fetch.lease);
+        for &log in &fetch.logs {
+            pass.reached += 1;
+            let state = self.writable(log, partitions, env).and_then(|it| Ok((it.availability(env)?, it)));
+            let result = match (state, &mut remaining) {
+                (Err(rejection), _) => Err(rejection),
+                (Ok((Availability::Reading, _)), _) => {
+                    pass.is_reading = true;
+                    continue;
+                }
+                (Ok((Availability::Empty, _)), _) => continue,
+                (Ok((Availability::Isolated, _)), _) if pass.leases > 0 => continue,
+                (Ok((Availability::Isolated, _)), None) => Ok(Leased { available: 1, is_isolated: true, ..Leased::default() }),
+                (Ok((Availability::Ready(available), _)), None) => Ok(Leased { available, ..Leased::default() }),
+                (Ok((_, state)), Some(limits)) => {
+                    let Some(leased) = state.lease(id, limits, env) else {
+                        pass.is_reading |= state.availability(env) == Ok(Availability::Reading);
+                        continue;
+                    };
+                    self.changed.insert(log);
+                    pass.leases += 1;
+                    limits.bytes_max = limits.bytes_max.saturating_sub(leased.batches.iter().map(Bytes::len).sum());
+                    limits.messages_max = match leased.is_isolated || limits.bytes_max == 0 {
+                        true => 0,
+                        false => limits.messages_max.saturating_sub(leased.ranges.iter().map(|it| it.count).sum()),
+                    };
+                    Ok(leased)
+                }
+            };
+            match result {
+                Err(Rejection::CoordinatorLoading) => pass.is_reading = true,
+                _ => pass.is_final = true,
+            }
+            pass.logs.push(ShareFetched { log, result });
+            if remaining.is_some_and(|it| it.messages_max == 0) {
+                break;
+            }
+        }
+        pass
+    }
+}
+
+impl Shares {
+    pub fn new(settings: &CoreSettings) -> Self {
+        Self {
+            logs: Logs::default(),
+            fetches: ShareFetches::new(settings.fetches_waiting_max),
+            calls: Calls::default(),
+            timers: BTreeSet::new(),
+            armed: BTreeMap::new(),
+            memory: SharedLimit::new(settings.share.memory_bytes),
+        }
+    }
+
+    pub fn handle(&mut self, id: RequestId, log: PartitionId, action: ShareAction, partitions: &mut Partitions, cx: &mut Context) -> Result<(), Rejection> {
+        let state = match action {
+            ShareAction::Describe | ShareAction::ListPaused(..) => self.logs.readable(log, partitions, cx.env)?,
+            _ => self.logs.writable(log, partitions, cx.env)?,
+        };
+        state.handle(id, action, cx);
+        self.logs.changed.insert(log);
+        Ok(())
+    }
+
+    pub fn fetch(&mut self, id: RequestId, fetch: ShareFetch, partitions: &mut Partitions, cx: &mut Context) -> Result<(), Rejection> {
+        match fetch.lease {
+            Some(lease) if !LEASE_MS.contains(&lease.lease_ms) => return Err(Rejection::InvalidLease),
+            Some(lease) if lease.messages_max == 0 => return Err(Rejection::InvalidRequest),
+            _ => {}
+        }
+        let pass = self.logs.collect(id, &fetch, partitions, cx.env);
+        // The logs that the pass reached have seen demand, and may start reads.
+        self.logs.changed.extend(&fetch.logs[..pass.reached]);
+        if !pass.is_final {
+            self.fetches.park(id, fetch, cx)?;
+        }
+        self.finish_pass(id, pass, cx);
+        Ok(())
+    }
+
+    /// Repeats a waiting fetch. Returns whether it has stopped waiting.
+    fn retry_fetch(&mut self, id: RequestId, partitions: &mut Partitions, cx: &mut Context) -> bool {
+        let pass = self.fetches.request(id).map(|it| self.logs.collect(id, it, partitions, cx.env));
+        pass.is_none_or(|pass| self.finish_pass(id, pass, cx))
+    }
+
+    fn finish_pass(&mut self, id: RequestId, pass: Pass, cx: &mut Context) -> bool {
+        let is_complete = pass.is_final || !self.fetches.keeps_waiting(id, pass.is_reading, cx.now);
+        if is_complete {
+            self.fetches.complete(id, pass.logs, pass.leases, cx);
+        }
+        is_complete
+    }
+
+    /// Completes a waiting fetch without messages.
+    pub fn complete_early(&mut self, id: RequestId, cx: &mut Context) {
+        if self.fetches.request(id).is_some() {
+            self.fetches.complete(id, Vec::new(), 0, cx);
+        }
+    }
+
+    pub fn on_response(&mut self, call: CallId, result: RequestResult, cx: &mut Context) {
+        if let Some((id, token)) = self.calls.finish(call)
+            && let Some(log) = self.logs.loaded.get_mut(&id)
+        {
+            log.on_response(token, result, cx);
+            self.logs.changed.insert(id);
+        }
+    }
+
+    /// Completes an append with its committed end offset or an error.
+    pub fn on_appended(&mut self, id: PartitionId, outcome: Result<Offset, Rejection>, partitions: &mut Partitions, cx: &mut Context) {
+        match (self.logs.loaded.get_mut(&id), outcome) {
+            (None, _) => {}
+            (Some(log), Ok(end)) => {
+                log.on_committed(end, cx.now);
+                self.logs.changed.insert(id);
+            }
+            (Some(_), Err(rejection)) => {
+                self.unload(id, rejection, cx);
+                self.load(id, partitions, cx.env);
+            }
+        }
+    }
+
+    /// Polls and flushes one changed log. Returns false if there is none.
+    pub fn advance_next(&mut self, partitions: &mut Partitions, cx: &mut Context) -> bool {
+        let Some(id) = self.logs.changed.pop_first() else {
+            return false;
+        };
+        self.poll(id, partitions, cx);
+        // Serving first lets an acknowledgment and the lease of the key's next message commit together.
+        if self.fetches.waiting_for(id).next().is_some() {
+            self.serve_waiting(id, partitions, cx);
+            self.logs.changed.remove(&id);
+            self.poll(id, partitions, cx);
+        }
+        if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get_mut(id)) {
+            for fetch in log.flush(replica, &mut self.calls, cx) {
+                self.fetches.on_lease(fetch, id, Ok(()), cx);
+            }
+            log.charge(&mut self.memory);
+            // The second poll may have made more messages available.
+            let has_more = self.fetches.waiting_for(id).next().is_some() && matches!(log.availability(cx.env), Ok(Availability::Ready(_) | Availability::Isolated));
+            let wake = log.next_wake().into_iter().chain(has_more.then(|| cx.now.plus_ms(SERVE_AGAIN_MS))).min();
+            self.arm(id, wake);
+        }
+        true
+    }
+
+    fn poll(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
+        if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get(id)) {
+            log.charge(&mut self.memory);
+            log.poll(replica, &mut self.calls, cx);
+        }
+    }
+
+    /// Wakes at most one fetch per available message, since the others would find nothing to lease.
+    fn serve_waiting(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
+        let log = self.logs.writable(id, partitions, cx.env);
+        let fetches_max = match log.and_then(|it| it.availability(cx.env)) {
+            Ok(Availability::Ready(messages)) => messages,
+            Ok(Availability::Isolated) => 1,
+            Ok(Availability::Reading) | Err(Rejection::CoordinatorLoading) => return,
+            Ok(Availability::Empty) => 0,
+            Err(_) => u32::MAX,
+        };
+        for _ in 0..fetches_max {
+            let oldest = self.fetches.waiting_for(id).next();
+            if !oldest.is_some_and(|fetch| self.retry_fetch(fetch, partitions, cx)) {
+                break;
+            }
+        }
+        for fetch in self.fetches.overdue_for(id) {
+            self.retry_fetch(fetch, partitions, cx);
+        }
+    }
+
+    fn arm(&mut self, id: PartitionId, due: Option<Monotonic>) {
+        if let Some(previous) = self.armed.remove(&id) {
+            self.timers.remove(&(previous, id));
+        }
+        if let Some(due) = due {
+            self.armed.insert(id, due);
+            self.timers.insert((due, id));
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        let fetch = self.fetches.next_deadline().map(|(due, _)| due);
+        self.timers.first().map(|(due, _)| *due).into_iter().chain(fetch).min()
+    }
+
+    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        let due = self.timers.iter().take_while(|(due, _)| *due <= cx.now);
+        self.logs.changed.extend(due.map(|(_, id)| *id));
+        while let Some((_, fetch)) = self.fetches.next_deadline().filter(|(due, _)| *due <= cx.now) {
+            self.retry_fetch(fetch, partitions, cx);
+        }
+    }
+
+    /// Times out calls and requests, and polls every log. Called once a second.
+    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        for call in self.calls.overdue(cx) {
+            self.on_response(call, Err(Rejection::RequestTimedOut), cx);
+        }
+        let logs = self.logs.loaded.iter_mut();
+        let failed: Vec<_> = logs.filter_map(|(id, log)| Some((*id, log.maintain(cx).err()?))).collect();
+        for (id, rejection) in failed {
+            self.on_appended(id, Err(rejection), partitions, cx);
+        }
+        self.logs.changed.extend(self.logs.loaded.keys());
+    }
+
+    pub fn on_metadata(&mut self, cx: &mut Context) {
+        self.logs.loaded.values_mut().for_each(RetryLog::on_metadata);
+        let ids = self.logs.loaded.keys().copied();
+        let deleted: Vec<_> = ids.filter(|id| cx.env.image.subscription(id.topic).is_none()).collect();
+        for id in deleted {
+            self.unload(id, Rejection::UnknownTopicOrPartition, cx);
+        }
+    }
+
+    /// Starts the replay if `id` is a retry log that this core leads.
+    pub fn load(&mut self, id: PartitionId, partitions: &Partitions, env: &Environment) {
+        if env.image.subscription(id.topic).is_some()
+            && !env.is_stopping
+            && let Some(replica) = partitions.get(id).filter(|it| it.is_ready_leader() && !it.store.has_failed())
+        {
+            let tenant = Share::of_topic(&env.image, id.topic).tenant;
+            self.logs.loaded.entry(id).or_insert_with(|| RetryLog::new(replica, tenant));
+            self.logs.changed.insert(id);
+        }
+    }
+
+    /// Drops the state of a retry log. Its uncommitted transitions may still be committed later.
+    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) {
+        if let Some(log) = self.logs.loaded.remove(&id) {
+            self.calls.cancel_all_of(id);
+            self.arm(id, None);
+            for fetch in log.close(rejection, &mut self.memory, cx) {
+                self.fetches.on_lease(fetch, id, Err(rejection), cx);
+            }
+            self.logs.changed.insert(id);
+        }
+    }
+
+    pub fn stop(&mut self, cx: &mut Context) {
+        while let Some((&id, _)) = self.logs.loaded.first_key_value() {
+            self.unload(id, Rejection::NotLeader, cx);
+        }
+    }
+
+    pub fn statuses(&self) -> impl Iterator<Item = (PartitionId, ShareStatus)> {
+        self.logs.loaded.iter().filter_map(|(id, log)| Some((*id, log.status()?)))
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.logs.loaded.values().map(RetryLog::charged_bytes).sum()
+    }
+}
