@@ -26,6 +26,8 @@ import subprocess
 import sys
 import time
 
+from targets import flags, header, missed, row
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 HOST, KAFKA_PORT, HTTP_PORT = "127.0.0.1", 19392, 18380
 PASSWORD = os.urandom(12).hex()
@@ -35,21 +37,6 @@ HIGH_QUOTAS = dict(ingress_bytes_per_s=10**11, ingress_messages_per_s=10**10, eg
 DISK_BOUND = dict(record_bytes=1000, batch_bytes=1_000_000, in_flight=8)
 CPU_BOUND = dict(record_bytes=100, batch_bytes=200, in_flight=64)
 MEDIUM = dict(record_bytes=1000, batch_bytes=100_000, in_flight=4)
-missed = []
-
-
-def flags(options):
-    return [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
-
-
-def header(*columns):
-    print("| " + " | ".join(columns) + " | target |\n|" + " --- |" * (len(columns) + 1), flush=True)
-
-
-def row(*cells, target, is_met):
-    if not is_met:
-        missed.append(cells[0])
-    print("| " + " | ".join(cells) + f" | {target}{'' if is_met else ': MISSED'} |", flush=True)
 
 
 def spread(ratios):
