@@ -1,5 +1,7 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
+mod sqlite_examples;
+
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::wait;
 use corelog_tests::zones::TestCluster;
