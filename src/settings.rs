@@ -313,7 +313,7 @@ impl Settings {
             tail_cache_bytes: self.tail_cache_bytes_per_core.value(),
             group_bytes: self.group_bytes_per_core.value(),
             producer_state_bytes: self.producer_state_bytes_per_core.value(),
-share_bytes: self.share_bytes_per_core.value(),
+            share_bytes: self.share_bytes_per_core.value(),
             connections: self.connections_per_core_max.value(),
             open_files: self.open_files_per_core_max.value(),
             disk_low_free_bytes: self.disk_low_free_bytes.value(),

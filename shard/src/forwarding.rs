@@ -153,19 +153,22 @@ impl Forwarder {
         let request = Box::new(request);
         let (tenant, message) = match origin {
             Origin::Broker(tenant) => (tenant, ForwardedRequest::Internal(id, request)),
-            Origin::Client(it) if it.version.is_none() => (it.tenant_id, ForwardedRequest::Request(id, request)),
-            Origin::Client(it) => (it.tenant_id, ForwardedRequest::Authenticated(id, request, it.clone())),
+            Origin::Client(it) if it.version.is_none() => {
+                (it.tenant_id, ForwardedRequest::Request(id, request))
+            }
+            Origin::Client(it) => (
+                it.tenant_id,
+                ForwardedRequest::Authenticated(id, request, it.clone()),
+            ),
         };
         let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
-        connection
-            .submit(tenant, id, frame)
-            .ok_or_else(|| {
-                shard
-                    .counters
-                    .record_rejection(AdmissionRejection::LinkFull);
-                Rejection::Overloaded
-            })
+        connection.submit(tenant, id, frame).ok_or_else(|| {
+            shard
+                .counters
+                .record_rejection(AdmissionRejection::LinkFull);
+            Rejection::Overloaded
+        })
     }
 
     /// Requests an immediate response to a waiting fetch.
@@ -281,16 +284,24 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
                 continue;
             }
             Ok(ForwardedRequest::Request(id, request)) => (id, request, Some(anonymous.clone())),
-Ok(ForwardedRequest::Internal(id, request)) => (id, request, None),
-            Ok(ForwardedRequest::Authenticated(id, request, principal)) => {
-                (id, request, Some(Service::new(shard, principal, Routing::Broker)))
-            }
+            Ok(ForwardedRequest::Internal(id, request)) => (id, request, None),
+            Ok(ForwardedRequest::Authenticated(id, request, principal)) => (
+                id,
+                request,
+                Some(Service::new(shard, principal, Routing::Broker)),
+            ),
             Err(error) => break io::Error::other(error),
         };
         let (local_id, pending) = match service {
-Some(service) => { let (id, pending) = service.serve_forwarded(*request); (id, pending.boxed_local()) }
-None => { let pending = shard.send_to_core(shard.core(), *request); (Some(pending.id()), pending.boxed_local()) }
-};
+            Some(service) => {
+                let (id, pending) = service.serve_forwarded(*request);
+                (id, pending.boxed_local())
+            }
+            None => {
+                let pending = shard.send_to_core(shard.core(), *request);
+                (Some(pending.id()), pending.boxed_local())
+            }
+        };
         local_ids
             .borrow_mut()
             .extend(local_id.map(|local_id| (id, local_id)));

@@ -213,7 +213,7 @@ impl ResourceOptions {
             producer_state_bytes: self
                 .producer_state_bytes
                 .unwrap_or((memory_bytes / 8).max(8 << 20)),
-share_bytes: self.share_bytes.unwrap_or(memory_bytes / 4),
+            share_bytes: self.share_bytes.unwrap_or(memory_bytes / 4),
             io_memory_bytes: (memory_bytes / 8).next_power_of_two().min(IO_MEMORY_BYTES),
             connections: connections.min(usable.saturating_sub(open_files)).max(1),
             admin_connections,

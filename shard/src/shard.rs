@@ -43,6 +43,7 @@ use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport};
 use crate::quotas::{CoreQuotas, QuotaRequest};
 use crate::reservation::{Pool, Pools, Reservation};
 use crate::semaphore::Semaphore;
+use crate::service::Service;
 use crate::stop_signal::{StopSignal, StopWait};
 use crate::tls::CoreTls;
 use reports::log_report;
@@ -281,8 +282,14 @@ impl Shard {
                     background,
                 }),
                 Effect::Reply { id, response } => self.respond(id, response),
-Effect::Call { id, partition, request } => calls::spawn(self, id, partition, request),
-Effect::CreateDeadLetterTopic(_) => {}
+                Effect::Call {
+                    id,
+                    partition,
+                    request,
+                } => calls::spawn(self, id, partition, request),
+                Effect::CreateDeadLetterTopic(retry) => {
+                    Service::create_dead_letter_topic(self, retry)
+                }
                 Effect::Propose(record) => self.propose(record),
                 Effect::Send {
                     broker,

@@ -71,7 +71,7 @@ impl Default for Counters {
             cache_hits: 0,
             disk_reads: 0,
             duplicate_publishes: 0,
-duplicate_settlements: 0,
+            duplicate_settlements: 0,
             unknown_producers: 0,
             producers_evicted: 0,
             publish_timeouts: 0,

@@ -52,7 +52,7 @@ impl CoreSettings {
             fetches_waiting_max: FETCHES_WAITING_PER_CORE_MAX,
             log: LogSettings::default(),
             group: group::Settings::default(),
-share: ShareSettings::default(),
+            share: ShareSettings::default(),
             producer_expiry_ms: 7 * 24 * 3_600_000,
             producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),

@@ -50,7 +50,7 @@ impl Subsystems {
             producers: ProducerAdmission::new(env.settings.producers),
             cache: Cache::default(),
             coordinators: Coordinators::default(),
-shares: Shares::new(&env.settings),
+            shares: Shares::new(&env.settings),
             fetches: Fetches::new(&env.settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
@@ -68,11 +68,11 @@ shares: Shares::new(&env.settings),
             }
             Event::CompleteEarly(id) => {
                 self.coordinators.cancel(id, cx);
-self.shares.complete_early(id, cx);
+                self.shares.complete_early(id, cx);
                 self.fetches
                     .complete_early(id, &mut Sources { partitions, cache }, cx);
             }
-Event::Response { id, result } => self.shares.on_response(id, result, cx),
+            Event::Response { id, result } => self.shares.on_response(id, result, cx),
             Event::Disk { operation, result } => {
                 if let Some((id, progress)) = partitions.on_disk(operation, result, cx) {
                     self.on_log_progress(id, progress, cx);
@@ -101,7 +101,7 @@ Event::Response { id, result } => self.shares.on_response(id, result, cx),
             Event::Stop => {
                 self.fetches.stop(&mut Sources { partitions, cache }, cx);
                 self.coordinators.stop(cx);
-self.shares.stop(cx);
+                self.shares.stop(cx);
                 partitions.stop(cx);
             }
             // Handled by `Environment::update`.
@@ -125,8 +125,8 @@ self.shares.stop(cx);
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, cx),
             Request::Group(request) => self.coordinators.handle(id, request, partitions, cx)?,
-Request::ShareFetch(fetch) => self.shares.fetch(id, fetch, partitions, cx)?,
-Request::Share(log, action) => self.shares.handle(id, log, action, partitions, cx)?,
+            Request::ShareFetch(fetch) => self.shares.fetch(id, fetch, partitions, cx)?,
+            Request::Share(log, action) => self.shares.handle(id, log, action, partitions, cx)?,
             Request::DeleteRecords(partition, before) => {
                 partitions.delete_records(id, partition, before, cx)?
             }
@@ -152,7 +152,7 @@ Request::Share(log, action) => self.shares.handle(id, log, action, partitions, c
     }
 
     pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
-self.shares.on_metadata(cx);
+        self.shares.on_metadata(cx);
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
         for part in applied.parts() {
@@ -168,7 +168,7 @@ self.shares.on_metadata(cx);
         partitions.fire_timers(cx);
         self.fetches.expire(&mut Sources { partitions, cache }, cx);
         self.coordinators.tick(partitions, cx);
-self.shares.tick(partitions, cx);
+        self.shares.tick(partitions, cx);
         if cx.now >= self.next_timeout_check {
             self.next_timeout_check = cx.now.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
             partitions.expire_requests(cx);
@@ -179,7 +179,7 @@ self.shares.tick(partitions, cx);
             partitions.maintain_storage(cx);
             self.deliver_events(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
-self.shares.maintain(&mut self.partitions, cx);
+            self.shares.maintain(&mut self.partitions, cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
         }
@@ -193,8 +193,8 @@ self.shares.maintain(&mut self.partitions, cx);
                 self.poll_log(id, cx);
             } else if let Some(id) = cx.scheduler.next_dirty() {
                 self.advance_replica(id, cx);
-} else if self.shares.advance_next(&mut self.partitions, cx) {
-self.deliver_events(cx);
+            } else if self.shares.advance_next(&mut self.partitions, cx) {
+                self.deliver_events(cx);
             } else {
                 break;
             }
@@ -249,7 +249,7 @@ self.deliver_events(cx);
             producers,
             cache,
             coordinators,
-shares,
+            shares,
             fetches,
             lookups,
             ..
@@ -266,7 +266,9 @@ shares,
             PartitionEvent::CoordinatorAppend(token, outcome) => {
                 coordinators.on_appended(id, token, outcome, partitions, cx)
             }
-PartitionEvent::RetryLogAppend(outcome) => shares.on_appended(id, outcome, partitions, cx),
+            PartitionEvent::RetryLogAppend(outcome) => {
+                shares.on_appended(id, outcome, partitions, cx)
+            }
             PartitionEvent::Read(read, result) => {
                 if fetches.owns_read(id, read) {
                     fetches.on_read(id, read, result, &mut Sources { partitions, cache }, cx);
@@ -282,20 +284,23 @@ PartitionEvent::RetryLogAppend(outcome) => shares.on_appended(id, outcome, parti
                 let result = result.map_err(|error| rejection_of(&error));
                 lookups.complete(id, read, result, partitions, cx);
             }
-            PartitionEvent::LeaderReady => { coordinators.load(id, partitions, cx); shares.load(id, partitions, cx.env); }
+            PartitionEvent::LeaderReady => {
+                coordinators.load(id, partitions, cx);
+                shares.load(id, partitions, cx.env);
+            }
             PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),
             PartitionEvent::SteppedDown => {
-shares.unload(id, Rejection::NotLeader, cx);
+                shares.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 fetches.retry_parked(id, &mut Sources { partitions, cache }, cx);
             }
             PartitionEvent::LogFailed => {
-shares.unload(id, Rejection::StorageError, cx);
+                shares.unload(id, Rejection::StorageError, cx);
                 coordinators.resign(id, cx);
                 fetches.wake(id, &mut Sources { partitions, cache }, cx);
             }
             PartitionEvent::Closed => {
-shares.unload(id, Rejection::NotLeader, cx);
+                shares.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 producers.on_closed(id);
                 cache.on_closed(id, cx.memory);
@@ -311,7 +316,7 @@ shares.unload(id, Rejection::NotLeader, cx);
             scheduler.next_deadline(),
             self.fetches.next_deadline(),
             self.coordinators.next_deadline(),
-self.shares.next_deadline(),
+            self.shares.next_deadline(),
         ];
         let deadlines = deadlines.into_iter().flatten();
         deadlines.fold(self.next_maintenance, Monotonic::min)

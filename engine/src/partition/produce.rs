@@ -76,7 +76,10 @@ impl PendingPublish {
                 };
                 cx.reply(id, response);
             }
-            Waiter::RetryLog => cx.scheduler.notify(partition, PartitionEvent::RetryLogAppend(outcome.map(|()| self.end))),
+            Waiter::RetryLog => cx.scheduler.notify(
+                partition,
+                PartitionEvent::RetryLogAppend(outcome.map(|()| self.end)),
+            ),
             Waiter::Coordinator(token) => {
                 let outcome = outcome.map(|()| self.published.first_offset);
                 let event = PartitionEvent::CoordinatorAppend(token, outcome);

@@ -54,7 +54,8 @@ impl Replica {
     pub(crate) fn check_writable(&self, env: &Environment) -> Result<(), Rejection> {
         self.role.check_control_lease(env)?;
         self.publishes.check_durability(&self.role)?;
-        self.publishes.check_min_insync(&self.store, &self.role, env)
+        self.publishes
+            .check_min_insync(&self.store, &self.role, env)
     }
 
     /// Appends `batches` unless they are a duplicate. `waiter` gets its response once they are

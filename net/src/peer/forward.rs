@@ -83,8 +83,9 @@ fn map_deadline(
     mut message: ForwardedRequest,
     convert: impl Fn(Monotonic) -> Monotonic,
 ) -> ForwardedRequest {
-    let (ForwardedRequest::Request(_, request) | ForwardedRequest::Internal(_, request) | ForwardedRequest::Authenticated(_, request, _)) =
-        &mut message
+    let (ForwardedRequest::Request(_, request)
+    | ForwardedRequest::Internal(_, request)
+    | ForwardedRequest::Authenticated(_, request, _)) = &mut message
     else {
         return message;
     };

@@ -33,9 +33,15 @@ pub(super) fn spawn(shard: &Rc<Shard>, id: CallId, partition: PartitionId, reque
 
 async fn call(shard: &Rc<Shard>, share: Share, id: PartitionId, request: Request) -> RequestResult {
     let owner = shard.image(|image| {
-        let partition = image.partition(id).ok_or(Rejection::UnknownTopicOrPartition)?;
-        let replica = image.active_leader(partition).or(partition.replica_on(shard.settings.broker));
-        replica.map(|it| (it.broker, it.core)).ok_or(Rejection::NotLeader)
+        let partition = image
+            .partition(id)
+            .ok_or(Rejection::UnknownTopicOrPartition)?;
+        let replica = image
+            .active_leader(partition)
+            .or(partition.replica_on(shard.settings.broker));
+        replica
+            .map(|it| (it.broker, it.core))
+            .ok_or(Rejection::NotLeader)
     })?;
     if matches!(request, Request::Publish(_)) {
         Meter::new(shard, share.tenant).admit_storage()?;
@@ -43,5 +49,7 @@ async fn call(shard: &Rc<Shard>, share: Share, id: PartitionId, request: Request
     let now = clock::monotonic();
     let limit = Duration::from_millis(request.response_deadline(now).ms_since(now));
     let response = shard.send_from(Origin::Broker(share.tenant), owner, request);
-    timeout(limit, response).await.unwrap_or(Err(Rejection::RequestTimedOut))
+    timeout(limit, response)
+        .await
+        .unwrap_or(Err(Rejection::RequestTimedOut))
 }

@@ -74,10 +74,15 @@ impl Shard {
         request: Request,
         principal: &Principal,
     ) -> PendingResponse {
-self.send_from(Origin::Client(principal), owner, request)
-}
+        self.send_from(Origin::Client(principal), owner, request)
+    }
 
-pub(super) fn send_from(self: &Rc<Self>, origin: Origin<'_>, owner: Owner, request: Request) -> PendingResponse {
+    pub(super) fn send_from(
+        self: &Rc<Self>,
+        origin: Origin<'_>,
+        owner: Owner,
+        request: Request,
+    ) -> PendingResponse {
         match &self.settings.peers {
             Some(peers) if owner.0 != self.settings.broker => {
                 let id = self.next_request_id();

@@ -19,14 +19,25 @@ impl Example {
         let fixture = Fixture::standalone();
         let settings = json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "10", "corelog.retry.backoff.max.ms": "10", "corelog.retry.max.attempts": "100" });
         fixture.create_topic("events", 1, settings);
-        Self { fixture, directory: Scratch::new("sqlite").unwrap(), script }
+        Self {
+            fixture,
+            directory: Scratch::new("sqlite").unwrap(),
+            script,
+        }
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
         Command::new("timeout")
             .args(["120", "python3", "-B"])
-            .arg(format!("{}/examples/sqlite/{}", env!("CARGO_MANIFEST_DIR"), self.script))
-            .arg(format!("--url=http://{}", self.fixture.broker().http_address()))
+            .arg(format!(
+                "{}/examples/sqlite/{}",
+                env!("CARGO_MANIFEST_DIR"),
+                self.script
+            ))
+            .arg(format!(
+                "--url=http://{}",
+                self.fixture.broker().http_address()
+            ))
             .arg("events")
             .arg(self.directory.path().join("business.db"))
             .args(arguments)
@@ -45,14 +56,18 @@ impl Example {
     fn drain(&self, outcome: &str, state: &str) {
         let output = self.run(&["--drain"]);
         let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.contains(outcome), "{output:?}");
+        assert!(
+            output.status.success() && text.contains(outcome),
+            "{output:?}"
+        );
         assert_eq!(text.lines().last(), Some(state));
     }
 
     /// Publishes one deposit per case, and kills the worker while it processes that deposit.
     fn check_deposits(&self, cases: &[(&str, &str)]) {
         for ((point, outcome), total) in cases.iter().zip(1..) {
-            self.fixture.publish("events", &[("a", r#"{"account": "a", "amount": 1}"#)]);
+            self.fixture
+                .publish("events", &[("a", r#"{"account": "a", "amount": 1}"#)]);
             self.crash(point);
             self.drain(outcome, &format!("{{'a': {total}}}"));
         }
@@ -63,7 +78,10 @@ impl Example {
 #[ignore = "requires the Python clients"]
 fn idempotent_sink_applies_each_message_once() {
     let example = Example::start("idempotent_sink.py", "dead-letter");
-    example.check_deposits(&[("before-commit", "applied (attempt 2)"), ("after-commit", "duplicate (attempt 2)")]);
+    example.check_deposits(&[
+        ("before-commit", "applied (attempt 2)"),
+        ("after-commit", "duplicate (attempt 2)"),
+    ]);
     example.fixture.publish("events", &[("a", "not JSON")]);
     example.drain("failed: expected a JSON object", "{'a': 2}");
 }
@@ -84,7 +102,9 @@ fn outbox_charges_once_and_reconciles_unknown_outcomes() {
 fn versioned_sink_rejects_a_retry_that_was_overtaken() {
     let example = Example::start("versioned_sink.py", "converge-by-version");
     let fixture = &example.fixture;
-    let publish = |status: &str| fixture.publish("events", &[("7", &json!({ "status": status }).to_string())]);
+    let publish = |status: &str| {
+        fixture.publish("events", &[("7", &json!({ "status": status }).to_string())])
+    };
     publish("new");
     example.crash("before-commit");
     example.drain("applied (attempt 2)", "{'7': 'new'}");
@@ -94,5 +114,8 @@ fn versioned_sink_rejects_a_retry_that_was_overtaken() {
     publish("shipped");
     example.crash("after-commit");
     fixture.nack("sqlite", &overtaken, "transient", "timeout");
-    example.drain(&format!("{} stale", overtaken[0]["message_id"].as_str().unwrap()), "{'7': 'shipped'}");
+    example.drain(
+        &format!("{} stale", overtaken[0]["message_id"].as_str().unwrap()),
+        "{'7': 'shipped'}",
+    );
 }

@@ -30,12 +30,29 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    pub fn send(&mut self, log: PartitionId, token: CallToken, target: PartitionId, request: Box<Request>, cx: &mut Context) {
+    pub fn send(
+        &mut self,
+        log: PartitionId,
+        token: CallToken,
+        target: PartitionId,
+        request: Box<Request>,
+        cx: &mut Context,
+    ) {
         let id = CallId(self.next_id);
         self.next_id += 1;
-        let call = Call { log, token, target, target_epoch: epoch_of(target, cx), deadline: request.response_deadline(cx.now) };
+        let call = Call {
+            log,
+            token,
+            target,
+            target_epoch: epoch_of(target, cx),
+            deadline: request.response_deadline(cx.now),
+        };
         self.pending.insert(id, call);
-        cx.emit(Effect::Call { id, partition: target, request });
+        cx.emit(Effect::Call {
+            id,
+            partition: target,
+            request,
+        });
     }
 
     /// Ends a call and returns its sender, unless it has already ended.
@@ -49,8 +66,13 @@ impl Calls {
 
     /// The calls that have timed out, or were sent to a former leader, which may never respond.
     pub fn overdue(&self, cx: &Context) -> Vec<CallId> {
-        let is_overdue = |call: &Call| call.deadline <= cx.now || epoch_of(call.target, cx) != call.target_epoch;
-        self.pending.iter().filter(|(_, call)| is_overdue(call)).map(|(id, _)| *id).collect()
+        let is_overdue =
+            |call: &Call| call.deadline <= cx.now || epoch_of(call.target, cx) != call.target_epoch;
+        self.pending
+            .iter()
+            .filter(|(_, call)| is_overdue(call))
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 

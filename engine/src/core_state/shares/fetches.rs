@@ -58,7 +58,12 @@ impl ShareFetches {
         }
     }
 
-    pub fn park(&mut self, id: RequestId, mut request: ShareFetch, cx: &Context) -> Result<(), Rejection> {
+    pub fn park(
+        &mut self,
+        id: RequestId,
+        mut request: ShareFetch,
+        cx: &Context,
+    ) -> Result<(), Rejection> {
         let first = request.logs.first().ok_or(Rejection::InvalidRequest)?;
         let tenant = Share::of_topic(&cx.env.image, first.topic).tenant;
         if !self.limit.fits(tenant, request.logs.len()) {
@@ -66,12 +71,24 @@ impl ShareFetches {
         }
         self.limit.add(tenant, request.logs.len());
         self.arrivals += 1;
-        request.wait_until = request.wait_until.clamp(cx.now, cx.now.plus_ms(FETCH_WAIT_MS_MAX));
+        request.wait_until = request
+            .wait_until
+            .clamp(cx.now, cx.now.plus_ms(FETCH_WAIT_MS_MAX));
         let (arrival, deadline) = (self.arrivals, request.wait_until);
-        self.by_log.extend(request.logs.iter().map(|log| ((*log, arrival), id)));
+        self.by_log
+            .extend(request.logs.iter().map(|log| ((*log, arrival), id)));
         self.deadlines.insert((deadline, id));
         let read_deadline = cx.now.plus_ms(READ_WAIT_MS);
-        self.waiting.insert(id, Waiting { request, tenant, arrival, read_deadline, deadline });
+        self.waiting.insert(
+            id,
+            Waiting {
+                request,
+                tenant,
+                arrival,
+                read_deadline,
+                deadline,
+            },
+        );
         Ok(())
     }
 
@@ -81,16 +98,23 @@ impl ShareFetches {
 
     /// The fetches that wait for `log`, oldest first.
     pub fn waiting_for(&self, log: PartitionId) -> impl Iterator<Item = RequestId> {
-        self.by_log.range((log, 0)..=(log, u64::MAX)).map(|(_, id)| *id)
+        self.by_log
+            .range((log, 0)..=(log, u64::MAX))
+            .map(|(_, id)| *id)
     }
 
     pub fn overdue_for(&self, log: PartitionId) -> Vec<RequestId> {
-        self.overdue.range((log, RequestId(0))..=(log, RequestId(u64::MAX))).map(|(_, id)| *id).collect()
+        self.overdue
+            .range((log, RequestId(0))..=(log, RequestId(u64::MAX)))
+            .map(|(_, id)| *id)
+            .collect()
     }
 
     /// Decides whether a fetch that found no messages continues to wait.
     pub fn keeps_waiting(&mut self, id: RequestId, is_reading: bool, now: Monotonic) -> bool {
-        let Some(fetch) = self.waiting.get_mut(&id) else { return false };
+        let Some(fetch) = self.waiting.get_mut(&id) else {
+            return false;
+        };
         if now < fetch.request.wait_until {
             return true;
         }
@@ -99,7 +123,8 @@ impl ShareFetches {
             self.deadlines.remove(&(fetch.deadline, id));
             fetch.deadline = fetch.read_deadline;
             self.deadlines.insert((fetch.deadline, id));
-            self.overdue.extend(fetch.request.logs.iter().map(|log| (*log, id)));
+            self.overdue
+                .extend(fetch.request.logs.iter().map(|log| (*log, id)));
         }
         waits_for_read
     }
@@ -109,7 +134,13 @@ impl ShareFetches {
     }
 
     /// Responds to a fetch as soon as its `leases` are committed.
-    pub fn complete(&mut self, id: RequestId, logs: Vec<ShareFetched>, leases: usize, cx: &mut Context) {
+    pub fn complete(
+        &mut self,
+        id: RequestId,
+        logs: Vec<ShareFetched>,
+        leases: usize,
+        cx: &mut Context,
+    ) {
         if let Some(fetch) = self.waiting.remove(&id) {
             self.deadlines.remove(&(fetch.deadline, id));
             self.limit.release(fetch.tenant, fetch.request.logs.len());
@@ -129,10 +160,18 @@ impl ShareFetches {
     }
 
     /// Records that a fetch's lease in `log` was committed, or failed.
-    pub fn on_lease(&mut self, id: RequestId, log: PartitionId, outcome: Result<(), Rejection>, cx: &mut Context) {
+    pub fn on_lease(
+        &mut self,
+        id: RequestId,
+        log: PartitionId,
+        outcome: Result<(), Rejection>,
+        cx: &mut Context,
+    ) {
         let (mut logs, leases) = self.committing.remove(&id).expect("a lease has no fetch");
         if let Err(rejection) = outcome {
-            logs.iter_mut().filter(|it| it.log == log).for_each(|it| it.result = Err(rejection));
+            logs.iter_mut()
+                .filter(|it| it.log == log)
+                .for_each(|it| it.result = Err(rejection));
         }
         self.complete(id, logs, leases - 1, cx);
     }

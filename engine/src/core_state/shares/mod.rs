@@ -25,7 +25,9 @@ use crate::ids::{Offset, PartitionId};
 use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
-use crate::share::{Availability, LEASE_MS, Leased, ShareAction, ShareFetch, ShareFetched, ShareStatus};
+use crate::share::{
+    Availability, LEASE_MS, Leased, ShareAction, ShareFetch, ShareFetched, ShareStatus,
+};
 use crate::time::Monotonic;
 
 /// The delay before more fetches are woken for messages that are still available, in milliseconds.
@@ -63,24 +65,48 @@ struct Pass {
 
 impl Logs {
     /// Returns a log whose leader can commit.
-    fn writable(&mut self, id: PartitionId, partitions: &mut Partitions, env: &Environment) -> Result<&mut RetryLog, Rejection> {
-        partitions.readable_leader(id, None, env)?.check_writable(env)?;
+    fn writable(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        env: &Environment,
+    ) -> Result<&mut RetryLog, Rejection> {
+        partitions
+            .readable_leader(id, None, env)?
+            .check_writable(env)?;
         self.readable(id, partitions, env)
     }
 
-    fn readable(&mut self, id: PartitionId, partitions: &mut Partitions, env: &Environment) -> Result<&mut RetryLog, Rejection> {
-        if partitions.readable_leader(id, None, env)?.store.has_failed() {
+    fn readable(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        env: &Environment,
+    ) -> Result<&mut RetryLog, Rejection> {
+        if partitions
+            .readable_leader(id, None, env)?
+            .store
+            .has_failed()
+        {
             return Err(Rejection::StorageError);
         }
         self.loaded.get_mut(&id).ok_or(Rejection::NotLeader)
     }
 
     /// Leases or counts the available messages of a fetch.
-    fn collect(&mut self, id: RequestId, fetch: &ShareFetch, partitions: &mut Partitions, env: &Environment) -> Pass {
+    fn collect(
+        &mut self,
+        id: RequestId,
+        fetch: &ShareFetch,
+        partitions: &mut Partitions,
+        env: &Environment,
+    ) -> Pass {
         let (mut pass, mut remaining) = (Pass::default(), fetch.lease);
         for &log in &fetch.logs {
             pass.reached += 1;
-            let state = self.writable(log, partitions, env).and_then(|it| Ok((it.availability(env)?, it)));
+            let state = self
+                .writable(log, partitions, env)
+                .and_then(|it| Ok((it.availability(env)?, it)));
             let result = match (state, &mut remaining) {
                 (Err(rejection), _) => Err(rejection),
                 (Ok((Availability::Reading, _)), _) => {
@@ -89,8 +115,15 @@ impl Logs {
                 }
                 (Ok((Availability::Empty, _)), _) => continue,
                 (Ok((Availability::Isolated, _)), _) if pass.leases > 0 => continue,
-                (Ok((Availability::Isolated, _)), None) => Ok(Leased { available: 1, is_isolated: true, ..Leased::default() }),
-                (Ok((Availability::Ready(available), _)), None) => Ok(Leased { available, ..Leased::default() }),
+                (Ok((Availability::Isolated, _)), None) => Ok(Leased {
+                    available: 1,
+                    is_isolated: true,
+                    ..Leased::default()
+                }),
+                (Ok((Availability::Ready(available), _)), None) => Ok(Leased {
+                    available,
+                    ..Leased::default()
+                }),
                 (Ok((_, state)), Some(limits)) => {
                     let Some(leased) = state.lease(id, limits, env) else {
                         pass.is_reading |= state.availability(env) == Ok(Availability::Reading);
@@ -98,10 +131,14 @@ impl Logs {
                     };
                     self.changed.insert(log);
                     pass.leases += 1;
-                    limits.bytes_max = limits.bytes_max.saturating_sub(leased.batches.iter().map(Bytes::len).sum());
+                    limits.bytes_max = limits
+                        .bytes_max
+                        .saturating_sub(leased.batches.iter().map(Bytes::len).sum());
                     limits.messages_max = match leased.is_isolated || limits.bytes_max == 0 {
                         true => 0,
-                        false => limits.messages_max.saturating_sub(leased.ranges.iter().map(|it| it.count).sum()),
+                        false => limits
+                            .messages_max
+                            .saturating_sub(leased.ranges.iter().map(|it| it.count).sum()),
                     };
                     Ok(leased)
                 }
@@ -131,9 +168,18 @@ impl Shares {
         }
     }
 
-    pub fn handle(&mut self, id: RequestId, log: PartitionId, action: ShareAction, partitions: &mut Partitions, cx: &mut Context) -> Result<(), Rejection> {
+    pub fn handle(
+        &mut self,
+        id: RequestId,
+        log: PartitionId,
+        action: ShareAction,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
         let state = match action {
-            ShareAction::Describe | ShareAction::ListPaused(..) => self.logs.readable(log, partitions, cx.env)?,
+            ShareAction::Describe | ShareAction::ListPaused(..) => {
+                self.logs.readable(log, partitions, cx.env)?
+            }
             _ => self.logs.writable(log, partitions, cx.env)?,
         };
         state.handle(id, action, cx);
@@ -141,9 +187,17 @@ impl Shares {
         Ok(())
     }
 
-    pub fn fetch(&mut self, id: RequestId, fetch: ShareFetch, partitions: &mut Partitions, cx: &mut Context) -> Result<(), Rejection> {
+    pub fn fetch(
+        &mut self,
+        id: RequestId,
+        fetch: ShareFetch,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
         match fetch.lease {
-            Some(lease) if !LEASE_MS.contains(&lease.lease_ms) => return Err(Rejection::InvalidLease),
+            Some(lease) if !LEASE_MS.contains(&lease.lease_ms) => {
+                return Err(Rejection::InvalidLease);
+            }
             Some(lease) if lease.messages_max == 0 => return Err(Rejection::InvalidRequest),
             _ => {}
         }
@@ -158,8 +212,16 @@ impl Shares {
     }
 
     /// Repeats a waiting fetch. Returns whether it has stopped waiting.
-    fn retry_fetch(&mut self, id: RequestId, partitions: &mut Partitions, cx: &mut Context) -> bool {
-        let pass = self.fetches.request(id).map(|it| self.logs.collect(id, it, partitions, cx.env));
+    fn retry_fetch(
+        &mut self,
+        id: RequestId,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> bool {
+        let pass = self
+            .fetches
+            .request(id)
+            .map(|it| self.logs.collect(id, it, partitions, cx.env));
         pass.is_none_or(|pass| self.finish_pass(id, pass, cx))
     }
 
@@ -188,7 +250,13 @@ impl Shares {
     }
 
     /// Completes an append with its committed end offset or an error.
-    pub fn on_appended(&mut self, id: PartitionId, outcome: Result<Offset, Rejection>, partitions: &mut Partitions, cx: &mut Context) {
+    pub fn on_appended(
+        &mut self,
+        id: PartitionId,
+        outcome: Result<Offset, Rejection>,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
         match (self.logs.loaded.get_mut(&id), outcome) {
             (None, _) => {}
             (Some(log), Ok(end)) => {
@@ -220,8 +288,16 @@ impl Shares {
             }
             log.charge(&mut self.memory);
             // The second poll may have made more messages available.
-            let has_more = self.fetches.waiting_for(id).next().is_some() && matches!(log.availability(cx.env), Ok(Availability::Ready(_) | Availability::Isolated));
-            let wake = log.next_wake().into_iter().chain(has_more.then(|| cx.now.plus_ms(SERVE_AGAIN_MS))).min();
+            let has_more = self.fetches.waiting_for(id).next().is_some()
+                && matches!(
+                    log.availability(cx.env),
+                    Ok(Availability::Ready(_) | Availability::Isolated)
+                );
+            let wake = log
+                .next_wake()
+                .into_iter()
+                .chain(has_more.then(|| cx.now.plus_ms(SERVE_AGAIN_MS)))
+                .min();
             self.arm(id, wake);
         }
         true
@@ -267,13 +343,22 @@ impl Shares {
 
     pub fn next_deadline(&self) -> Option<Monotonic> {
         let fetch = self.fetches.next_deadline().map(|(due, _)| due);
-        self.timers.first().map(|(due, _)| *due).into_iter().chain(fetch).min()
+        self.timers
+            .first()
+            .map(|(due, _)| *due)
+            .into_iter()
+            .chain(fetch)
+            .min()
     }
 
     pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         let due = self.timers.iter().take_while(|(due, _)| *due <= cx.now);
         self.logs.changed.extend(due.map(|(_, id)| *id));
-        while let Some((_, fetch)) = self.fetches.next_deadline().filter(|(due, _)| *due <= cx.now) {
+        while let Some((_, fetch)) = self
+            .fetches
+            .next_deadline()
+            .filter(|(due, _)| *due <= cx.now)
+        {
             self.retry_fetch(fetch, partitions, cx);
         }
     }
@@ -284,7 +369,9 @@ impl Shares {
             self.on_response(call, Err(Rejection::RequestTimedOut), cx);
         }
         let logs = self.logs.loaded.iter_mut();
-        let failed: Vec<_> = logs.filter_map(|(id, log)| Some((*id, log.maintain(cx).err()?))).collect();
+        let failed: Vec<_> = logs
+            .filter_map(|(id, log)| Some((*id, log.maintain(cx).err()?)))
+            .collect();
         for (id, rejection) in failed {
             self.on_appended(id, Err(rejection), partitions, cx);
         }
@@ -292,9 +379,14 @@ impl Shares {
     }
 
     pub fn on_metadata(&mut self, cx: &mut Context) {
-        self.logs.loaded.values_mut().for_each(RetryLog::on_metadata);
+        self.logs
+            .loaded
+            .values_mut()
+            .for_each(RetryLog::on_metadata);
         let ids = self.logs.loaded.keys().copied();
-        let deleted: Vec<_> = ids.filter(|id| cx.env.image.subscription(id.topic).is_none()).collect();
+        let deleted: Vec<_> = ids
+            .filter(|id| cx.env.image.subscription(id.topic).is_none())
+            .collect();
         for id in deleted {
             self.unload(id, Rejection::UnknownTopicOrPartition, cx);
         }
@@ -304,10 +396,15 @@ impl Shares {
     pub fn load(&mut self, id: PartitionId, partitions: &Partitions, env: &Environment) {
         if env.image.subscription(id.topic).is_some()
             && !env.is_stopping
-            && let Some(replica) = partitions.get(id).filter(|it| it.is_ready_leader() && !it.store.has_failed())
+            && let Some(replica) = partitions
+                .get(id)
+                .filter(|it| it.is_ready_leader() && !it.store.has_failed())
         {
             let tenant = Share::of_topic(&env.image, id.topic).tenant;
-            self.logs.loaded.entry(id).or_insert_with(|| RetryLog::new(replica, tenant));
+            self.logs
+                .loaded
+                .entry(id)
+                .or_insert_with(|| RetryLog::new(replica, tenant));
             self.logs.changed.insert(id);
         }
     }
@@ -331,7 +428,10 @@ impl Shares {
     }
 
     pub fn statuses(&self) -> impl Iterator<Item = (PartitionId, ShareStatus)> {
-        self.logs.loaded.iter().filter_map(|(id, log)| Some((*id, log.status()?)))
+        self.logs
+            .loaded
+            .iter()
+            .filter_map(|(id, log)| Some((*id, log.status()?)))
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -24,7 +24,8 @@ use crate::partition::Replica;
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestId, RequestResult, Response};
 use crate::share::{
-    Availability, CallToken, LeaseRequest, Leased, RetryPolicy, Settled, ShareAction, ShareContext, ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
+    Availability, CallToken, LeaseRequest, Leased, RetryPolicy, Settled, ShareAction, ShareContext,
+    ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
 };
 use crate::time::Monotonic;
 
@@ -101,7 +102,11 @@ impl RetryLog {
     }
 
     /// Calls the share partition. Returns `None` if the subscription has been deleted.
-    fn run<T>(&mut self, env: &Environment, operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T) -> Option<T> {
+    fn run<T>(
+        &mut self,
+        env: &Environment,
+        operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T,
+    ) -> Option<T> {
         if self.policy.is_none() {
             self.policy = env.image.retry_policy(self.id.topic);
         }
@@ -115,17 +120,25 @@ impl RetryLog {
             is_congested: env.disk_level == DiskLevel::Full || self.writer.is_congested(),
             effects: &mut self.effects,
         };
-        let partition = self.partition.get_or_insert_with(|| SharePartition::new(self.id, cx));
+        let partition = self
+            .partition
+            .get_or_insert_with(|| SharePartition::new(self.id, cx));
         Some(operation(partition, cx))
     }
 
     /// Updates the log's use of the core's memory, and its limit. The limit is proportional to the free
     /// memory, so one log takes at most four fifths, and competing logs converge to equal parts.
     pub fn charge(&mut self, memory: &mut SharedLimit) {
-        let state = self.partition.as_ref().map_or(0, SharePartition::memory_bytes);
+        let state = self
+            .partition
+            .as_ref()
+            .map_or(0, SharePartition::memory_bytes);
         let bytes = state + self.writer.uncommitted_bytes();
         memory.add(self.tenant, bytes);
-        memory.release(self.tenant, core::mem::replace(&mut self.charged_bytes, bytes));
+        memory.release(
+            self.tenant,
+            core::mem::replace(&mut self.charged_bytes, bytes),
+        );
         self.memory_bytes_max = (state + memory.available(self.tenant)) / 5 * 4;
     }
 
@@ -137,18 +150,26 @@ impl RetryLog {
         match self.phase {
             Phase::Active if self.writer.is_full() => Err(Rejection::Overloaded),
             Phase::Active => Ok(()),
-            Phase::Invalid | Phase::ReadFailed(_, Rejection::StorageError) => Err(Rejection::StorageError),
+            Phase::Invalid | Phase::ReadFailed(_, Rejection::StorageError) => {
+                Err(Rejection::StorageError)
+            }
             _ => Err(Rejection::CoordinatorLoading),
         }
     }
 
     pub fn availability(&mut self, env: &Environment) -> Result<Availability, Rejection> {
         self.check_active()?;
-        self.run(env, SharePartition::availability).ok_or(Rejection::UnknownTopicOrPartition)
+        self.run(env, SharePartition::availability)
+            .ok_or(Rejection::UnknownTopicOrPartition)
     }
 
     /// Leases available messages for a fetch, which [`Self::flush`] returns once the lease is committed.
-    pub fn lease(&mut self, fetch: RequestId, request: &LeaseRequest, env: &Environment) -> Option<Leased> {
+    pub fn lease(
+        &mut self,
+        fetch: RequestId,
+        request: &LeaseRequest,
+        env: &Environment,
+    ) -> Option<Leased> {
         let leased = self.run(env, |it, cx| it.lease(request, cx))??;
         self.writer.withhold(Output::Lease(fetch));
         Some(leased)
@@ -157,7 +178,9 @@ impl RetryLog {
     pub fn handle(&mut self, id: RequestId, action: ShareAction, cx: &mut Context) {
         match self.check_active() {
             Err(Rejection::CoordinatorLoading) if self.deferred.len() < DEFERRED_MAX => {
-                return self.deferred.push_back((cx.now.plus_ms(LOAD_WAIT_MS), id, action));
+                return self
+                    .deferred
+                    .push_back((cx.now.plus_ms(LOAD_WAIT_MS), id, action));
             }
             Err(rejection) => return cx.reply(id, Err(rejection)),
             Ok(()) => {}
@@ -174,7 +197,10 @@ impl RetryLog {
             }
         }
         // An error is withheld too, because it may result from a transition that is not committed.
-        self.writer.withhold(Output::Reply(id, response.map(|it| Response::Share(Box::new(it)))));
+        self.writer.withhold(Output::Reply(
+            id,
+            response.map(|it| Response::Share(Box::new(it))),
+        ));
     }
 
     pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut Context) {
@@ -189,11 +215,17 @@ impl RetryLog {
         };
     }
 
-    fn replay(&mut self, chunks: Vec<Bytes>, mut next: Offset, env: &Environment) -> Result<Offset, String> {
+    fn replay(
+        &mut self,
+        chunks: Vec<Bytes>,
+        mut next: Offset,
+        env: &Environment,
+    ) -> Result<Offset, String> {
         for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
             let (header, bytes) = batch.map_err(|error| error.to_string())?;
             self.run(env, |it, cx| it.replay(&bytes, cx)).transpose()?;
-            next = Offset::from_wire(header.next_offset()).ok_or("a batch in the retry log has a negative offset")?;
+            next = Offset::from_wire(header.next_offset())
+                .ok_or("a batch in the retry log has a negative offset")?;
         }
         Ok(next)
     }
@@ -212,7 +244,13 @@ impl RetryLog {
             let log = self.start..replica.log().end();
             if next < log.end {
                 self.phase = Phase::Reading(next);
-                return calls.send(self.id, CallToken(0), self.id, replay_read(replica, next, cx.now), cx);
+                return calls.send(
+                    self.id,
+                    CallToken(0),
+                    self.id,
+                    replay_read(replica, next, cx.now),
+                    cx,
+                );
             }
             self.phase = match self.run(cx.env, |it, cx| it.activate(log, cx)) {
                 Some(Err(reason)) => self.invalid(reason, cx),
@@ -229,7 +267,12 @@ impl RetryLog {
 
     /// Performs the effects of the last poll, and releases outputs. Returns the fetches whose leases
     /// are now committed.
-    pub fn flush(&mut self, replica: &mut Replica, calls: &mut Calls, cx: &mut Context) -> Vec<RequestId> {
+    pub fn flush(
+        &mut self,
+        replica: &mut Replica,
+        calls: &mut Calls,
+        cx: &mut Context,
+    ) -> Vec<RequestId> {
         let mut fetches = Vec::new();
         if self.phase != Phase::Active {
             return fetches;
@@ -237,12 +280,21 @@ impl RetryLog {
         for effect in self.effects.drain(..) {
             match effect {
                 ShareEffect::Append(batch) => self.writer.append(batch, cx.now),
-                ShareEffect::Call(token, target, request) if target == self.id || matches!(request, Request::Publish(_)) => {
-                    self.writer.withhold(Output::Call(token, target, Box::new(request)));
+                ShareEffect::Call(token, target, request)
+                    if target == self.id || matches!(request, Request::Publish(_)) =>
+                {
+                    self.writer
+                        .withhold(Output::Call(token, target, Box::new(request)));
                 }
-                ShareEffect::Call(token, target, request) => calls.send(self.id, token, target, Box::new(request), cx),
-                ShareEffect::AdvanceLogStart(offset) => self.writer.withhold(Output::AdvanceLogStart(offset)),
-                ShareEffect::CreateDeadLetterTopic => cx.emit(Effect::CreateDeadLetterTopic(self.id.topic)),
+                ShareEffect::Call(token, target, request) => {
+                    calls.send(self.id, token, target, Box::new(request), cx)
+                }
+                ShareEffect::AdvanceLogStart(offset) => {
+                    self.writer.withhold(Output::AdvanceLogStart(offset))
+                }
+                ShareEffect::CreateDeadLetterTopic => {
+                    cx.emit(Effect::CreateDeadLetterTopic(self.id.topic))
+                }
             }
         }
         self.writer.flush(replica, cx);
@@ -250,8 +302,12 @@ impl RetryLog {
             match output {
                 Output::Reply(id, response) => cx.reply(id, response),
                 Output::Lease(fetch) => fetches.push(fetch),
-                Output::Call(token, target, request) => calls.send(self.id, token, target, request, cx),
-                Output::AdvanceLogStart(offset) => replica.store.delete_before(offset.min(replica.high_watermark()), cx),
+                Output::Call(token, target, request) => {
+                    calls.send(self.id, token, target, request, cx)
+                }
+                Output::AdvanceLogStart(offset) => replica
+                    .store
+                    .delete_before(offset.min(replica.high_watermark()), cx),
             }
         }
         fetches
@@ -271,16 +327,25 @@ impl RetryLog {
         }
         match self.phase {
             // A deletion that an earlier leader requested has overtaken the replay.
-            Phase::ReadFailed(_, Rejection::OffsetOutOfRange(_)) => return Err(Rejection::CoordinatorLoading),
+            Phase::ReadFailed(_, Rejection::OffsetOutOfRange(_)) => {
+                return Err(Rejection::CoordinatorLoading);
+            }
             Phase::ReadFailed(from, _) => self.phase = Phase::Replaying(from),
-            _ if self.writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS => return Err(Rejection::RequestTimedOut),
+            _ if self.writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS => {
+                return Err(Rejection::RequestTimedOut);
+            }
             _ => {}
         }
         Ok(())
     }
 
     /// Fails the pending requests. Returns the fetches whose leases are not committed.
-    pub fn close(self, rejection: Rejection, memory: &mut SharedLimit, cx: &mut Context) -> Vec<RequestId> {
+    pub fn close(
+        self,
+        rejection: Rejection,
+        memory: &mut SharedLimit,
+        cx: &mut Context,
+    ) -> Vec<RequestId> {
         memory.release(self.tenant, self.charged_bytes);
         let mut fetches = Vec::new();
         for output in self.writer.into_withheld() {
@@ -297,7 +362,9 @@ impl RetryLog {
     }
 
     fn active(&self) -> Option<&SharePartition> {
-        self.partition.as_ref().filter(|_| self.phase == Phase::Active)
+        self.partition
+            .as_ref()
+            .filter(|_| self.phase == Phase::Active)
     }
 
     pub fn next_wake(&self) -> Option<Monotonic> {
@@ -307,7 +374,10 @@ impl RetryLog {
     /// The status, or `None` during the replay.
     pub fn status(&self) -> Option<ShareStatus> {
         match self.check_active() {
-            Err(Rejection::StorageError) => Some(ShareStatus { stall: Some(Stall::Unreadable), ..ShareStatus::default() }),
+            Err(Rejection::StorageError) => Some(ShareStatus {
+                stall: Some(Stall::Unreadable),
+                ..ShareStatus::default()
+            }),
             _ => self.active().map(SharePartition::status),
         }
     }
@@ -336,5 +406,7 @@ fn fetched_batches(result: RequestResult) -> Result<Vec<Bytes>, Rejection> {
         return Err(Rejection::NotLeader);
     };
     let fetched = partitions.pop().ok_or(Rejection::NotLeader)?.result;
-    fetched.map(|it| it.batches).map_err(|error| error.rejection)
+    fetched
+        .map(|it| it.batches)
+        .map_err(|error| error.rejection)
 }

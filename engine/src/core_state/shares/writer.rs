@@ -68,10 +68,14 @@ impl<T> Writer<T> {
 
     /// Passes the batches to the replica. A rejection leaves the log unchanged, so the next flush retries.
     pub fn flush(&mut self, replica: &mut Replica, cx: &mut Context) {
-        self.withheld.extend(self.unflushed.drain(..).map(|output| (self.end, output)));
+        self.withheld
+            .extend(self.unflushed.drain(..).map(|output| (self.end, output)));
         while let Some((first, batches)) = self.queued.front() {
             let end = replica.log().end();
-            if replica.append_as_leader(batches.clone(), Waiter::RetryLog, Monotonic(u64::MAX), cx).is_err() {
+            if replica
+                .append_as_leader(batches.clone(), Waiter::RetryLog, Monotonic(u64::MAX), cx)
+                .is_err()
+            {
                 return;
             }
             assert_eq!(*first, end, "the retry log has another writer");
@@ -94,7 +98,10 @@ impl<T> Writer<T> {
     }
 
     pub fn into_withheld(self) -> impl Iterator<Item = T> {
-        self.withheld.into_iter().map(|(_, output)| output).chain(self.unflushed)
+        self.withheld
+            .into_iter()
+            .map(|(_, output)| output)
+            .chain(self.unflushed)
     }
 
     /// How long batches have waited without any commit, in milliseconds.
@@ -111,6 +118,7 @@ impl<T> Writer<T> {
     }
 
     pub fn is_full(&self) -> bool {
-        self.uncommitted.len().max(self.withheld.len()) >= PENDING_MAX || self.uncommitted_bytes > 8 * CONGESTION_BYTES
+        self.uncommitted.len().max(self.withheld.len()) >= PENDING_MAX
+            || self.uncommitted_bytes > 8 * CONGESTION_BYTES
     }
 }

@@ -305,7 +305,9 @@ impl Cluster {
                         self.messages.push_back((broker, to.0, message));
                     }
                 }
-Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => unreachable!("the test has no share groups"),
+                Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => {
+                    unreachable!("the test has no share groups")
+                }
                 Effect::ReportToController(partition, log_id, report) => {
                     self.controller_reports
                         .push((broker, log_id, report.clone()));

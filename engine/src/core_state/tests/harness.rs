@@ -211,7 +211,9 @@ impl Broker {
                 Effect::Send { .. } | Effect::ReportToController(..) => {
                     panic!("a standalone broker must not send peer or controller messages")
                 }
-Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => unreachable!("the test has no share groups"),
+                Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => {
+                    unreachable!("the test has no share groups")
+                }
                 Effect::Report(report) => self.reports.push(report),
             }
         }

@@ -462,7 +462,7 @@ impl World {
                 self.send(id, broker, Payload::Peer(to, message));
                 Ok(())
             }
-Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => Ok(()),
+            Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => Ok(()),
             Effect::ReportToController(partition, log_id, report) => {
                 self.check_report(id, partition, log_id, &report)?;
                 if let Some(to) = self.presumed_controller() {
