@@ -45,6 +45,8 @@ pub enum Counter {
     BudgetWait,
     /// A Metadata or FindCoordinator response that waited for a leader election.
     FailoverWait,
+    /// A lease that was returned because its messages could not be sent.
+    LeaseReturned,
     /// An attempt to commit an offset past the end of its log.
     CommitPastEnd(PastEndOutcome),
 }
@@ -109,6 +111,8 @@ pub enum AdmissionRejection {
     DiskLevel,
     /// A published batch is malformed or violates its topic's size or timestamp limits.
     BatchValidation,
+    /// A receipt is malformed, forged, or belongs to another group.
+    InvalidReceipt,
 }
 
 impl AdmissionRejection {
@@ -127,6 +131,7 @@ impl AdmissionRejection {
             Self::LinkDown => "link_down",
             Self::DiskLevel => "disk_level",
             Self::BatchValidation => "batch_validation",
+Self::InvalidReceipt => "invalid_receipt",
         }
     }
 }

@@ -318,6 +318,10 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
         })
         .detach();
     };
+    // A waiting share fetch would otherwise lease messages that cannot be sent.
+    for local_id in local_ids.take().into_values() {
+        shard.complete_early(shard.core(), local_id);
+    }
     write_task.cancel().await;
     Err(close_error)
 }

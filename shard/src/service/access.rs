@@ -112,9 +112,8 @@ impl Service {
             Request::Fetch(fetch) => {
                 return self.authorize_reads(fetch.partitions.iter().map(|it| it.partition));
             }
-            Request::ShareFetch(_) | Request::Share(..) => {
-                return Err(Rejection::GroupAuthorizationFailed);
-            }
+Request::ShareFetch(fetch) => return fetch.logs.iter().copied().try_for_each(self.lease_checker()),
+Request::Share(log, action) => return self.authorize_share_action(log.topic, action),
             Request::Group(request) => return self.authorize_group_request(request),
         };
         self.authorize_topic(access, partition.topic)
@@ -167,15 +166,8 @@ impl Service {
     /// Returns a check of read access that decides once for consecutive partitions of a topic. It
     /// must not be used across an `.await`, during which the ACLs may change.
     pub(super) fn read_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
-        let mut last: Option<(TopicId, Result<(), Rejection>)> = None;
-        move |id| match last {
-            Some((topic, result)) if topic == id.topic => result,
-            _ => {
-                last.insert((id.topic, self.authorize_topic(TopicAccess::Read, id.topic)))
-                    .1
-            }
-        }
-    }
+once_per_topic(|topic| self.authorize_topic(TopicAccess::Read, topic))
+}
 
     pub(super) fn authorize_topic(
         &self,
@@ -252,13 +244,22 @@ impl Service {
     }
 }
 
+/// Reuses the result of `check` for consecutive partitions of a topic.
+pub(super) fn once_per_topic(check: impl Fn(TopicId) -> Result<(), Rejection>) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
+    let mut last = None;
+    move |id| match last {
+        Some((topic, result)) if topic == id.topic => result,
+        _ => last.insert((id.topic, check(id.topic))).1,
+    }
+}
+
 /// A change in progress. It is recorded when dropped, so a client cannot avoid the audit log by
 /// disconnecting before the response.
 pub(super) struct AuditEntry {
     service: Service,
     is_operator: bool,
     operation: &'static str,
-    resource: String,
+    pub resource: String,
     outcome: &'static str,
 }
 

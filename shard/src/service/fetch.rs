@@ -31,13 +31,13 @@ use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
 
 /// How long a [`Delivery::Decoded`] fetch waits for memory.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a waiting fetch checks that it is still authorized, in milliseconds.
 const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// A throttled fetch may wait at least this long, in milliseconds, so that its client does not spin.
-const THROTTLE_WAIT_MS_MIN: u64 = 500;
+pub(super) const THROTTLE_WAIT_MS_MIN: u64 = 500;
 
 /// How the adapter sends the records, which determines the memory that they need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

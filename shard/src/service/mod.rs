@@ -19,6 +19,8 @@ mod access;
 mod routing;
 mod produce;
 mod fetch;
+mod share;
+mod share_fetch;
 mod quotas;
 mod groups;
 mod tenants;
@@ -48,6 +50,7 @@ pub use self::fetch::{Delivery, FetchParameters};
 pub use self::groups::Positions;
 pub use self::produce::{PendingPublish, Produce};
 pub use self::routing::Routing;
+pub use self::share_fetch::{Leases, ShareFetchParameters};
 
 /// Performs operations on behalf of one principal. Cloning does not allocate.
 #[derive(Clone)]

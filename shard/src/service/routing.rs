@@ -11,7 +11,7 @@ use corelog_runtime::sleep;
 use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::or;
 
-use super::Service;
+use super::{Leases, Service};
 use crate::forwarding::Owner;
 use crate::shard::PendingResponse;
 
@@ -106,6 +106,11 @@ impl Service {
                 self.authorize_reads(partitions.iter().map(|it| it.partition))
                     .map_err(retriable)?;
             }
+if let Response::ShareFetched(logs) = response {
+let leases = Leases::new(&self, logs);
+leases.logs().iter().map(|it| it.log).try_for_each(self.lease_checker()).map_err(retriable)?;
+return Ok(Response::ShareFetched(leases.deliver()));
+}
             Ok(response)
         })
     }
@@ -116,7 +121,9 @@ impl Service {
         partition: PartitionId,
         request: Request,
     ) -> impl Future<Output = RequestResult> + use<> {
-        let retry = self.retries().then(|| Retry {
+        // A retry log must also load on a standalone broker.
+let may_be_loading = self.routing == Routing::Cluster && matches!(request, Request::Share(..));
+let retry = (may_be_loading || self.retries()).then(|| Retry {
             service: self.clone(),
             partition,
             request: request.clone(),
@@ -172,7 +179,12 @@ impl Retry {
 
     fn should_retry(&self, rejection: Rejection) -> bool {
         let shard = &self.service.shard;
-        is_retriable(rejection)
+let is_safe = match (&self.request, rejection) {
+(Request::Share(..), Rejection::CoordinatorLoading | Rejection::Overloaded) => true,
+(Request::Share(_, action), _) => action.is_idempotent() && (is_retriable(rejection) || rejection == Rejection::RequestTimedOut),
+_ => is_retriable(rejection),
+};
+is_safe
             && shard.now().monotonic < self.deadline
             && shard.image(|image| image.partition(self.partition).is_some())
     }

@@ -1,0 +1,182 @@
+//! Operations on the retry logs of share groups.
+//!
+//! Invariants:
+//! 1. A request is authorized for the subscription's group and source topic. Knowing the id of a retry
+//!    log, or holding a receipt, grants no access.
+//! 2. Requests reach the log's leader on any broker, because clients cannot see retry logs.
+//! 3. Neither a quota nor the disk level applies to an operation.
+
+use std::collections::BTreeMap;
+
+use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{Request, Response};
+use corelog_engine::share::{Holder, Outcome, ShareResponse, RECEIPT_BYTES, Receipt, Settle, Settled, Settlement, ShareAction, ShareOperation, SubscriptionKind};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_runtime::tenants::consume_budget;
+
+use super::access::once_per_topic;
+use super::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
+use super::{Routing, Service};
+use crate::counters::AdmissionRejection;
+
+impl Service {
+    /// The retry log of a source partition, if the group subscribes to its topic.
+    pub fn retry_log(&self, group: &str, source: PartitionId) -> Option<PartitionId> {
+        let topic = self.shard.image(|image| Some(image.retry_topic(group, source.topic)?.id))?;
+        Some(PartitionId { topic, ..source })
+    }
+
+    /// Each source partition of a share group that the principal may describe, with its retry log.
+    pub fn retry_logs(&self, group: &str) -> Result<Vec<(PartitionId, PartitionId)>, Rejection> {
+        self.require_group(GroupAccess::Describe, group)?;
+        let logs = self.retry_logs_in(&self.principal.tenant, group).into_iter();
+        let shared = logs.filter(|(.., kind)| *kind != SubscriptionKind::Consumer);
+        Ok(shared.map(|(source, log, _)| (source, log)).collect())
+    }
+
+    /// Like [`Self::retry_logs`], for all kinds of subscriptions. The caller authorizes the group.
+    pub(super) fn retry_logs_in(&self, tenant: &str, group: &str) -> Vec<(PartitionId, PartitionId, SubscriptionKind)> {
+        self.shard.image(|image| {
+            let topics = image.retry_topics_of(tenant, group);
+            topics
+                .filter_map(|topic| Some((topic, image.subscription(topic.id)?)))
+                .filter(|(_, it)| self.permits_topic(TopicAccess::Describe, it.source))
+                .flat_map(|(topic, it)| topic.iter().map(move |(log, _)| (PartitionId { topic: it.source, ..log }, log, it.kind)))
+                .collect()
+        })
+    }
+
+    /// Performs an operation on the leader of a retry log.
+    pub fn call_share<O: ShareOperation>(&self, log: PartitionId, operation: O) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
+        let action = operation.into_action();
+        let sent = self.authorize_share_action(log.topic, &action).map(|()| {
+            let entry = match &action {
+                ShareAction::Skip(_) => Some(self.begin_audit("skip_message", self.audit_log_name(log))),
+                ShareAction::Reset(_) => Some(self.begin_audit("reset_offsets", self.audit_log_name(log))),
+                _ => None,
+            };
+            (entry, self.across_cluster().send_with_retries(log, Request::Share(log, action)))
+        });
+        async move {
+            let (entry, pending) = sent?;
+            let response = match pending.await {
+                Ok(Response::Share(response)) => Ok(*response),
+                other => other.and(Err(Rejection::NotLeader)),
+            };
+            if let Some(mut entry) = entry {
+                // The offset identifies the message without revealing its key.
+                if let Ok(ShareResponse::Skipped(offset)) = &response {
+                    entry.resource += &format!(" offset {offset}");
+                }
+                entry.finish(response.as_ref().err().copied());
+            }
+            O::response(response?).ok_or(Rejection::NotLeader)
+        }
+    }
+
+    /// Performs operations concurrently and returns their results in order.
+    pub async fn call_shares<O: ShareOperation>(&self, operations: impl IntoIterator<Item = (PartitionId, O)>) -> Vec<Result<O::Response, Rejection>> {
+        fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |(log, operation)| self.call_share(log, operation)).await
+    }
+
+    /// Settles deliveries, and returns one result for each settlement.
+    pub fn settle(&self, log: PartitionId, settlements: Vec<Settlement>) -> impl Future<Output = Vec<Result<Settled, Rejection>>> + use<> {
+        let count = settlements.len();
+        let sent = self.call_share(log, Settle(settlements));
+        async move {
+            match sent.await {
+                Ok(results) if results.len() == count => results,
+                other => vec![other.and(Err(Rejection::NotLeader)); count],
+            }
+        }
+    }
+
+    /// Applies one outcome to the deliveries of signed receipts, and returns the results in order.
+    pub async fn settle_receipts(&self, group: &str, receipts: &[Vec<u8>], outcome: &Outcome) -> Vec<Result<Settled, Rejection>> {
+        let mut results = vec![Err(Rejection::InvalidReceipt); receipts.len()];
+        let mut logs: BTreeMap<PartitionId, Vec<(usize, Receipt)>> = BTreeMap::new();
+        for (index, bytes) in receipts.iter().enumerate() {
+            consume_budget().await;
+            if let Ok(receipt) = self.verify_receipt(group, bytes) {
+                logs.entry(receipt.log).or_default().push((index, receipt));
+            }
+        }
+        let settlement = |(_, receipt): &(usize, Receipt)| Settlement {
+            holder: Holder::Receipt(receipt.lease),
+            first: receipt.offset,
+            count: 1,
+            outcome: outcome.clone(),
+        };
+        let settled = fan_out(IN_FLIGHT_REQUESTS_MAX, &logs, |(log, receipts)| self.settle(*log, receipts.iter().map(settlement).collect()));
+        for ((index, _), result) in logs.values().flatten().zip(settled.await.into_iter().flatten()) {
+            results[*index] = result;
+        }
+        results
+    }
+
+    /// Returns the function that signs the receipts of a retry topic, unless the topic was deleted.
+    pub fn receipt_signer(&self, retry_topic: TopicId) -> Option<impl Fn(Receipt) -> [u8; RECEIPT_BYTES] + use<>> {
+        let secret = self.shard.image(|image| Some(image.subscription(retry_topic)?.secret))?;
+        Some(move |receipt: Receipt| receipt.sign(secret))
+    }
+
+    /// Decodes a receipt that was issued to `group` in the principal's tenant.
+    pub fn verify_receipt(&self, group: &str, bytes: &[u8]) -> Result<Receipt, Rejection> {
+        let secret = |id| {
+            self.shard.image(|image| {
+                let subscription = image.subscription(id)?;
+                let is_own = subscription.group == group && image.topic(id)?.tenant == self.principal.tenant;
+                is_own.then_some(subscription.secret)
+            })
+        };
+        Receipt::verify(bytes, secret).ok_or_else(|| {
+            self.shard.counters.record_rejection(AdmissionRejection::InvalidReceipt);
+            Rejection::InvalidReceipt
+        })
+    }
+
+    /// The service for the same principal that reaches every broker (invariant 2).
+    pub(super) fn across_cluster(&self) -> Self {
+        match self.routing {
+            Routing::ClusterWithoutRetries => self.clone(),
+            _ => self.with_routing(Routing::Cluster),
+        }
+    }
+
+    pub(super) fn authorize_share_action(&self, retry_topic: TopicId, action: &ShareAction) -> Result<(), Rejection> {
+        let (group, topic) = match action {
+            ShareAction::Describe => (GroupAccess::Describe, TopicAccess::Describe),
+            // The response contains message keys.
+            ShareAction::ListPaused(..) => (GroupAccess::Describe, TopicAccess::Read),
+            ShareAction::Settle(_) | ShareAction::EndSession(..) | ShareAction::Skip(_) | ShareAction::Reset(_) | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
+        };
+        self.authorize_subscription(retry_topic, group, topic)
+    }
+
+    /// Returns a check of the right to lease that decides once for consecutive logs of a topic. It must
+    /// not be used across an `.await`.
+    pub(super) fn lease_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
+        once_per_topic(|topic| self.authorize_subscription(topic, GroupAccess::Read, TopicAccess::Read))
+    }
+
+    fn authorize_subscription(&self, retry_topic: TopicId, group: GroupAccess, topic: TopicAccess) -> Result<(), Rejection> {
+        self.shard.image(|image| {
+            let found = image.subscription(retry_topic).zip(image.topic(retry_topic));
+            let (subscription, owner) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
+            self.authorize(match owner.tenant == self.principal.tenant {
+                true => Action::Group(group, &subscription.group),
+                // For the metrics. The next check denies an operator all but `Describe`.
+                false => Action::DescribeCluster,
+            })?;
+            self.authorize_topic(topic, subscription.source)
+        })
+    }
+
+    fn audit_log_name(&self, log: PartitionId) -> String {
+        self.shard.image(|image| match image.subscription(log.topic) {
+            Some(it) => format!("group {}/{} partition {}-{}", self.principal.tenant, it.group, self.audit_name(it.source), log.partition),
+            None => log.to_string(),
+        })
+    }
+}

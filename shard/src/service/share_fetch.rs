@@ -1,0 +1,419 @@
+//! Leases messages from the retry logs of any cores and brokers.
+//!
+//! If one core leads all logs, a single request waits and leases. Otherwise the fetch first waits on all
+//! cores without leasing, and then divides its limits among those that have messages.
+//!
+//! Invariants:
+//! 1. Every leased message belongs to a [`Leases`] or a [`PendingFetch`], which return it when they are
+//!    dropped. A message that is not sent therefore loses no attempt, unless its leader is unreachable.
+//! 2. A result has at most `messages_max` messages, and an isolated message is its only one. Only the
+//!    batches of the first core may exceed `bytes_max`.
+//! 3. An unavailable log delays the messages of the others by a bounded time.
+//! 4. Access is checked again after the wait.
+
+use std::collections::BTreeMap;
+use std::future::{pending, poll_fn};
+use std::mem::take;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_engine::ids::{Offset, PartitionId};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{Request, Response};
+use corelog_engine::share::{Holder, LeaseRequest, Leased, Outcome, Settlement, ShareAction, ShareFetch, ShareFetched};
+use corelog_engine::time::Monotonic;
+use corelog_runtime::{sleep, spawn_local, timeout, yield_now};
+use futures_lite::future::or;
+
+use super::fetch::{RESERVE_TIMEOUT, THROTTLE_WAIT_MS_MIN};
+use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
+use super::{Delivery, Service};
+use crate::counters::Counter;
+use crate::forwarding::Owner;
+use crate::reservation::{Pool, Reservation};
+use crate::shard::PendingResponse;
+
+/// How long the other cores may take to report their messages after the first. Without this wait, a
+/// backlog on the nearest core would starve them.
+const PROBE_GRACE: Duration = Duration::from_millis(100);
+
+/// How long the other cores may take to commit their leases after the first.
+const LEASE_GRACE: Duration = Duration::from_secs(1);
+
+/// How long a fetch waits on the other logs before it retries an unavailable one, in milliseconds.
+const UNAVAILABLE_INTERVAL_MS: u64 = 100;
+
+/// A fetch without messages retries an unavailable log for at least this long, in milliseconds. This
+/// covers the logs of a new subscription.
+const UNAVAILABLE_WAIT_MS_MIN: u64 = 1_000;
+
+/// How often a waiting fetch checks for new leaders and revoked access.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The request-level parameters of a share fetch.
+#[derive(Debug)]
+pub struct ShareFetchParameters {
+    /// The limits over all logs, and the holder.
+    pub lease: LeaseRequest,
+    /// When the fetch completes without messages.
+    pub wait_until: Monotonic,
+    /// The position of the log that is served first, modulo their number. Callers vary it.
+    pub rotation: usize,
+    /// How the records are sent.
+    pub delivery: Delivery,
+}
+
+/// Messages that are leased but not yet sent. Dropping them makes them available again.
+pub struct Leases {
+    service: Service,
+    logs: Vec<ShareFetched>,
+}
+
+impl Leases {
+    pub(super) fn new(service: &Service, logs: Vec<ShareFetched>) -> Self {
+        Self { service: service.across_cluster(), logs }
+    }
+
+    /// The logs that have messages or an error.
+    pub fn logs(&self) -> &[ShareFetched] {
+        &self.logs
+    }
+
+    /// Transfers all leases to the client.
+    pub fn deliver(mut self) -> Vec<ShareFetched> {
+        take(&mut self.logs)
+    }
+
+    /// Transfers the leases below the given offset of each log to the client, and returns the others.
+    pub fn deliver_below(mut self, ends: &[Offset]) {
+        for (fetched, end) in self.logs.iter_mut().zip(ends) {
+            let Ok(leased) = &mut fetched.result else { continue };
+            leased.ranges.retain_mut(|range| {
+                let sent = end.get().saturating_sub(range.first.get());
+                range.count -= sent.min(range.count.into()) as u32;
+                range.first = range.first.max(*end);
+                range.count > 0
+            });
+        }
+    }
+
+    /// The total size of the batches.
+    pub fn bytes(&self) -> usize {
+        self.results().flat_map(|it| &it.batches).map(Bytes::len).sum()
+    }
+
+    fn results(&self) -> impl Iterator<Item = &Leased> {
+        self.logs.iter().flat_map(|it| &it.result)
+    }
+
+    fn has_messages(&self) -> bool {
+        self.results().next().is_some()
+    }
+
+    fn take_errors(&mut self) -> impl Iterator<Item = ShareFetched> {
+        self.logs.extract_if(.., |it| it.result.is_err())
+    }
+
+    /// Replaces the messages that the principal may no longer read with an error.
+    fn authorize(&mut self) {
+        let mut check = self.service.lease_checker();
+        for fetched in self.logs.iter_mut().filter(|it| it.result.is_ok()) {
+            if let Err(rejection) = check(fetched.log) {
+                self.service.return_messages(fetched);
+                fetched.result = Err(rejection);
+            }
+        }
+    }
+}
+
+impl Drop for Leases {
+    fn drop(&mut self) {
+        for fetched in &self.logs {
+            self.service.return_messages(fetched);
+        }
+    }
+}
+
+/// A request to one core.
+struct PendingFetch {
+    logs: Vec<PartitionId>,
+    is_probe: bool,
+    /// `None` once the response is in `result`.
+    response: Option<PendingResponse>,
+    result: Leases,
+}
+
+impl PendingFetch {
+    /// Returns whether the response has arrived.
+    fn poll(&mut self, context: &mut Context<'_>) -> bool {
+        if let Some(pending) = &mut self.response
+            && let Poll::Ready(response) = Pin::new(pending).poll(context)
+        {
+            self.response = None;
+            match response {
+                Ok(Response::ShareFetched(logs)) => self.result.logs = logs,
+                other => self.fail(other.err().unwrap_or(Rejection::NotLeader)),
+            }
+        }
+        self.response.is_none()
+    }
+
+    fn fail(&mut self, rejection: Rejection) {
+        self.result.logs.extend(self.logs.iter().map(|log| failure(*log, rejection)));
+    }
+}
+
+impl Drop for PendingFetch {
+    fn drop(&mut self) {
+        let Some(pending) = self.response.take().filter(|_| !self.is_probe) else { return };
+        pending.complete_early();
+        let service = self.result.service.clone();
+        spawn_local(async move {
+            if let Ok(Response::ShareFetched(logs)) = pending.await {
+                drop(Leases::new(&service, logs));
+            }
+        })
+        .detach();
+    }
+}
+
+/// The logs of each core, in the order in which they are served.
+type Owners = Vec<(Owner, Vec<PartitionId>)>;
+
+impl Service {
+    /// Leases messages, waiting if there are none. The reservation must be held until they are sent.
+    ///
+    /// # Errors
+    /// [`Rejection::Throttled`] for the egress quota, or [`Rejection::Overloaded`] if memory is exhausted.
+    pub async fn share_fetch(&self, logs: &[PartitionId], parameters: &ShareFetchParameters) -> Result<(Leases, Reservation), Rejection> {
+        let (service, shard) = (self.across_cluster(), &self.shard);
+        let now = shard.now().monotonic;
+        let (back, front) = logs.split_at(parameters.rotation % logs.len().max(1));
+        let logs = [front, back].concat();
+        let read = async |bytes_max: usize, may_wait| {
+            // Wait for memory first, because a lease runs during any later wait.
+            if timeout(RESERVE_TIMEOUT, shard.reserve(Pool::Responses, 1)).await.is_none() {
+                return (Err(Rejection::Overloaded), 0);
+            }
+            let mut lease = parameters.lease;
+            lease.bytes_max = lease.bytes_max.min(bytes_max).min(shard.settings().resources.memory_bytes / 16);
+            let wait_until = if may_wait { parameters.wait_until } else { now };
+            let leases = service.wait_for_messages(&logs, Some(lease), wait_until).await;
+            let bytes = leases.bytes();
+            let reservation = match parameters.delivery {
+                Delivery::ZeroCopy => Some(Reservation::charged(shard, Pool::Responses, bytes)),
+                Delivery::Decoded => {
+                    let limit = RESERVE_TIMEOUT.min(Duration::from_millis(u64::from(lease.lease_ms) / 2));
+                    timeout(limit, shard.reserve(Pool::Responses, 2 * bytes)).await
+                }
+            };
+            match reservation {
+                Some(reservation) => (Ok((leases, reservation)), bytes),
+                None => (Err(Rejection::Overloaded), 0),
+            }
+        };
+        let deadline = parameters.wait_until.max(now.plus_ms(THROTTLE_WAIT_MS_MIN));
+        self.meter.fetch(deadline, read).await?
+    }
+
+    /// Waits until messages are available, and reports their number without leasing them.
+    pub async fn share_probe(&self, logs: &[PartitionId], wait_until: Monotonic) -> Vec<ShareFetched> {
+        self.across_cluster().wait_for_messages(logs, None, wait_until).await.deliver()
+    }
+
+    async fn wait_for_messages(&self, logs: &[PartitionId], lease: Option<LeaseRequest>, wait_until: Monotonic) -> Leases {
+        let now = || self.shard.now().monotonic;
+        let started = now();
+        // The logs that failed, which are left out until `retry_at`.
+        let (mut errors, mut retry_at) = (BTreeMap::new(), started);
+        loop {
+            if now() >= retry_at || errors.len() == logs.len() {
+                errors.clear();
+            }
+            if errors.is_empty() {
+                retry_at = now().plus_ms(UNAVAILABLE_INTERVAL_MS);
+            }
+            let (owners, is_denied) = self.find_owners(logs, &mut errors);
+            let until = match (is_denied, errors.is_empty()) {
+                (true, _) => started,
+                (false, true) => wait_until,
+                (false, false) => retry_at,
+            };
+            let (mut leases, was_available) = self.fetch_from(&owners, lease, until).await;
+            leases.authorize();
+            errors.extend(leases.take_errors().filter_map(|it| Some((it.log, it.result.err()?))));
+            let deadline = match errors.len() {
+                // Another worker leased the messages first.
+                0 if was_available => wait_until,
+                0 => started,
+                count if count == logs.len() => wait_until.max(started.plus_ms(RETRY_TIMEOUT_MS)),
+                _ => wait_until.max(started.plus_ms(UNAVAILABLE_WAIT_MS_MIN)),
+            };
+            let is_transient = |it: &Rejection| is_retriable(*it) || *it == Rejection::RequestTimedOut;
+            if leases.has_messages() || is_denied || now() >= deadline || !errors.values().all(is_transient) || self.shard.is_stopping() {
+                leases.logs.extend(errors.into_iter().map(|(log, rejection)| failure(log, rejection)));
+                return leases;
+            }
+            match errors.is_empty() {
+                true => yield_now().await,
+                false => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Routes the logs that have no error. Also returns whether one is unauthorized or deleted.
+    fn find_owners(&self, logs: &[PartitionId], errors: &mut BTreeMap<PartitionId, Rejection>) -> (Owners, bool) {
+        let (mut owners, mut is_denied) = (Owners::new(), false);
+        let mut check = self.lease_checker();
+        for &log in logs {
+            let allowed = check(log);
+            is_denied |= allowed.is_err();
+            match allowed.and_then(|()| self.route(log)) {
+                Ok(_) if errors.contains_key(&log) => {}
+                Ok(owner) => match owners.iter_mut().find(|it| it.0 == owner) {
+                    Some((_, logs)) => logs.push(log),
+                    None => owners.push((owner, vec![log])),
+                },
+                Err(rejection) => {
+                    errors.insert(log, rejection);
+                }
+            }
+        }
+        (owners, is_denied)
+    }
+
+    /// Makes one attempt to lease. Also returns whether a probe found messages.
+    async fn fetch_from(&self, owners: &Owners, lease: Option<LeaseRequest>, wait_until: Monotonic) -> (Leases, bool) {
+        let direct = lease.filter(|_| owners.len() == 1);
+        let requests = owners.iter().map(|(owner, logs)| (*owner, logs.clone(), direct));
+        let mut responses = self.exchange(requests.collect(), wait_until).await;
+        let mut merged = Leases::new(self, Vec::new());
+        let Some(lease) = lease.filter(|_| direct.is_none()) else {
+            merged.logs.extend(responses.into_iter().flat_map(Leases::deliver));
+            return (merged, false);
+        };
+        let mut errors = Vec::from_iter(responses.iter_mut().flat_map(Leases::take_errors));
+        let requests = divide_lease(lease, owners.iter().map(|it| it.0).zip(responses.iter().map(Leases::logs)));
+        let was_available = !requests.is_empty();
+        let is_isolated = |leases: &Leases| leases.results().any(|it| it.is_isolated);
+        for mut leases in self.exchange(requests, self.shard.now().monotonic).await {
+            errors.extend(leases.take_errors());
+            if !merged.has_messages() || is_isolated(&leases) {
+                merged = leases;
+            } else if !is_isolated(&merged) && merged.bytes() + leases.bytes() <= lease.bytes_max {
+                merged.logs.extend(leases.deliver());
+            }
+        }
+        merged.logs.extend(errors);
+        (merged, was_available)
+    }
+
+    /// Sends the requests concurrently and returns their results in order. A core that does not respond
+    /// soon after another has an empty result.
+    async fn exchange(&self, requests: Vec<CoreFetch>, wait_until: Monotonic) -> Vec<Leases> {
+        let watched = Vec::from_iter(requests.iter().filter_map(|(owner, logs, _)| Some((*owner, *logs.first()?))));
+        let mut fetches = Vec::from_iter(requests.into_iter().map(|(owner, logs, lease)| {
+            let request = Request::ShareFetch(ShareFetch { logs: logs.clone(), lease, wait_until });
+            PendingFetch {
+                logs,
+                is_probe: lease.is_none(),
+                response: Some(self.shard.send_to_owner(owner, request, &self.principal)),
+                result: Leases::new(self, Vec::new()),
+            }
+        }));
+        let first = poll_fn(|context| {
+            let is_ready = poll_all(&mut fetches, context).is_ready() || fetches.iter().any(|it| !it.result.logs.is_empty());
+            if is_ready { Poll::Ready(false) } else { Poll::Pending }
+        });
+        let interrupt = async { self.watch(&watched, wait_until).await; true };
+let is_interrupted = or(first, interrupt).await;
+        fetches.iter().flat_map(|it| &it.response).for_each(PendingResponse::complete_early);
+        let grace = if fetches.iter().all(|it| it.is_probe) { PROBE_GRACE } else { LEASE_GRACE };
+        timeout(grace, poll_fn(|context| poll_all(&mut fetches, context))).await;
+        let results = fetches.into_iter().map(|mut fetch| {
+// The caller routes and authorizes these logs again.
+if is_interrupted && fetch.result.logs.is_empty() {
+                fetch.fail(Rejection::NotLeader);
+            }
+            Leases::new(self, take(&mut fetch.result.logs))
+        });
+        results.collect()
+    }
+
+    /// Completes when a log has another leader, access is revoked, or the responses are overdue. A
+    /// stalled broker reports none of these itself.
+    async fn watch(&self, logs: &[(Owner, PartitionId)], wait_until: Monotonic) {
+        if self.is_standalone() && !self.is_revocable() {
+            return pending().await;
+        }
+        let deadline = wait_until.max(self.shard.now().monotonic).plus_ms(RETRY_TIMEOUT_MS);
+loop {
+sleep(WATCH_INTERVAL).await;
+let mut check = self.lease_checker();
+let has_changed = |(owner, log): &(Owner, PartitionId)| check(*log).and(self.route(*log)) != Ok(*owner);
+if self.shard.now().monotonic >= deadline || logs.iter().any(has_changed) { return; }
+}
+}
+
+    /// Makes leased messages available again. This only undoes a fetch, so it needs no authorization.
+    fn return_messages(&self, fetched: &ShareFetched) {
+        let Some(leased) = fetched.result.as_ref().ok().filter(|it| !it.ranges.is_empty()) else { return };
+        let settlements = leased.ranges.iter().map(|range| Settlement {
+            holder: Holder::Receipt(leased.lease),
+            first: range.first,
+            count: range.count,
+            outcome: Outcome::Return,
+        });
+        self.shard.counters.increment(Counter::LeaseReturned);
+        let request = Request::Share(fetched.log, ShareAction::Settle(settlements.collect()));
+        spawn_local(self.send_with_retries(fetched.log, request)).detach();
+    }
+}
+
+/// A core, its logs, and its limits unless the request is a probe.
+type CoreFetch = (Owner, Vec<PartitionId>, Option<LeaseRequest>);
+
+/// Divides the limits among the cores in order, according to their probe responses.
+fn divide_lease<'a>(lease: LeaseRequest, probes: impl Iterator<Item = (Owner, &'a [ShareFetched])>) -> Vec<CoreFetch> {
+    let (mut parts, mut total) = (Vec::new(), 0);
+    for (owner, probed) in probes {
+        let (mut logs, before) = (Vec::new(), total);
+        for ShareFetched { log, result } in probed {
+            match result {
+                Ok(it) if it.is_isolated && total == 0 => return vec![(owner, vec![*log], Some(lease))],
+                Ok(it) if !it.is_isolated => {
+                    logs.push(*log);
+                    total += it.available.max(1).min(lease.messages_max - total);
+                }
+                _ => {}
+            }
+        }
+        if total > before {
+            parts.push((owner, logs, total - before));
+        }
+    }
+    // The counts are estimates, so unused capacity is divided in the same proportion.
+    let share = |limit: u64, count: u32| limit.saturating_mul(count.into()) / u64::from(total);
+    let requests = parts.into_iter().map(|(owner, logs, count)| {
+        let messages_max = share(lease.messages_max.into(), count) as u32;
+        let bytes_max = share(lease.bytes_max as u64, count).max(1) as usize;
+        (owner, logs, Some(LeaseRequest { messages_max, bytes_max, ..lease }))
+    });
+    requests.collect()
+}
+
+fn poll_all(fetches: &mut [PendingFetch], context: &mut Context<'_>) -> Poll<()> {
+    let mut all = Poll::Ready(());
+    for fetch in fetches {
+        if !fetch.poll(context) {
+            all = Poll::Pending;
+        }
+    }
+    all
+}
+
+const fn failure(log: PartitionId, rejection: Rejection) -> ShareFetched {
+    ShareFetched { log, result: Err(rejection) }
+}
