@@ -25,6 +25,7 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
+use crate::share::DELAY_MS_MAX;
 use crate::time::Wall;
 
 /// Maximum number of batches in one publish to one partition.
@@ -217,6 +218,8 @@ pub struct PublishRules {
     pub batches_max: usize,
     /// Earliest and latest valid timestamp, inclusive, in milliseconds since the Unix epoch.
     pub timestamps_ms: (i64, i64),
+    /// Latest valid `corelog.deliver-at` header, in milliseconds since the Unix epoch.
+    pub deliver_at_ms_max: u64,
     /// The compression of stored batches; `None` keeps the producer's.
     pub compression: Option<Compression>,
 }
@@ -229,6 +232,7 @@ impl PublishRules {
         decompressed_record_bytes_max: usize::MAX,
         batches_max: BATCHES_PER_PUBLISH_MAX,
         timestamps_ms: (i64::MIN, i64::MAX),
+        deliver_at_ms_max: u64::MAX,
         compression: None,
     };
 
@@ -247,6 +251,7 @@ impl PublishRules {
                 ),
                 TimestampType::LogAppendTime => Self::PERMISSIVE.timestamps_ms,
             },
+            deliver_at_ms_max: now.0.saturating_add(DELAY_MS_MAX),
             compression: settings.compression(),
         }
     }
@@ -423,6 +428,9 @@ impl BatchValidator {
             }
             .into());
         }
+        if scan.deliver_at_ms_max > self.rules.deliver_at_ms_max {
+            return Err(Rejection::InvalidDelay.into());
+        }
         self.checked_end = batch.end;
         if batch.header.max_timestamp_ms != scan.max_timestamp_ms {
             batch.header.max_timestamp_ms = scan.max_timestamp_ms;
@@ -480,6 +488,7 @@ mod tests {
         decompressed_record_bytes_max: 1_000,
         batches_max: 2,
         timestamps_ms: (0, 1_000_000),
+        deliver_at_ms_max: 0,
         compression: None,
     };
 

@@ -12,6 +12,7 @@ extern crate std;
 #[cfg(test)]
 extern crate self as corelog_engine;
 
+pub mod lag;
 pub mod limits;
 pub mod encoding;
 pub mod ids;

@@ -131,7 +131,7 @@ impl AdmissionRejection {
             Self::LinkDown => "link_down",
             Self::DiskLevel => "disk_level",
             Self::BatchValidation => "batch_validation",
-Self::InvalidReceipt => "invalid_receipt",
+            Self::InvalidReceipt => "invalid_receipt",
         }
     }
 }

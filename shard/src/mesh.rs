@@ -15,10 +15,12 @@ use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
+use corelog_engine::lag::LagSeries;
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::UsageTable;
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
+use corelog_engine::share::Stall;
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
 use corelog_engine::time::{Monotonic, Wall};
 use corelog_net::auth::token::TokenValidator;
@@ -93,6 +95,8 @@ pub enum ToCore {
     IsTopicReleased(TopicId, Reply<bool>),
     /// A request for the core's status.
     Report(Reply<CoreReport>),
+    /// Observed lags in records, and a request for their net rates.
+    ObserveLags(Vec<(LagSeries, u64)>, Reply<Vec<Option<f64>>>),
     /// A request for the health of the core and of the partitions it leads, and for its quota usage.
     Health(Reply<(BrokerHealth, UsageTable)>),
     /// Tokens or usage for the quotas.
@@ -134,6 +138,10 @@ pub struct CoreReport {
     pub partitions: HashMap<PartitionId, PartitionDescription>,
     /// The largest follower lag among the partitions that this core leads, in committed records.
     pub follower_lag: u64,
+    /// The reason for each stalled retry log that this core leads.
+    pub share_stalls: Vec<Stall>,
+    /// Memory that share groups use, in bytes.
+    pub share_memory_bytes: usize,
     /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
     pub tenant_cpu: Vec<(TenantId, u64, usize)>,
     /// Each tenant with its disk traffic in bytes and its number of waiting operations.

@@ -22,6 +22,7 @@ use corelog_engine::failover::FailoverTracker;
 use corelog_engine::fairness::Share;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::lag::LagHistory;
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
@@ -114,6 +115,7 @@ pub struct Shard {
     links: Links,
     pub(crate) tls: CoreTls,
     forwarder: Forwarder,
+    lag_history: RefCell<LagHistory>,
     pub(crate) audit: AuditLog,
     pub(crate) failovers: RefCell<FailoverTracker>,
     /// The counters of the Kafka and HTTP APIs.
@@ -157,6 +159,7 @@ impl Shard {
             disk_queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
+            lag_history: RefCell::default(),
             disk_level: Cell::new(DiskLevel::Normal),
             registry_confirmed: Cell::new(clock::monotonic()),
             cluster_view: RefCell::default(),
@@ -463,6 +466,13 @@ impl Shard {
                 let _ = reply.send(is_released);
             }
             ToCore::Report(reply) => drop(reply.send(self.report())),
+            ToCore::ObserveLags(lags, reply) => {
+                let (mut history, now) = (self.lag_history.borrow_mut(), clock::monotonic());
+                let rates = lags
+                    .into_iter()
+                    .map(|(series, records)| history.observe(series, records, now));
+                drop(reply.send(rates.collect()));
+            }
             ToCore::Health(reply) => {
                 let mut usage = self.state.borrow().tenant_amounts();
                 self.quotas.collect(self, &mut usage);
@@ -511,6 +521,11 @@ impl Shard {
                 .map(Replica::follower_lag)
                 .max()
                 .unwrap_or(0),
+            share_stalls: state
+                .share_statuses()
+                .filter_map(|(_, it)| it.stall)
+                .collect(),
+            share_memory_bytes: state.share_memory_bytes(),
             tenant_cpu: tenants::usage(),
             tenant_disk: self.disk_queue.borrow().usage(),
             disk_operations: self.disk_queue.borrow().depths(),

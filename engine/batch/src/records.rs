@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use crate::error::{BatchError, RecordError};
 use crate::header::{BatchHeader, NO_TIMESTAMP};
+use crate::headers::{DELIVER_AT, number};
 use crate::varint::Reader;
 
 /// A record that borrows its fields from the body.
@@ -385,6 +386,8 @@ pub struct RecordScan {
     pub max_timestamp_offset_delta: i32,
     /// Number of records without a key. Compacted topics reject such records.
     pub null_keys: u32,
+    /// The latest [`DELIVER_AT`] header in milliseconds; 0 without one, and `u64::MAX` if one is malformed.
+    pub deliver_at_ms_max: u64,
 }
 
 /// Validates every record of a decompressed body and collects statistics. Does not allocate.
@@ -399,10 +402,19 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         max_timestamp_ms: NO_TIMESTAMP,
         max_timestamp_offset_delta: 0,
         null_keys: 0,
+        deliver_at_ms_max: 0,
     };
     for record in record_refs(header, body) {
         let record = record?;
-        scan.largest_record_bytes = scan.largest_record_bytes.max(record.content_bytes());
+        let mut bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+        for HeaderRef { key, value } in record.headers.clone() {
+            bytes += key.len() + value.map_or(0, <[u8]>::len);
+            if key == DELIVER_AT.as_bytes() {
+                let time_ms = value.and_then(number).unwrap_or(u64::MAX);
+                scan.deliver_at_ms_max = scan.deliver_at_ms_max.max(time_ms);
+            }
+        }
+        scan.largest_record_bytes = scan.largest_record_bytes.max(bytes);
         let timestamp_ms = record.timestamp_ms(header);
         if timestamp_ms != NO_TIMESTAMP {
             scan.min_timestamp_ms = scan.min_timestamp_ms.min(timestamp_ms);

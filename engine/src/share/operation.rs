@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use minicbor::bytes::ByteVec;
 
 use super::{
-    ConsumerFailure, Holder, Outcome, PausedKey, SessionEnd, SessionId, Settled, Settlement,
-    ShareAction, ShareResponse, ShareStatus,
+    ConsumerFailure, Holder, LeasedRange, Outcome, PausedKey, SessionEnd, SessionId, Settled,
+    Settlement, ShareAction, ShareResponse, ShareStatus, Stall,
 };
 use crate::ids::Offset;
 use crate::rejection::Rejection;
@@ -106,5 +106,35 @@ impl ShareStatus {
         let next = self.read_offset.max(source.log_start_offset);
         self.unfinished
             .saturating_add(source.high_watermark.get().saturating_sub(next.get()))
+    }
+}
+
+impl LeasedRange {
+    /// Finds the range that contains `offset` among ascending ranges.
+    pub fn find(ranges: &[Self], offset: Offset) -> Option<&Self> {
+        let range = ranges[..ranges.partition_point(|it| it.first <= offset)].last()?;
+        (offset.get().checked_sub(range.first.get())? < u64::from(range.count)).then_some(range)
+    }
+}
+
+impl Stall {
+    /// Every reason.
+    pub const ALL: [Self; 5] = [
+        Self::FailedMessage,
+        Self::StateLimit,
+        Self::DeadLetterRate,
+        Self::DeadLetterTopic,
+        Self::Unreadable,
+    ];
+
+    /// The name in the HTTP API and in metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::FailedMessage => "failed_message",
+            Self::StateLimit => "state_limit",
+            Self::DeadLetterRate => "dead_letter_rate",
+            Self::DeadLetterTopic => "dead_letter_topic",
+            Self::Unreadable => "unreadable",
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! `POST /v1/groups/{group}/messages:fetch`.
 //!
-//! There are two modes:
+//! There are three modes:
 //!
+//! - **With `lease_ms`**: leases single messages for a share group; see [`super::share`].
 //! - **Without membership**: reads all partitions of the requested topics. Each partition starts at
 //!   its `positions` entry, otherwise at the group's committed offset, otherwise at `from`
 //!   (`earliest` by default, or `latest`). Partitions are not assigned, so two consumers in the
@@ -32,6 +33,7 @@ use super::messages::{Message, MessageReader};
 use super::openapi::schema;
 use super::problem::{ItemProblem, Problem, RetainedRange, all_rejected};
 use super::response::HttpResponse;
+use super::share::validate_lease;
 
 /// The body of a fetch.
 #[derive(Debug, Default, Deserialize)]
@@ -50,6 +52,8 @@ pub struct FetchBody {
     #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, FETCH_WAIT_MS_MAX>))]
     max_wait_ms: Option<u64>,
     from: Option<FetchFrom>,
+    #[cfg_attr(test, schema(value_type = Option<schema::LeaseDuration>))]
+    lease_ms: Option<u64>,
     #[serde(default, deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<Position, 0, PARTITIONS_MAX>))]
     positions: Vec<Position>,
@@ -102,6 +106,8 @@ pub struct FetchRequest {
     pub bytes_max: usize,
     /// Maximum time to wait for the first message, in milliseconds.
     pub wait_ms: u64,
+    /// The lease duration, if the group is a share group.
+    pub lease_ms: Option<u32>,
 }
 
 impl FetchRequest {
@@ -115,6 +121,7 @@ impl FetchRequest {
             messages_max: 1,
             bytes_max: 1,
             wait_ms: 0,
+            lease_ms: None,
         }
     }
 
@@ -144,6 +151,11 @@ impl FetchBody {
         if topics.is_empty() && fence.is_none() {
             return Err(Problem::invalid(
                 "specify a topic, or the member_id and generation from members:join",
+            ));
+        }
+        if self.lease_ms.is_some() && (fence.is_some() || !self.positions.is_empty()) {
+            return Err(Problem::invalid(
+                "a fetch with lease_ms takes neither positions nor a member_id",
             ));
         }
         let mut positions = BTreeMap::new();
@@ -190,6 +202,7 @@ impl FetchBody {
             messages_max: messages_max as usize,
             bytes_max,
             wait_ms,
+            lease_ms: self.lease_ms.map(validate_lease).transpose()?,
         })
     }
 }

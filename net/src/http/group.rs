@@ -15,11 +15,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_engine::ids::Offset;
+use corelog_engine::lag::catch_up_ms;
 use corelog_engine::limits::{MEMBER_BLOB_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
+use corelog_engine::share::{ShareStatus, Stall};
 use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
     encode_assignment, encode_subscription,
@@ -276,6 +278,8 @@ pub struct PartitionLag {
     pub partition: u32,
     /// The committed offset, or `None` for an assigned partition without one.
     pub committed: Option<Offset>,
+    /// The state of a share group, whose `committed` is its oldest unfinished offset.
+    pub share: Option<ShareStatus>,
     /// The partition's log statistics, or the error from querying them.
     pub stats: Result<LogStats, Rejection>,
 }
@@ -289,41 +293,66 @@ pub struct LogStats {
     pub high_watermark: Offset,
     /// Size of the retained log, in bytes.
     pub log_bytes: u64,
-    /// Timestamp of the oldest unprocessed record, if it exists and is known.
+    /// Timestamp of the record at [`PartitionLag::cursor`], if it exists and is known.
     pub oldest_unread_ms: Option<u64>,
 }
 
-/// The retained offsets that a group has not processed. Without a commit, that is all of them.
-pub fn unread_offsets(
-    committed: Option<Offset>,
-    log_start_offset: Offset,
-    high_watermark: Offset,
-) -> Range<u64> {
-    let next = committed.map_or(log_start_offset, |offset| offset.max(log_start_offset));
-    next.min(high_watermark).get()..high_watermark.get()
+impl LogStats {
+    /// The retained offsets from `next`, or all of them if it is `None`.
+    fn offsets_from(&self, next: Option<Offset>) -> Range<u64> {
+        let next = next.unwrap_or(Offset::ZERO).max(self.log_start_offset);
+        next.min(self.high_watermark).get()..self.high_watermark.get()
+    }
+
+    fn records_from(&self, next: Option<Offset>) -> u64 {
+        let offsets = self.offsets_from(next);
+        offsets.end - offsets.start
+    }
+
+    /// Estimates the size of the records from `next` with the average record size.
+    pub fn bytes_from(&self, next: Option<Offset>) -> u64 {
+        let scaled = u128::from(self.records_from(next)) * u128::from(self.log_bytes);
+        scaled
+            .checked_div(self.records_from(None).into())
+            .unwrap_or(0) as u64
+    }
 }
 
 impl PartitionLag {
-    fn records(&self, stats: &LogStats) -> u64 {
-        let unread = unread_offsets(self.committed, stats.log_start_offset, stats.high_watermark);
-        unread.end - unread.start
+    /// The oldest retained record that the group must still read from the partition.
+    pub fn cursor(&self) -> Option<Offset> {
+        let next = self
+            .share
+            .as_ref()
+            .map_or(self.committed, |it| Some(it.source_cursor));
+        self.stats.ok()?.offsets_from(next).next().map(Offset)
     }
 
-    /// Estimates the unread bytes from the average record size. Exact only if all records or none
-    /// are unread.
-    fn bytes(&self, stats: &LogStats) -> u64 {
-        let retained = stats
-            .high_watermark
-            .get()
-            .saturating_sub(stats.log_start_offset.get());
-        let unread = u128::from(self.records(stats)) * u128::from(stats.log_bytes);
-        unread
-            .checked_div(u128::from(retained))
-            .map_or(0, |bytes| u64::try_from(bytes).unwrap_or(u64::MAX))
+    /// The number of unfinished records, including parked ones.
+    pub fn records(&self, stats: &LogStats) -> u64 {
+        match &self.share {
+            Some(it) => it
+                .unfinished
+                .saturating_add(stats.records_from(Some(it.read_offset))),
+            None => stats.records_from(self.committed),
+        }
+    }
+
+    /// Their estimated size.
+    pub fn bytes(&self, stats: &LogStats) -> u64 {
+        match &self.share {
+            Some(it) => it
+                .unfinished_bytes
+                .saturating_add(stats.bytes_from(Some(it.read_offset))),
+            None => stats.bytes_from(self.committed),
+        }
     }
 
     /// Counts the records that retention deleted before the group processed them.
     fn expired_records(&self, stats: &LogStats) -> u64 {
+        if let Some(share) = &self.share {
+            return share.totals.expired;
+        }
         self.committed.map_or(0, |committed| {
             stats.log_start_offset.get().saturating_sub(committed.get())
         })
@@ -341,8 +370,55 @@ struct LagView<'a> {
     #[cfg_attr(test, schema(inline))]
     lag: Option<LagMetrics>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    share: Option<ShareView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(nullable = false))]
     error: Option<ItemProblem>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SharePartition))]
+struct ShareView {
+    leased: u64,
+    retrying: u64,
+    delayed: u64,
+    paused_keys: u64,
+    dead_letters_pending: u64,
+    source_cursor: u64,
+    #[cfg_attr(test, schema(required, value_type = Option<schema::Stall>))]
+    stall: Option<&'static str>,
+    delivered: u64,
+    redelivered: u64,
+    acked: u64,
+    nacked: u64,
+    leases_expired: u64,
+    dead_lettered: u64,
+    skipped: u64,
+    expired: u64,
+    redriven: u64,
+}
+
+impl ShareView {
+    fn new(status: &ShareStatus) -> Self {
+        Self {
+            leased: status.leased,
+            retrying: status.retrying,
+            delayed: status.delayed,
+            paused_keys: status.paused_keys,
+            dead_letters_pending: status.dead_letters_pending,
+            source_cursor: status.source_cursor.get(),
+            stall: status.stall.map(Stall::name),
+            delivered: status.totals.delivered,
+            redelivered: status.totals.redelivered,
+            acked: status.totals.acked,
+            nacked: status.totals.nacked,
+            leases_expired: status.totals.leases_expired,
+            dead_lettered: status.totals.dead_lettered,
+            skipped: status.totals.skipped,
+            expired: status.totals.expired,
+            redriven: status.totals.redriven,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Default, Serialize)]
@@ -360,8 +436,11 @@ struct LagMetrics {
 impl LagMetrics {
     fn new(lag: &PartitionLag, stats: &LogStats, now_ms: u64) -> Self {
         let records = lag.records(stats);
-        let age_ms = stats
-            .oldest_unread_ms
+        let parked_ms = lag.share.as_ref().and_then(|it| it.oldest_timestamp_ms);
+        let age_ms = parked_ms
+            .into_iter()
+            .chain(stats.oldest_unread_ms)
+            .min()
             .map(|oldest_ms| now_ms.saturating_sub(oldest_ms));
         Self {
             log_start_offset: stats.log_start_offset.get(),
@@ -391,6 +470,9 @@ struct MemberView<'a> {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Group))]
 pub(super) struct GroupView<'a> {
     group: &'a str,
+    #[serde(rename = "type")]
+    #[cfg_attr(test, schema(value_type = schema::GroupType))]
+    group_type: &'static str,
     #[cfg_attr(test, schema(value_type = schema::GroupState))]
     state: &'static str,
     generation: u32,
@@ -401,6 +483,11 @@ pub(super) struct GroupView<'a> {
     lag_bytes: u64,
     #[cfg_attr(test, schema(required))]
     lag_ms: Option<u64>,
+    /// Records per second by which the lag shrinks. Negative if it grows.
+    #[cfg_attr(test, schema(required))]
+    net_records_per_s: Option<f64>,
+    #[cfg_attr(test, schema(required))]
+    catch_up_ms: Option<u64>,
     partitions: Vec<LagView<'a>>,
 }
 
@@ -409,6 +496,7 @@ pub fn describe_group_response(
     group: &str,
     description: &GroupDescription,
     lags: &[PartitionLag],
+    net_records_per_s: Option<f64>,
     now_ms: u64,
 ) -> HttpResponse {
     let members = description.members.iter().map(|member| MemberView {
@@ -426,6 +514,7 @@ pub fn describe_group_response(
             topic: &lag.topic,
             partition: lag.partition,
             committed_offset: lag.committed.map(Offset::get),
+            share: lag.share.as_ref().map(ShareView::new),
             lag: lag
                 .stats
                 .as_ref()
@@ -438,16 +527,21 @@ pub fn describe_group_response(
         })
         .collect();
     let metrics = || partitions.iter().filter_map(|partition| partition.lag);
+    let lag_records = metrics()
+        .map(|lag| lag.lag_records)
+        .fold(0, u64::saturating_add);
+    let is_complete = lags.iter().all(|lag| lag.stats.is_ok());
     let view = GroupView {
         group,
+        group_type: description.group_type.name(),
         state: description.state.name(),
         generation: description.generation.get(),
         protocol_type: &description.protocol_type,
         protocol: &description.protocol,
         members: members.collect(),
-        lag_records: metrics()
-            .map(|lag| lag.lag_records)
-            .fold(0, u64::saturating_add),
+        lag_records,
+        net_records_per_s,
+        catch_up_ms: catch_up_ms(lag_records, net_records_per_s).filter(|_| is_complete),
         lag_bytes: metrics()
             .map(|lag| lag.lag_bytes)
             .fold(0, u64::saturating_add),
@@ -469,6 +563,9 @@ pub(super) struct GroupList<'a> {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = GroupSummary))]
 struct ListedGroupView<'a> {
     group: &'a str,
+    #[serde(rename = "type")]
+    #[cfg_attr(test, schema(value_type = schema::GroupType))]
+    group_type: &'static str,
     #[cfg_attr(test, schema(value_type = schema::GroupState))]
     state: &'static str,
     protocol_type: &'a str,
@@ -479,6 +576,7 @@ pub fn list_groups_response(groups: &[GroupListing], has_more: bool) -> HttpResp
     let last = groups.last().filter(|_| has_more);
     let listed = groups.iter().map(|listing| ListedGroupView {
         group: &listing.group,
+        group_type: listing.group_type.name(),
         state: listing.state.name(),
         protocol_type: &listing.protocol_type,
     });

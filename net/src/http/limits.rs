@@ -41,6 +41,9 @@ pub const FETCH_MESSAGES_DEFAULT: u32 = 500;
 /// Maximum number of messages per fetch response.
 pub const FETCH_MESSAGES_MAX: u32 = 10_000;
 
+/// Maximum number of receipts per request.
+pub const RECEIPTS_MAX: usize = FETCH_MESSAGES_MAX as usize;
+
 /// Default limit on the total size of keys, payloads and headers per fetch response, in bytes.
 pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
 

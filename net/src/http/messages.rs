@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! 1. [`MessageReader::read_records`] returns the start offset for the next read. Every earlier
-//!    record was returned, precedes the requested offset, or is a control record.
+//!    record was returned, precedes the requested offset, is not selected, or is a control record.
 //! 2. A batch decompresses to at most `BATCH_DECOMPRESSED_BYTES_MAX` bytes. A larger or unreadable
 //!    batch ends the read of its partition and does not affect other partitions.
 
@@ -18,12 +18,14 @@ use corelog_batch::{
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::share::LeasedRange;
 use serde::{Serialize, Serializer};
 
 use super::MESSAGE_ID_HEADER;
 use super::body::BASE64;
 #[cfg(test)]
 use super::openapi::schema;
+use super::share::DeliveryFields;
 
 /// The HTTP representation of a record. Its byte fields are slices of the decompressed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub struct Message {
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// The payload; `None` is a tombstone.
     pub payload: Option<Bytes>,
+    /// The receipt and history, if a share group leased the message.
+    pub delivery: Option<Box<DeliveryFields>>,
 }
 
 /// A failure to decode a fetched batch.
@@ -87,6 +91,7 @@ pub struct MessageReader {
     messages_max: usize,
     bytes: usize,
     bytes_max: usize,
+    selection: Option<Vec<LeasedRange>>,
 }
 
 impl MessageReader {
@@ -98,7 +103,18 @@ impl MessageReader {
             messages_max,
             bytes: 0,
             bytes_max,
+            selection: None,
         }
+    }
+
+    /// Skips the records outside these ascending ranges from now on.
+    pub fn select(&mut self, ranges: Vec<LeasedRange>) {
+        self.selection = Some(ranges);
+    }
+
+    /// The messages collected so far.
+    pub fn messages_mut(&mut self) -> &mut [Message] {
+        &mut self.messages
     }
 
     /// Whether either limit has been reached.
@@ -185,7 +201,10 @@ impl MessageReader {
             let Some(offset) = Offset::from_wire(record.offset(header)) else {
                 continue;
             };
-            if offset < batch.start_offset {
+            let selection = self.selection.as_ref();
+            if offset < batch.start_offset
+                || selection.is_some_and(|it| LeasedRange::find(it, offset).is_none())
+            {
                 continue;
             }
             let record_bytes = content_bytes(&record);
@@ -306,6 +325,7 @@ fn record_to_message(
         message_id,
         headers,
         payload: record.value,
+        delivery: None,
     }
 }
 
@@ -336,6 +356,9 @@ pub(super) struct MessageView<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
     payload_base64: Option<String>,
+    #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline))]
+    delivery: Option<&'a DeliveryFields>,
 }
 
 #[derive(Serialize)]
@@ -356,10 +379,10 @@ struct HeaderView<'a> {
 }
 
 /// A field that is omitted, null or a string.
-type PlainField<'a> = Option<Option<&'a str>>;
+pub(super) type PlainField<'a> = Option<Option<&'a str>>;
 
 /// Returns the plain field for valid UTF-8 or null, and the base64 field for any other bytes.
-fn encode_bytes(bytes: Option<&Bytes>) -> (PlainField<'_>, Option<String>) {
+pub(super) fn encode_bytes(bytes: Option<&Bytes>) -> (PlainField<'_>, Option<String>) {
     match bytes.map(|bytes| str::from_utf8(bytes)).transpose() {
         Ok(text) => (Some(text), None),
         Err(_) => (None, bytes.map(|bytes| BASE64.encode(bytes))),
@@ -381,6 +404,7 @@ impl Serialize for Message {
             headers: &self.headers,
             payload,
             payload_base64,
+            delivery: self.delivery.as_deref(),
         };
         view.serialize(serializer)
     }

@@ -36,6 +36,8 @@ mod head;
 pub mod limits;
 mod messages;
 pub mod offsets;
+pub mod paused;
+pub mod share;
 pub mod single_message;
 mod openapi;
 mod problem;

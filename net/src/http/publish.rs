@@ -75,6 +75,8 @@ impl<'a> PublishBody<'a> {
             payload_bytes: Some(payload),
             partition: parameters.partition,
             created_at_ms: parameters.created_at_ms,
+            delay_ms: parameters.delay_ms,
+            deliver_at_ms: parameters.deliver_at_ms,
             ..PublishMessage::default()
         };
         Self {
@@ -125,6 +127,8 @@ pub(super) struct PublishMessage<'a> {
     #[cfg_attr(test, schema(maximum = 2147483647))]
     pub(super) sequence: Option<u32>,
     pub(super) created_at_ms: Option<u64>,
+    pub(super) delay_ms: Option<u64>,
+    pub(super) deliver_at_ms: Option<u64>,
 }
 
 /// Record headers in request order. Accepts an object that maps names to strings, or a list of

@@ -14,9 +14,11 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use corelog_batch::headers::DELIVER_AT;
 use corelog_batch::{BatchBuilder, BatchOptions, BuildError, HeaderRef, partition_for_key};
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::rejection::Rejection;
+use corelog_engine::share::DELAY_MS_MAX;
 
 use corelog_engine::time::Wall;
 
@@ -135,6 +137,7 @@ struct Record<'m> {
     partition: u32,
     sequence: Option<Sequence>,
     created_at_ms: u64,
+    delay_ms: u64,
     key: DecodedField<'m>,
     payload: DecodedField<'m>,
     headers: Vec<(&'m str, DecodedField<'m>)>,
@@ -187,6 +190,19 @@ fn decode_message<'m>(
             decode_field(&header.value, &header.value_base64, "value")?,
         ));
     }
+    let deliver_at_ms = match (message.delay_ms, message.deliver_at_ms) {
+        (Some(_), Some(_)) => {
+            return Err("delay_ms and deliver_at_ms are mutually exclusive".into());
+        }
+        (Some(delay_ms), None) => Some(context.now.0.saturating_add(delay_ms)),
+        (None, time_ms) => time_ms,
+    };
+    if let Some(time_ms) = deliver_at_ms {
+        headers.push((
+            DELIVER_AT,
+            DecodedField::Bytes(time_ms.to_string().into_bytes().into()),
+        ));
+    }
     let sequence = match (is_idempotent, message.sequence) {
         (true, Some(sequence)) if sequence <= i32::MAX as u32 => Some(Sequence(sequence)),
         (true, Some(_)) => return Err("sequence must be between 0 and 2^31 - 1".into()),
@@ -218,6 +234,7 @@ fn decode_message<'m>(
         partition,
         sequence,
         created_at_ms: message.created_at_ms.unwrap_or(context.now.0),
+        delay_ms: deliver_at_ms.unwrap_or(0).saturating_sub(context.now.0),
         key,
         payload,
         headers,
@@ -226,7 +243,7 @@ fn decode_message<'m>(
     })
 }
 
-fn decode_field<'f>(
+pub(super) fn decode_field<'f>(
     plain: &'f Field<'_>,
     base64: &'f Field<'_>,
     name: &str,
@@ -239,7 +256,7 @@ fn decode_field<'f>(
     })
 }
 
-/// Returns a rejection if the record's partition, size or timestamp is invalid.
+/// Returns a rejection if the record's partition, size, delay or timestamp is invalid.
 fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<MessageRejection> {
     let rejection = |rejection, detail| Some(MessageRejection { rejection, detail });
     if record.partition >= context.partitions.get() {
@@ -259,6 +276,15 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
                 "message size of {content_bytes} bytes (key, payload, headers and id) exceeds \
                  the inline limit of {} bytes",
                 context.inline_bytes_max
+            ),
+        );
+    }
+    if record.delay_ms > DELAY_MS_MAX {
+        return rejection(
+            Rejection::InvalidDelay,
+            format!(
+                "the delay of {} ms exceeds the limit of {DELAY_MS_MAX} ms",
+                record.delay_ms
             ),
         );
     }

@@ -75,6 +75,12 @@ pub struct MessageParameters {
     /// The timestamp of a raw payload, in milliseconds since the Unix epoch.
     #[serde(deserialize_with = "created_at_ms")]
     pub(super) created_at_ms: Option<u64>,
+    /// How long share groups wait before they deliver a raw payload, in milliseconds.
+    #[serde(deserialize_with = "delay_ms")]
+    pub(super) delay_ms: Option<u64>,
+    /// When share groups deliver a raw payload, in milliseconds since the Unix epoch.
+    #[serde(deserialize_with = "deliver_at_ms")]
+    pub(super) deliver_at_ms: Option<u64>,
     /// The record headers of a raw payload, each as `header=NAME:VALUE`.
     #[serde(rename = "header")]
     #[cfg_attr(test, param(inline, value_type = QueryHeaders))]
@@ -110,7 +116,7 @@ impl FromTarget for MessageParameters {
     }
 }
 
-fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
+pub(super) fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
     // serde_urlencoded accepts malformed escapes and replaces invalid UTF-8, which would silently
     // change a message key.
     percent_decode_strict(query)?;
@@ -131,6 +137,14 @@ fn partition<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Erro
 
 fn created_at_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
     integer(value, "created_at_ms", 0, u64::MAX).map(Some)
+}
+
+fn delay_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    integer(value, "delay_ms", 0, u64::MAX).map(Some)
+}
+
+fn deliver_at_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    integer(value, "deliver_at_ms", 0, u64::MAX).map(Some)
 }
 
 /// Deserializes an integer. Unlike the default error, this one names the parameter and its range.

@@ -5,6 +5,7 @@ use corelog_engine::ids::{Offset, PartitionIndex};
 
 use super::head::{JSON, OCTET_STREAM, TEXT_PLAIN};
 use super::limits::{BODY_BYTES_MAX, PUBLISH_BODY_BYTES_MAX};
+use super::paused::PausedQuery;
 use super::problem::Problem;
 use super::query::{MessageParameters, Page};
 use super::router::{FromTarget, Target};
@@ -193,7 +194,32 @@ routes! {
     /// Fetch messages.
     fetch: POST "/v1/groups/{group}/messages:fetch" => Fetch { group: String }, JSON_BODY,
     [request::<fetch::FetchBody>().response::<fetch::FetchResponse>(200)
-        .forwarded().errors(&[404, 409, 416])];
+        .forwarded().errors(&[404, 409, 416, 507])];
+
+    /// Acknowledge leased messages.
+    ack: POST "/v1/groups/{group}/messages:ack" => Ack { group: String }, JSON_BODY,
+    [request::<share::AckBody>().response::<share::SettleResponse>(200)
+        .forwarded().errors(&[404, 409])];
+
+    /// Report that leased messages failed.
+    nack: POST "/v1/groups/{group}/messages:nack" => Nack { group: String }, JSON_BODY,
+    [request::<share::NackBody>().response::<share::SettleResponse>(200)
+        .forwarded().errors(&[404, 409])];
+
+    /// Extend leases.
+    extend: POST "/v1/groups/{group}/messages:extend" => Extend { group: String }, JSON_BODY,
+    [request::<share::ExtendBody>().response::<share::SettleResponse>(200)
+        .forwarded().errors(&[404, 409])];
+
+    /// List the keys that a failed message blocks.
+    list_paused_keys: GET "/v1/groups/{group}/paused-keys"
+    => ListPausedKeys { group: String, query: PausedQuery }, NO_BODY,
+    [query::<PausedQuery>().response::<paused::PausedKeyList>(200).forwarded().errors(&[404, 409])];
+
+    /// Give up the failed message that blocks a key or a partition.
+    skip_key: POST "/v1/groups/{group}/keys:skip" => SkipKey { group: String }, JSON_BODY,
+    [request::<paused::SkipBody>().response::<paused::SkipResponse>(200)
+        .forwarded().errors(&[404, 409])];
 
     /// Commit offsets.
     commit_offsets: POST "/v1/groups/{group}/offsets:commit"

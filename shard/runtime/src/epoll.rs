@@ -49,7 +49,7 @@ impl Epoll {
         (!self.sockets.is_empty()).then(|| self.descriptor.as_raw_fd())
     }
 
-    /// Starts a wait for `POLLIN` or `POLLOUT`, identified by `token`.
+    /// Starts a wait for `POLLIN`, `POLLOUT` or `POLLRDHUP`, identified by `token`.
     pub(super) fn register(&mut self, token: u64, socket: &Rc<Socket>, events: libc::c_short) {
         let existing = self.sockets.remove(&socket.as_raw_fd());
         let mut registration = existing.unwrap_or_else(|| Registration {

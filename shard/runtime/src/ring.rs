@@ -564,7 +564,7 @@ impl Operation {
         Self::new(|ring| ring.enqueue(Resources::Sync(Arc::clone(file)), sync.build()))
     }
 
-    /// Waits until a socket is ready: `POLLIN` or `POLLOUT`.
+    /// Waits until a socket is ready: `POLLIN`, `POLLOUT` or `POLLRDHUP`.
     pub(super) fn wait(socket: &Rc<Socket>, events: libc::c_short) -> Self {
         let resources = Resources::Wait(Rc::clone(socket), events);
         Self::new(|ring| {

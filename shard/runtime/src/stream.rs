@@ -228,6 +228,14 @@ impl Stream {
         }
     }
 
+    /// Waits until the peer closes or resets its side of the connection, without reading.
+    pub async fn until_peer_closes(&self) {
+        let closed = Operation::wait(&self.connection.borrow().socket, libc::POLLRDHUP);
+        if closed.await.0.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// The local address.
     ///
     /// # Errors

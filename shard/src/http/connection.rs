@@ -77,10 +77,10 @@ pub async fn serve(
     };
     let handler = service_fn(|request| {
         phase.set(Phase::Handler);
-        let phase = Rc::clone(&phase);
+        let (phase, stream) = (Rc::clone(&phase), &stream);
         async move {
             let serve = async |service, request| {
-                serve_request(Rc::clone(shard), &service, client, slot, request).await
+                serve_request(Rc::clone(shard), &service, stream, slot, request).await
             };
             let response = authenticated(shard, session, request, serve).await;
             phase.set(Phase::Idle);

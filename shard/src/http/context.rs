@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_net::http::Problem;
-use corelog_runtime::timeout;
+use corelog_runtime::{Stream, timeout};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
@@ -46,6 +46,8 @@ pub(super) struct RequestContext {
     pub(super) service: Service,
     /// The client's IP address.
     pub(super) client: IpAddr,
+    /// The connection, which only hyper reads and writes.
+    pub(super) stream: Stream,
     /// The request headers.
     pub(super) headers: HeaderMap,
     /// The body, until it is read.

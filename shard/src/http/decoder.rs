@@ -32,6 +32,11 @@ impl BatchDecoder {
         }
     }
 
+    /// The reader that collects the messages.
+    pub(super) fn reader(&mut self) -> &mut MessageReader {
+        &mut self.reader
+    }
+
     /// Returns the decoded messages and their memory reservation.
     pub(super) fn finish(self) -> (Vec<Message>, Reservation) {
         (self.reader.into_messages(), self.reservation)

@@ -1,14 +1,15 @@
 //! Routes a request to its handler and converts the result to a hyper response.
 
 use std::cell::Cell;
-use std::net::IpAddr;
 use std::rc::Rc;
 
 use corelog_engine::rejection::Rejection;
+use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_net::http::{
     HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
-    openapi_response, options_response, route,
+    openapi_response, options_response, parse_body, route,
 };
+use corelog_runtime::Stream;
 use hyper::body::Incoming;
 use hyper::header::{
     ALLOW, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, EXPECT, HeaderMap,
@@ -20,7 +21,7 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
-    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, tenants,
+    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, share, tenants,
     throttle, topics, users,
 };
 use crate::connection_limit::ConnectionSlot;
@@ -43,7 +44,7 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 pub(super) async fn serve_request(
     shard: Rc<Shard>,
     service: &Service,
-    client: IpAddr,
+    stream: &Stream,
     slot: &ConnectionSlot,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
@@ -52,7 +53,7 @@ pub(super) async fn serve_request(
     let id = request_id(&parts.headers);
     let has_body = has_body(&parts);
     let (label, api_response, reservation, closes_connection) =
-        match parse_head(&shard, service, client, parts, body) {
+        match parse_head(&shard, service, stream, parts, body) {
             Ok((route, _)) if !slot.admit(is_admin(&route)) => {
                 shard.reject_connection();
                 let detail = "the broker has reached connections_per_core_max; retry later";
@@ -118,7 +119,7 @@ pub(super) fn reject_unrouted(
 fn parse_head(
     shard: &Rc<Shard>,
     service: &Service,
-    client: IpAddr,
+    stream: &Stream,
     parts: Parts,
     body: Incoming,
 ) -> Result<(Route, RequestContext), (&'static str, Problem)> {
@@ -151,7 +152,8 @@ fn parse_head(
     let context = RequestContext {
         shard: Rc::clone(shard),
         service: service.clone(),
-        client,
+        client: stream.peer_address().ip(),
+        stream: stream.clone(),
         has_unread_body: has_body(&parts),
         headers: parts.headers,
         body: (bytes_max > 0).then_some((body, rules)),
@@ -182,6 +184,26 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         } => messages::read(context, topic, *partition, *offset).await,
         Route::InitProducer => producers::init(context).await,
         Route::Fetch { group } => fetch::fetch(context, group).await,
+        Route::Ack { group } => {
+            share::settle(context, group, |body| {
+                parse_body::<AckBody>(body)?.validate()
+            })
+            .await
+        }
+        Route::Nack { group } => {
+            share::settle(context, group, |body| {
+                parse_body::<NackBody>(body)?.validate()
+            })
+            .await
+        }
+        Route::Extend { group } => {
+            share::settle(context, group, |body| {
+                parse_body::<ExtendBody>(body)?.validate()
+            })
+            .await
+        }
+        Route::ListPausedKeys { group, query } => share::list_paused(context, group, query).await,
+        Route::SkipKey { group } => share::skip(context, group).await,
         Route::CommitOffsets { group } => offsets::commit(context, group).await,
         Route::ResetOffsets { group } => offsets::reset(context, group).await,
         Route::JoinGroup { group } => groups::join(context, group).await,

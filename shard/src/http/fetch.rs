@@ -26,6 +26,7 @@ use futures_lite::future::or;
 
 use super::context::{RequestContext, next_request_number, offload_if_large};
 use super::decoder::BatchDecoder;
+use super::share;
 use crate::reservation::Reservation;
 use crate::service::{Delivery, FetchParameters};
 
@@ -48,6 +49,13 @@ pub(super) async fn fetch(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_body(1).await?;
     let request = parse_body::<FetchBody>(&body)?.validate()?;
+    if let Some(lease_ms) = request.lease_ms {
+        return share::fetch(context, group, &request, lease_ms).await;
+    }
+    // A fetch with positions may not involve the coordinator, which checks the type otherwise.
+    if share::is_share_group(&context.service, group) {
+        return Err(Rejection::WrongGroupType.into());
+    }
     let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     let (mut readable, mut counts) = match &request.fence {
         Some(fence) => assigned_partitions(context, group, fence).await?,
@@ -215,7 +223,7 @@ async fn assigned_partitions(
 }
 
 /// All partitions of the topics.
-fn all_partitions(
+pub(super) fn all_partitions(
     context: &RequestContext,
     topics: &BTreeSet<String>,
 ) -> Result<(BTreeSet<TopicPartition>, PartitionCounts), Problem> {

@@ -158,9 +158,15 @@ pub(super) async fn describe(
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }
-    let lags = partition_lags(context, group, &description).await?;
+    let (lags, net_rate) = partition_lags(context, group, &description).await?;
     let now_ms = context.shard.now().wall.0;
-    Ok(describe_group_response(group, &description, &lags, now_ms))
+    Ok(describe_group_response(
+        group,
+        &description,
+        &lags,
+        net_rate,
+        now_ms,
+    ))
 }
 
 /// Removes an empty group with its offsets, subscriptions and settings.

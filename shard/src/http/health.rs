@@ -105,6 +105,8 @@ mod tests {
             connections: (0, 0),
             partitions: HashMap::new(),
             follower_lag: 0,
+            share_stalls: Vec::new(),
+            share_memory_bytes: 0,
             tenant_cpu: Vec::new(),
             tenant_disk: Vec::new(),
             disk_operations: (0, 0),

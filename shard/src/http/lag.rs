@@ -1,22 +1,23 @@
-//! Computes a consumer group's lag per partition.
+//! Computes a group's lag per partition.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::ids::{Offset, PartitionId};
+use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};
+use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::Problem;
-use corelog_net::http::group::{LogStats, PartitionLag, unread_offsets};
+use corelog_net::http::group::{LogStats, PartitionLag};
 use corelog_runtime::timeout;
 use corelog_wire::consumer_protocol::decode_assignment;
 use futures_lite::future::zip;
 
 use super::context::RequestContext;
 use super::fetch::read_one;
-use crate::service::Positions;
+use crate::service::{Positions, Service, ShareStatuses};
 
 /// Maximum partitions per request whose oldest unread record is looked up, because each lookup
 /// costs a read. The age of the others is reported as unknown.
@@ -25,13 +26,16 @@ const AGE_LOOKUPS_MAX: usize = 1_000;
 /// Ages that are not looked up within this time are also reported as unknown.
 const AGE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The lag of a group by partition.
+pub(super) type Lags = BTreeMap<PartitionId, PartitionLag>;
+
 /// Returns the lag of every assigned partition and of all partitions of topics with committed
-/// offsets, sorted by topic and index.
+/// offsets or a subscription, sorted by topic and index. Also returns the net rate of their sum.
 pub(super) async fn partition_lags(
     context: &RequestContext,
     group: &str,
     description: &GroupDescription,
-) -> Result<Vec<PartitionLag>, Problem> {
+) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
     let service = &context.service;
     let mut offsets = service.positions(group).await?;
     for assignment in description.members.iter().map(|member| &member.assignment) {
@@ -46,45 +50,104 @@ pub(super) async fn partition_lags(
             }
         }
     }
-    let log_state = service.describe_partitions(offsets.keys()).await;
-    let mut timestamps = oldest_unread_timestamps(context, &offsets, &log_state).await;
-    let mut lags = Vec::with_capacity(offsets.len());
-    for ((partition, committed), log_state) in offsets.into_iter().zip(log_state) {
-        let topic =
-            service.catalog(|catalog| catalog.topic(partition.topic).map(|it| it.name.clone()));
-        // Ignore the offsets of deleted topics.
-        let Ok(topic) = topic else { continue };
-        lags.push(PartitionLag {
-            topic,
-            partition: partition.partition.get(),
-            committed,
-            stats: log_state.map(|log_state| LogStats {
-                log_start_offset: log_state.log_start_offset,
-                high_watermark: log_state.high_watermark,
-                log_bytes: log_state.log_bytes,
-                oldest_unread_ms: timestamps.remove(&partition),
-            }),
-        });
+    let shares = service
+        .share_statuses(service.principal().tenant_id, group)
+        .await;
+    for partition in shares.keys() {
+        offsets.entry(*partition).or_default();
     }
+    let logs = service.describe_partitions(offsets.keys()).await;
+    let mut lags = combine(&offsets, &shares, logs);
+    let net_rate = net_rate(service, group, &lags).await;
+    let mut timestamps = oldest_unread_timestamps(context, &lags).await;
+    lags.retain(|id, lag| {
+        if let Ok(stats) = &mut lag.stats {
+            stats.oldest_unread_ms = timestamps.remove(id);
+        }
+        // Ignore the offsets of deleted topics.
+        service
+            .catalog(|catalog| {
+                catalog
+                    .topic(id.topic)
+                    .map(|it| lag.topic.clone_from(&it.name))
+            })
+            .is_ok()
+    });
+    let mut lags = Vec::from_iter(lags.into_values());
     lags.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-    Ok(lags)
+    Ok((lags, net_rate))
+}
+
+/// Builds the lags without topic names and ages. `logs` has one entry for each position.
+pub(super) fn combine(
+    positions: &Positions,
+    shares: &ShareStatuses,
+    logs: impl IntoIterator<Item = Result<PartitionDescription, Rejection>>,
+) -> Lags {
+    let lags = positions
+        .iter()
+        .zip(logs)
+        .map(|((id, committed), mut log)| {
+            let share = match shares.get(id) {
+                None | Some((SubscriptionKind::Consumer, _)) => None,
+                Some((_, Err(rejection))) => {
+                    log = Err(*rejection);
+                    None
+                }
+                Some((kind, Ok(status))) => {
+                    let mut status = status.clone();
+                    // A shadow group receives only redrives, so the source is not part of its lag.
+                    if let (SubscriptionKind::Shadow, Ok(log)) = (kind, log) {
+                        status.read_offset = log.high_watermark;
+                        status.source_cursor = log.high_watermark;
+                    }
+                    Some(status)
+                }
+            };
+            let lag = PartitionLag {
+                topic: String::new(),
+                partition: id.partition.get(),
+                committed: share.as_ref().map(|it| it.start_offset).or(*committed),
+                share,
+                stats: log.map(|log| LogStats {
+                    log_start_offset: log.log_start_offset,
+                    high_watermark: log.high_watermark,
+                    log_bytes: log.log_bytes,
+                    oldest_unread_ms: None,
+                }),
+            };
+            (*id, lag)
+        });
+    lags.collect()
+}
+
+/// The records per second by which the total lag shrinks, if it is known for all partitions.
+async fn net_rate(service: &Service, group: &str, lags: &Lags) -> Option<f64> {
+    let mut topics: BTreeMap<TopicId, u64> = BTreeMap::new();
+    for (id, lag) in lags {
+        let total = topics.entry(id.topic).or_default();
+        *total = total.saturating_add(lag.records(&lag.stats.ok()?));
+    }
+    let tenant = service.principal().tenant_id;
+    let observed = topics
+        .into_iter()
+        .map(|(topic, records)| ((tenant, group.to_owned(), topic), records));
+    service
+        .lag_rates(observed.collect())
+        .await?
+        .into_iter()
+        .try_fold(0.0, |sum, rate| Some(sum + rate?))
 }
 
 /// Returns the timestamp of the oldest unread record of each partition that has one.
 async fn oldest_unread_timestamps(
     context: &RequestContext,
-    positions: &Positions,
-    logs: &[Result<PartitionDescription, Rejection>],
+    lags: &Lags,
 ) -> BTreeMap<PartitionId, u64> {
-    let lagging = positions
+    let lagging = lags
         .iter()
-        .zip(logs)
-        .filter(|((id, _), _)| context.service.permits_topic(TopicAccess::Read, id.topic))
-        .filter_map(|((id, committed), log)| {
-            let log = log.ok()?;
-            let mut unread = unread_offsets(*committed, log.log_start_offset, log.high_watermark);
-            Some((*id, Offset(unread.next()?)))
-        });
+        .filter(|(id, _)| context.service.permits_topic(TopicAccess::Read, id.topic))
+        .filter_map(|(id, lag)| Some((*id, lag.cursor()?)));
     let lagging = RefCell::new(lagging.take(AGE_LOOKUPS_MAX));
     let next = || lagging.borrow_mut().next();
     let timestamps = RefCell::new(BTreeMap::new());

@@ -9,6 +9,7 @@ mod authentication;
 mod exposition;
 mod faults;
 mod group_lags;
+mod groups;
 mod health;
 mod logs;
 mod requests;
@@ -30,7 +31,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
 
 use self::exposition::{Exposition, Labels};
-use self::group_lags::group_lags;
+use self::group_lags::{GroupMetrics, group_lags};
 use self::health::HealthMetrics;
 use self::logs::{LogMetrics, collect_log_metrics};
 use self::scheduling::SchedulingMetrics;
@@ -48,7 +49,7 @@ struct Snapshot {
     cores_expected: u16,
     scheduling: SchedulingMetrics,
     logs: LogMetrics,
-    group_lags: Vec<(Labels, u64)>,
+    group_lags: Vec<GroupMetrics>,
     partition_sums: PartitionCounts,
     health: HealthMetrics,
     tenants: TenantMetrics,
@@ -106,7 +107,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
     } = &snapshot;
     let bytes = (logs.partitions.len()
         + logs.topics.len()
-        + group_lags.len()
+        + 4 * group_lags.len()
         + 4 * snapshot.tenants.tenants.len())
         * 500;
     let text = offload_if_large(service, bytes, move || encode_snapshot(snapshot)).await;

@@ -29,6 +29,7 @@ mod metrics;
 mod offsets;
 mod producers;
 mod publish;
+mod share;
 mod tenants;
 mod throttle;
 mod topics;

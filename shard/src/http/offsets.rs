@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_engine::group::GroupType;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribeGroup;
@@ -17,6 +18,7 @@ use corelog_net::http::reset::{
 use corelog_net::http::{HttpResponse, Problem, RetainedRange, parse_body};
 
 use super::context::RequestContext;
+use super::share;
 
 /// Commits the group's offsets.
 pub(super) async fn commit(
@@ -50,8 +52,8 @@ pub(super) async fn commit(
     Ok(commit_response(&request, &outcomes))
 }
 
-/// Resets the group's offsets to an offset or a timestamp, atomically across the requested
-/// partitions.
+/// Resets the group's offsets to an offset or a timestamp. For a consumer group, this is atomic
+/// across the requested partitions.
 pub(super) async fn reset(
     context: &mut RequestContext,
     group: &str,
@@ -83,10 +85,15 @@ pub(super) async fn reset(
     if !retained.is_empty() {
         return Err(reset_out_of_range(&request, &retained));
     }
-    let previous = previous_offsets(context, group, &partitions).await?;
-    if !request.dry_run {
-        commit_targets(context, group, &targets).await?;
-    }
+    let previous = if described.group_type == GroupType::Share {
+        share::reset(&context.service, group, &targets, request.dry_run).await?
+    } else {
+        let previous = previous_offsets(context, group, &partitions).await?;
+        if !request.dry_run {
+            commit_targets(context, group, &targets).await?;
+        }
+        previous
+    };
     let to_reset_offset = |(partition, offset): &(PartitionId, Offset)| ResetOffset {
         partition: partition.partition.get(),
         previous_offset: previous.get(partition).map(|offset| offset.get()),

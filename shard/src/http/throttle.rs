@@ -34,6 +34,8 @@ pub(super) async fn admit<'a>(
         | Route::DescribeTenant { .. }
         | Route::Live
         | Route::Ready => RequestKind::Exempt,
+        // A rejected settlement would cause a redelivery, and thus more load.
+        Route::Ack { .. } | Route::Nack { .. } | Route::Extend { .. } => RequestKind::Exempt,
         _ => RequestKind::Other,
     });
     let (meter, is_exempt) = (service.meter(), kind == RequestKind::Exempt);

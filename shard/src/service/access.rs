@@ -112,8 +112,14 @@ impl Service {
             Request::Fetch(fetch) => {
                 return self.authorize_reads(fetch.partitions.iter().map(|it| it.partition));
             }
-Request::ShareFetch(fetch) => return fetch.logs.iter().copied().try_for_each(self.lease_checker()),
-Request::Share(log, action) => return self.authorize_share_action(log.topic, action),
+            Request::ShareFetch(fetch) => {
+                return fetch
+                    .logs
+                    .iter()
+                    .copied()
+                    .try_for_each(self.lease_checker());
+            }
+            Request::Share(log, action) => return self.authorize_share_action(log.topic, action),
             Request::Group(request) => return self.authorize_group_request(request),
         };
         self.authorize_topic(access, partition.topic)
@@ -166,8 +172,8 @@ Request::Share(log, action) => return self.authorize_share_action(log.topic, act
     /// Returns a check of read access that decides once for consecutive partitions of a topic. It
     /// must not be used across an `.await`, during which the ACLs may change.
     pub(super) fn read_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
-once_per_topic(|topic| self.authorize_topic(TopicAccess::Read, topic))
-}
+        once_per_topic(|topic| self.authorize_topic(TopicAccess::Read, topic))
+    }
 
     pub(super) fn authorize_topic(
         &self,
@@ -245,7 +251,9 @@ once_per_topic(|topic| self.authorize_topic(TopicAccess::Read, topic))
 }
 
 /// Reuses the result of `check` for consecutive partitions of a topic.
-pub(super) fn once_per_topic(check: impl Fn(TopicId) -> Result<(), Rejection>) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
+pub(super) fn once_per_topic(
+    check: impl Fn(TopicId) -> Result<(), Rejection>,
+) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
     let mut last = None;
     move |id| match last {
         Some((topic, result)) if topic == id.topic => result,

@@ -23,6 +23,7 @@ mod share;
 mod share_fetch;
 mod quotas;
 mod groups;
+mod lag;
 mod tenants;
 mod subscriptions;
 mod users;
@@ -48,6 +49,7 @@ use crate::shard::Shard;
 
 pub use self::fetch::{Delivery, FetchParameters};
 pub use self::groups::Positions;
+pub use self::lag::ShareStatuses;
 pub use self::produce::{PendingPublish, Produce};
 pub use self::routing::Routing;
 pub use self::share_fetch::{Leases, ShareFetchParameters};

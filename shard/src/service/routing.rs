@@ -106,11 +106,16 @@ impl Service {
                 self.authorize_reads(partitions.iter().map(|it| it.partition))
                     .map_err(retriable)?;
             }
-if let Response::ShareFetched(logs) = response {
-let leases = Leases::new(&self, logs);
-leases.logs().iter().map(|it| it.log).try_for_each(self.lease_checker()).map_err(retriable)?;
-return Ok(Response::ShareFetched(leases.deliver()));
-}
+            if let Response::ShareFetched(logs) = response {
+                let leases = Leases::new(&self, logs);
+                leases
+                    .logs()
+                    .iter()
+                    .map(|it| it.log)
+                    .try_for_each(self.lease_checker())
+                    .map_err(retriable)?;
+                return Ok(Response::ShareFetched(leases.deliver()));
+            }
             Ok(response)
         })
     }
@@ -122,8 +127,9 @@ return Ok(Response::ShareFetched(leases.deliver()));
         request: Request,
     ) -> impl Future<Output = RequestResult> + use<> {
         // A retry log must also load on a standalone broker.
-let may_be_loading = self.routing == Routing::Cluster && matches!(request, Request::Share(..));
-let retry = (may_be_loading || self.retries()).then(|| Retry {
+        let may_be_loading =
+            self.routing == Routing::Cluster && matches!(request, Request::Share(..));
+        let retry = (may_be_loading || self.retries()).then(|| Retry {
             service: self.clone(),
             partition,
             request: request.clone(),
@@ -179,12 +185,15 @@ impl Retry {
 
     fn should_retry(&self, rejection: Rejection) -> bool {
         let shard = &self.service.shard;
-let is_safe = match (&self.request, rejection) {
-(Request::Share(..), Rejection::CoordinatorLoading | Rejection::Overloaded) => true,
-(Request::Share(_, action), _) => action.is_idempotent() && (is_retriable(rejection) || rejection == Rejection::RequestTimedOut),
-_ => is_retriable(rejection),
-};
-is_safe
+        let is_safe = match (&self.request, rejection) {
+            (Request::Share(..), Rejection::CoordinatorLoading | Rejection::Overloaded) => true,
+            (Request::Share(_, action), _) => {
+                action.is_idempotent()
+                    && (is_retriable(rejection) || rejection == Rejection::RequestTimedOut)
+            }
+            _ => is_retriable(rejection),
+        };
+        is_safe
             && shard.now().monotonic < self.deadline
             && shard.image(|image| image.partition(self.partition).is_some())
     }

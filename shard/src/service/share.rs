@@ -6,13 +6,17 @@
 //! 2. Requests reach the log's leader on any broker, because clients cannot see retry logs.
 //! 3. Neither a quota nor the disk level applies to an operation.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
-use corelog_engine::share::{Holder, Outcome, ShareResponse, RECEIPT_BYTES, Receipt, Settle, Settled, Settlement, ShareAction, ShareOperation, SubscriptionKind};
+use corelog_engine::share::{
+    Holder, Outcome, RECEIPT_BYTES, Receipt, Settle, Settled, Settlement, ShareAction,
+    ShareOperation, ShareResponse, SubscriptionKind,
+};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
 
 use super::access::once_per_topic;
@@ -20,43 +24,75 @@ use super::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use super::{Routing, Service};
 use crate::counters::AdmissionRejection;
 
+/// How long a settlement waits for a subscription that another broker may have just created.
+const METADATA_DELAY: Duration = Duration::from_secs(1);
+
 impl Service {
     /// The retry log of a source partition, if the group subscribes to its topic.
     pub fn retry_log(&self, group: &str, source: PartitionId) -> Option<PartitionId> {
-        let topic = self.shard.image(|image| Some(image.retry_topic(group, source.topic)?.id))?;
+        let topic = self.retry_topic(group, source.topic)?;
         Some(PartitionId { topic, ..source })
     }
 
     /// Each source partition of a share group that the principal may describe, with its retry log.
     pub fn retry_logs(&self, group: &str) -> Result<Vec<(PartitionId, PartitionId)>, Rejection> {
         self.require_group(GroupAccess::Describe, group)?;
-        let logs = self.retry_logs_in(&self.principal.tenant, group).into_iter();
+        let logs = self
+            .retry_logs_in(&self.principal.tenant, group)
+            .into_iter();
         let shared = logs.filter(|(.., kind)| *kind != SubscriptionKind::Consumer);
         Ok(shared.map(|(source, log, _)| (source, log)).collect())
     }
 
     /// Like [`Self::retry_logs`], for all kinds of subscriptions. The caller authorizes the group.
-    pub(super) fn retry_logs_in(&self, tenant: &str, group: &str) -> Vec<(PartitionId, PartitionId, SubscriptionKind)> {
+    pub(super) fn retry_logs_in(
+        &self,
+        tenant: &str,
+        group: &str,
+    ) -> Vec<(PartitionId, PartitionId, SubscriptionKind)> {
         self.shard.image(|image| {
             let topics = image.retry_topics_of(tenant, group);
             topics
                 .filter_map(|topic| Some((topic, image.subscription(topic.id)?)))
                 .filter(|(_, it)| self.permits_topic(TopicAccess::Describe, it.source))
-                .flat_map(|(topic, it)| topic.iter().map(move |(log, _)| (PartitionId { topic: it.source, ..log }, log, it.kind)))
+                .flat_map(|(topic, it)| {
+                    topic.iter().map(move |(log, _)| {
+                        (
+                            PartitionId {
+                                topic: it.source,
+                                ..log
+                            },
+                            log,
+                            it.kind,
+                        )
+                    })
+                })
                 .collect()
         })
     }
 
     /// Performs an operation on the leader of a retry log.
-    pub fn call_share<O: ShareOperation>(&self, log: PartitionId, operation: O) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
+    pub fn call_share<O: ShareOperation>(
+        &self,
+        log: PartitionId,
+        operation: O,
+    ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
         let action = operation.into_action();
         let sent = self.authorize_share_action(log.topic, &action).map(|()| {
             let entry = match &action {
-                ShareAction::Skip(_) => Some(self.begin_audit("skip_message", self.audit_log_name(log))),
-                ShareAction::Reset(_) => Some(self.begin_audit("reset_offsets", self.audit_log_name(log))),
+                ShareAction::Skip(_) => {
+                    Some(self.begin_audit("skip_message", self.audit_log_name(log)))
+                }
+                ShareAction::Reset(_) => {
+                    Some(self.begin_audit("reset_offsets", self.audit_log_name(log)))
+                }
                 _ => None,
             };
-            (entry, self.across_cluster().send_with_retries(log, Request::Share(log, action)))
+            (
+                entry,
+                self.across_cluster()
+                    .send_with_retries(log, Request::Share(log, action)),
+            )
         });
         async move {
             let (entry, pending) = sent?;
@@ -76,12 +112,22 @@ impl Service {
     }
 
     /// Performs operations concurrently and returns their results in order.
-    pub async fn call_shares<O: ShareOperation>(&self, operations: impl IntoIterator<Item = (PartitionId, O)>) -> Vec<Result<O::Response, Rejection>> {
-        fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |(log, operation)| self.call_share(log, operation)).await
+    pub async fn call_shares<O: ShareOperation>(
+        &self,
+        operations: impl IntoIterator<Item = (PartitionId, O)>,
+    ) -> Vec<Result<O::Response, Rejection>> {
+        fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |(log, operation)| {
+            self.call_share(log, operation)
+        })
+        .await
     }
 
     /// Settles deliveries, and returns one result for each settlement.
-    pub fn settle(&self, log: PartitionId, settlements: Vec<Settlement>) -> impl Future<Output = Vec<Result<Settled, Rejection>>> + use<> {
+    pub fn settle(
+        &self,
+        log: PartitionId,
+        settlements: Vec<Settlement>,
+    ) -> impl Future<Output = Vec<Result<Settled, Rejection>>> + use<> {
         let count = settlements.len();
         let sent = self.call_share(log, Settle(settlements));
         async move {
@@ -93,31 +139,71 @@ impl Service {
     }
 
     /// Applies one outcome to the deliveries of signed receipts, and returns the results in order.
-    pub async fn settle_receipts(&self, group: &str, receipts: &[Vec<u8>], outcome: &Outcome) -> Vec<Result<Settled, Rejection>> {
+    pub async fn settle_receipts(
+        &self,
+        group: &str,
+        receipts: &[Vec<u8>],
+        outcome: &Outcome,
+    ) -> Vec<Result<Settled, Rejection>> {
+        let is_unknown = |bytes: &Vec<u8>| {
+            bytes.first_chunk().is_some_and(|id| {
+                self.shard
+                    .image(|image| image.topic(TopicId(*id)).is_none())
+            })
+        };
+        if self.retries() && receipts.iter().any(is_unknown) {
+            sleep(METADATA_DELAY).await;
+        }
         let mut results = vec![Err(Rejection::InvalidReceipt); receipts.len()];
-        let mut logs: BTreeMap<PartitionId, Vec<(usize, Receipt)>> = BTreeMap::new();
+        let mut pending = Vec::new();
         for (index, bytes) in receipts.iter().enumerate() {
             consume_budget().await;
-            if let Ok(receipt) = self.verify_receipt(group, bytes) {
-                logs.entry(receipt.log).or_default().push((index, receipt));
-            }
+            pending.extend(
+                self.verify_receipt(group, bytes)
+                    .map(|receipt| (index, receipt)),
+            );
         }
-        let settlement = |(_, receipt): &(usize, Receipt)| Settlement {
-            holder: Holder::Receipt(receipt.lease),
-            first: receipt.offset,
-            count: 1,
-            outcome: outcome.clone(),
-        };
-        let settled = fan_out(IN_FLIGHT_REQUESTS_MAX, &logs, |(log, receipts)| self.settle(*log, receipts.iter().map(settlement).collect()));
-        for ((index, _), result) in logs.values().flatten().zip(settled.await.into_iter().flatten()) {
-            results[*index] = result;
+        pending.sort_unstable_by_key(|(index, it)| (it.log, it.offset, *index));
+        // Consecutive receipts are settled as a range. A range fails as a whole, and is then split.
+        for is_split in [false, true] {
+            let ranges = Vec::from_iter(pending.chunk_by(|(_, a), (_, b)| {
+                !is_split
+                    && (a.log, a.lease) == (b.log, b.lease)
+                    && b.offset.get() - a.offset.get() == 1
+            }));
+            let logs = ranges.chunk_by(|a, b| a[0].1.log == b[0].1.log);
+            let settled = fan_out(IN_FLIGHT_REQUESTS_MAX, logs, |ranges| {
+                let settlements = ranges.iter().map(|range| Settlement {
+                    holder: Holder::Receipt(range[0].1.lease),
+                    first: range[0].1.offset,
+                    count: range.len() as u32,
+                    outcome: outcome.clone(),
+                });
+                self.settle(ranges[0][0].1.log, settlements.collect())
+            })
+            .await;
+            let mut stale = Vec::new();
+            for (range, result) in ranges.into_iter().zip(settled.into_iter().flatten()) {
+                if range.len() > 1 && result == Err(Rejection::StaleReceipt) {
+                    stale.extend_from_slice(range);
+                }
+                for (index, _) in range {
+                    results[*index] = result;
+                }
+            }
+            pending = stale;
         }
         results
     }
 
     /// Returns the function that signs the receipts of a retry topic, unless the topic was deleted.
-    pub fn receipt_signer(&self, retry_topic: TopicId) -> Option<impl Fn(Receipt) -> [u8; RECEIPT_BYTES] + use<>> {
-        let secret = self.shard.image(|image| Some(image.subscription(retry_topic)?.secret))?;
+    pub fn receipt_signer(
+        &self,
+        retry_topic: TopicId,
+    ) -> Option<impl Fn(Receipt) -> [u8; RECEIPT_BYTES] + use<>> {
+        let secret = self
+            .shard
+            .image(|image| Some(image.subscription(retry_topic)?.secret))?;
         Some(move |receipt: Receipt| receipt.sign(secret))
     }
 
@@ -126,12 +212,15 @@ impl Service {
         let secret = |id| {
             self.shard.image(|image| {
                 let subscription = image.subscription(id)?;
-                let is_own = subscription.group == group && image.topic(id)?.tenant == self.principal.tenant;
+                let is_own =
+                    subscription.group == group && image.topic(id)?.tenant == self.principal.tenant;
                 is_own.then_some(subscription.secret)
             })
         };
         Receipt::verify(bytes, secret).ok_or_else(|| {
-            self.shard.counters.record_rejection(AdmissionRejection::InvalidReceipt);
+            self.shard
+                .counters
+                .record_rejection(AdmissionRejection::InvalidReceipt);
             Rejection::InvalidReceipt
         })
     }
@@ -144,12 +233,22 @@ impl Service {
         }
     }
 
-    pub(super) fn authorize_share_action(&self, retry_topic: TopicId, action: &ShareAction) -> Result<(), Rejection> {
+    pub(super) fn authorize_share_action(
+        &self,
+        retry_topic: TopicId,
+        action: &ShareAction,
+    ) -> Result<(), Rejection> {
         let (group, topic) = match action {
-            ShareAction::Describe => (GroupAccess::Describe, TopicAccess::Describe),
+            ShareAction::Describe | ShareAction::FindRedriven(_) => {
+                (GroupAccess::Describe, TopicAccess::Describe)
+            }
             // The response contains message keys.
             ShareAction::ListPaused(..) => (GroupAccess::Describe, TopicAccess::Read),
-            ShareAction::Settle(_) | ShareAction::EndSession(..) | ShareAction::Skip(_) | ShareAction::Reset(_) | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
+            ShareAction::Settle(_)
+            | ShareAction::EndSession(..)
+            | ShareAction::Skip(_)
+            | ShareAction::Reset(_)
+            | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
         };
         self.authorize_subscription(retry_topic, group, topic)
     }
@@ -157,12 +256,21 @@ impl Service {
     /// Returns a check of the right to lease that decides once for consecutive logs of a topic. It must
     /// not be used across an `.await`.
     pub(super) fn lease_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
-        once_per_topic(|topic| self.authorize_subscription(topic, GroupAccess::Read, TopicAccess::Read))
+        once_per_topic(|topic| {
+            self.authorize_subscription(topic, GroupAccess::Read, TopicAccess::Read)
+        })
     }
 
-    fn authorize_subscription(&self, retry_topic: TopicId, group: GroupAccess, topic: TopicAccess) -> Result<(), Rejection> {
+    fn authorize_subscription(
+        &self,
+        retry_topic: TopicId,
+        group: GroupAccess,
+        topic: TopicAccess,
+    ) -> Result<(), Rejection> {
         self.shard.image(|image| {
-            let found = image.subscription(retry_topic).zip(image.topic(retry_topic));
+            let found = image
+                .subscription(retry_topic)
+                .zip(image.topic(retry_topic));
             let (subscription, owner) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
             self.authorize(match owner.tenant == self.principal.tenant {
                 true => Action::Group(group, &subscription.group),
@@ -174,9 +282,16 @@ impl Service {
     }
 
     fn audit_log_name(&self, log: PartitionId) -> String {
-        self.shard.image(|image| match image.subscription(log.topic) {
-            Some(it) => format!("group {}/{} partition {}-{}", self.principal.tenant, it.group, self.audit_name(it.source), log.partition),
-            None => log.to_string(),
-        })
+        self.shard
+            .image(|image| match image.subscription(log.topic) {
+                Some(it) => format!(
+                    "group {}/{} partition {}-{}",
+                    self.principal.tenant,
+                    it.group,
+                    self.audit_name(it.source),
+                    log.partition
+                ),
+                None => log.to_string(),
+            })
     }
 }

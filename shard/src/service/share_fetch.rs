@@ -22,7 +22,9 @@ use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
-use corelog_engine::share::{Holder, LeaseRequest, Leased, Outcome, Settlement, ShareAction, ShareFetch, ShareFetched};
+use corelog_engine::share::{
+    Holder, LeaseRequest, Leased, Outcome, Settlement, ShareAction, ShareFetch, ShareFetched,
+};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{sleep, spawn_local, timeout, yield_now};
 use futures_lite::future::or;
@@ -73,7 +75,10 @@ pub struct Leases {
 
 impl Leases {
     pub(super) fn new(service: &Service, logs: Vec<ShareFetched>) -> Self {
-        Self { service: service.across_cluster(), logs }
+        Self {
+            service: service.across_cluster(),
+            logs,
+        }
     }
 
     /// The logs that have messages or an error.
@@ -89,7 +94,9 @@ impl Leases {
     /// Transfers the leases below the given offset of each log to the client, and returns the others.
     pub fn deliver_below(mut self, ends: &[Offset]) {
         for (fetched, end) in self.logs.iter_mut().zip(ends) {
-            let Ok(leased) = &mut fetched.result else { continue };
+            let Ok(leased) = &mut fetched.result else {
+                continue;
+            };
             leased.ranges.retain_mut(|range| {
                 let sent = end.get().saturating_sub(range.first.get());
                 range.count -= sent.min(range.count.into()) as u32;
@@ -101,7 +108,10 @@ impl Leases {
 
     /// The total size of the batches.
     pub fn bytes(&self) -> usize {
-        self.results().flat_map(|it| &it.batches).map(Bytes::len).sum()
+        self.results()
+            .flat_map(|it| &it.batches)
+            .map(Bytes::len)
+            .sum()
     }
 
     fn results(&self) -> impl Iterator<Item = &Leased> {
@@ -161,13 +171,17 @@ impl PendingFetch {
     }
 
     fn fail(&mut self, rejection: Rejection) {
-        self.result.logs.extend(self.logs.iter().map(|log| failure(*log, rejection)));
+        self.result
+            .logs
+            .extend(self.logs.iter().map(|log| failure(*log, rejection)));
     }
 }
 
 impl Drop for PendingFetch {
     fn drop(&mut self) {
-        let Some(pending) = self.response.take().filter(|_| !self.is_probe) else { return };
+        let Some(pending) = self.response.take().filter(|_| !self.is_probe) else {
+            return;
+        };
         pending.complete_early();
         let service = self.result.service.clone();
         spawn_local(async move {
@@ -187,25 +201,38 @@ impl Service {
     ///
     /// # Errors
     /// [`Rejection::Throttled`] for the egress quota, or [`Rejection::Overloaded`] if memory is exhausted.
-    pub async fn share_fetch(&self, logs: &[PartitionId], parameters: &ShareFetchParameters) -> Result<(Leases, Reservation), Rejection> {
+    pub async fn share_fetch(
+        &self,
+        logs: &[PartitionId],
+        parameters: &ShareFetchParameters,
+    ) -> Result<(Leases, Reservation), Rejection> {
         let (service, shard) = (self.across_cluster(), &self.shard);
         let now = shard.now().monotonic;
         let (back, front) = logs.split_at(parameters.rotation % logs.len().max(1));
         let logs = [front, back].concat();
         let read = async |bytes_max: usize, may_wait| {
             // Wait for memory first, because a lease runs during any later wait.
-            if timeout(RESERVE_TIMEOUT, shard.reserve(Pool::Responses, 1)).await.is_none() {
+            if timeout(RESERVE_TIMEOUT, shard.reserve(Pool::Responses, 1))
+                .await
+                .is_none()
+            {
                 return (Err(Rejection::Overloaded), 0);
             }
             let mut lease = parameters.lease;
-            lease.bytes_max = lease.bytes_max.min(bytes_max).min(shard.settings().resources.memory_bytes / 16);
+            lease.bytes_max = lease
+                .bytes_max
+                .min(bytes_max)
+                .min(shard.settings().resources.memory_bytes / 16);
             let wait_until = if may_wait { parameters.wait_until } else { now };
-            let leases = service.wait_for_messages(&logs, Some(lease), wait_until).await;
+            let leases = service
+                .wait_for_messages(&logs, Some(lease), wait_until)
+                .await;
             let bytes = leases.bytes();
             let reservation = match parameters.delivery {
                 Delivery::ZeroCopy => Some(Reservation::charged(shard, Pool::Responses, bytes)),
                 Delivery::Decoded => {
-                    let limit = RESERVE_TIMEOUT.min(Duration::from_millis(u64::from(lease.lease_ms) / 2));
+                    let limit =
+                        RESERVE_TIMEOUT.min(Duration::from_millis(u64::from(lease.lease_ms) / 2));
                     timeout(limit, shard.reserve(Pool::Responses, 2 * bytes)).await
                 }
             };
@@ -219,11 +246,23 @@ impl Service {
     }
 
     /// Waits until messages are available, and reports their number without leasing them.
-    pub async fn share_probe(&self, logs: &[PartitionId], wait_until: Monotonic) -> Vec<ShareFetched> {
-        self.across_cluster().wait_for_messages(logs, None, wait_until).await.deliver()
+    pub async fn share_probe(
+        &self,
+        logs: &[PartitionId],
+        wait_until: Monotonic,
+    ) -> Vec<ShareFetched> {
+        self.across_cluster()
+            .wait_for_messages(logs, None, wait_until)
+            .await
+            .deliver()
     }
 
-    async fn wait_for_messages(&self, logs: &[PartitionId], lease: Option<LeaseRequest>, wait_until: Monotonic) -> Leases {
+    async fn wait_for_messages(
+        &self,
+        logs: &[PartitionId],
+        lease: Option<LeaseRequest>,
+        wait_until: Monotonic,
+    ) -> Leases {
         let now = || self.shard.now().monotonic;
         let started = now();
         // The logs that failed, which are left out until `retry_at`.
@@ -243,7 +282,11 @@ impl Service {
             };
             let (mut leases, was_available) = self.fetch_from(&owners, lease, until).await;
             leases.authorize();
-            errors.extend(leases.take_errors().filter_map(|it| Some((it.log, it.result.err()?))));
+            errors.extend(
+                leases
+                    .take_errors()
+                    .filter_map(|it| Some((it.log, it.result.err()?))),
+            );
             let deadline = match errors.len() {
                 // Another worker leased the messages first.
                 0 if was_available => wait_until,
@@ -251,9 +294,19 @@ impl Service {
                 count if count == logs.len() => wait_until.max(started.plus_ms(RETRY_TIMEOUT_MS)),
                 _ => wait_until.max(started.plus_ms(UNAVAILABLE_WAIT_MS_MIN)),
             };
-            let is_transient = |it: &Rejection| is_retriable(*it) || *it == Rejection::RequestTimedOut;
-            if leases.has_messages() || is_denied || now() >= deadline || !errors.values().all(is_transient) || self.shard.is_stopping() {
-                leases.logs.extend(errors.into_iter().map(|(log, rejection)| failure(log, rejection)));
+            let is_transient =
+                |it: &Rejection| is_retriable(*it) || *it == Rejection::RequestTimedOut;
+            if leases.has_messages()
+                || is_denied
+                || now() >= deadline
+                || !errors.values().all(is_transient)
+                || self.shard.is_stopping()
+            {
+                leases.logs.extend(
+                    errors
+                        .into_iter()
+                        .map(|(log, rejection)| failure(log, rejection)),
+                );
                 return leases;
             }
             match errors.is_empty() {
@@ -264,7 +317,11 @@ impl Service {
     }
 
     /// Routes the logs that have no error. Also returns whether one is unauthorized or deleted.
-    fn find_owners(&self, logs: &[PartitionId], errors: &mut BTreeMap<PartitionId, Rejection>) -> (Owners, bool) {
+    fn find_owners(
+        &self,
+        logs: &[PartitionId],
+        errors: &mut BTreeMap<PartitionId, Rejection>,
+    ) -> (Owners, bool) {
         let (mut owners, mut is_denied) = (Owners::new(), false);
         let mut check = self.lease_checker();
         for &log in logs {
@@ -285,17 +342,32 @@ impl Service {
     }
 
     /// Makes one attempt to lease. Also returns whether a probe found messages.
-    async fn fetch_from(&self, owners: &Owners, lease: Option<LeaseRequest>, wait_until: Monotonic) -> (Leases, bool) {
+    async fn fetch_from(
+        &self,
+        owners: &Owners,
+        lease: Option<LeaseRequest>,
+        wait_until: Monotonic,
+    ) -> (Leases, bool) {
         let direct = lease.filter(|_| owners.len() == 1);
-        let requests = owners.iter().map(|(owner, logs)| (*owner, logs.clone(), direct));
+        let requests = owners
+            .iter()
+            .map(|(owner, logs)| (*owner, logs.clone(), direct));
         let mut responses = self.exchange(requests.collect(), wait_until).await;
         let mut merged = Leases::new(self, Vec::new());
         let Some(lease) = lease.filter(|_| direct.is_none()) else {
-            merged.logs.extend(responses.into_iter().flat_map(Leases::deliver));
+            merged
+                .logs
+                .extend(responses.into_iter().flat_map(Leases::deliver));
             return (merged, false);
         };
         let mut errors = Vec::from_iter(responses.iter_mut().flat_map(Leases::take_errors));
-        let requests = divide_lease(lease, owners.iter().map(|it| it.0).zip(responses.iter().map(Leases::logs)));
+        let requests = divide_lease(
+            lease,
+            owners
+                .iter()
+                .map(|it| it.0)
+                .zip(responses.iter().map(Leases::logs)),
+        );
         let was_available = !requests.is_empty();
         let is_isolated = |leases: &Leases| leases.results().any(|it| it.is_isolated);
         for mut leases in self.exchange(requests, self.shard.now().monotonic).await {
@@ -313,9 +385,17 @@ impl Service {
     /// Sends the requests concurrently and returns their results in order. A core that does not respond
     /// soon after another has an empty result.
     async fn exchange(&self, requests: Vec<CoreFetch>, wait_until: Monotonic) -> Vec<Leases> {
-        let watched = Vec::from_iter(requests.iter().filter_map(|(owner, logs, _)| Some((*owner, *logs.first()?))));
+        let watched = Vec::from_iter(
+            requests
+                .iter()
+                .filter_map(|(owner, logs, _)| Some((*owner, *logs.first()?))),
+        );
         let mut fetches = Vec::from_iter(requests.into_iter().map(|(owner, logs, lease)| {
-            let request = Request::ShareFetch(ShareFetch { logs: logs.clone(), lease, wait_until });
+            let request = Request::ShareFetch(ShareFetch {
+                logs: logs.clone(),
+                lease,
+                wait_until,
+            });
             PendingFetch {
                 logs,
                 is_probe: lease.is_none(),
@@ -324,17 +404,32 @@ impl Service {
             }
         }));
         let first = poll_fn(|context| {
-            let is_ready = poll_all(&mut fetches, context).is_ready() || fetches.iter().any(|it| !it.result.logs.is_empty());
-            if is_ready { Poll::Ready(false) } else { Poll::Pending }
+            let is_ready = poll_all(&mut fetches, context).is_ready()
+                || fetches.iter().any(|it| !it.result.logs.is_empty());
+            if is_ready {
+                Poll::Ready(false)
+            } else {
+                Poll::Pending
+            }
         });
-        let interrupt = async { self.watch(&watched, wait_until).await; true };
-let is_interrupted = or(first, interrupt).await;
-        fetches.iter().flat_map(|it| &it.response).for_each(PendingResponse::complete_early);
-        let grace = if fetches.iter().all(|it| it.is_probe) { PROBE_GRACE } else { LEASE_GRACE };
+        let interrupt = async {
+            self.watch(&watched, wait_until).await;
+            true
+        };
+        let is_interrupted = or(first, interrupt).await;
+        fetches
+            .iter()
+            .flat_map(|it| &it.response)
+            .for_each(PendingResponse::complete_early);
+        let grace = if fetches.iter().all(|it| it.is_probe) {
+            PROBE_GRACE
+        } else {
+            LEASE_GRACE
+        };
         timeout(grace, poll_fn(|context| poll_all(&mut fetches, context))).await;
         let results = fetches.into_iter().map(|mut fetch| {
-// The caller routes and authorizes these logs again.
-if is_interrupted && fetch.result.logs.is_empty() {
+            // The caller routes and authorizes these logs again.
+            if is_interrupted && fetch.result.logs.is_empty() {
                 fetch.fail(Rejection::NotLeader);
             }
             Leases::new(self, take(&mut fetch.result.logs))
@@ -348,18 +443,31 @@ if is_interrupted && fetch.result.logs.is_empty() {
         if self.is_standalone() && !self.is_revocable() {
             return pending().await;
         }
-        let deadline = wait_until.max(self.shard.now().monotonic).plus_ms(RETRY_TIMEOUT_MS);
-loop {
-sleep(WATCH_INTERVAL).await;
-let mut check = self.lease_checker();
-let has_changed = |(owner, log): &(Owner, PartitionId)| check(*log).and(self.route(*log)) != Ok(*owner);
-if self.shard.now().monotonic >= deadline || logs.iter().any(has_changed) { return; }
-}
-}
+        let deadline = wait_until
+            .max(self.shard.now().monotonic)
+            .plus_ms(RETRY_TIMEOUT_MS);
+        loop {
+            sleep(WATCH_INTERVAL).await;
+            let mut check = self.lease_checker();
+            let has_changed = |(owner, log): &(Owner, PartitionId)| {
+                check(*log).and(self.route(*log)) != Ok(*owner)
+            };
+            if self.shard.now().monotonic >= deadline || logs.iter().any(has_changed) {
+                return;
+            }
+        }
+    }
 
     /// Makes leased messages available again. This only undoes a fetch, so it needs no authorization.
     fn return_messages(&self, fetched: &ShareFetched) {
-        let Some(leased) = fetched.result.as_ref().ok().filter(|it| !it.ranges.is_empty()) else { return };
+        let Some(leased) = fetched
+            .result
+            .as_ref()
+            .ok()
+            .filter(|it| !it.ranges.is_empty())
+        else {
+            return;
+        };
         let settlements = leased.ranges.iter().map(|range| Settlement {
             holder: Holder::Receipt(leased.lease),
             first: range.first,
@@ -376,13 +484,18 @@ if self.shard.now().monotonic >= deadline || logs.iter().any(has_changed) { retu
 type CoreFetch = (Owner, Vec<PartitionId>, Option<LeaseRequest>);
 
 /// Divides the limits among the cores in order, according to their probe responses.
-fn divide_lease<'a>(lease: LeaseRequest, probes: impl Iterator<Item = (Owner, &'a [ShareFetched])>) -> Vec<CoreFetch> {
+fn divide_lease<'a>(
+    lease: LeaseRequest,
+    probes: impl Iterator<Item = (Owner, &'a [ShareFetched])>,
+) -> Vec<CoreFetch> {
     let (mut parts, mut total) = (Vec::new(), 0);
     for (owner, probed) in probes {
         let (mut logs, before) = (Vec::new(), total);
         for ShareFetched { log, result } in probed {
             match result {
-                Ok(it) if it.is_isolated && total == 0 => return vec![(owner, vec![*log], Some(lease))],
+                Ok(it) if it.is_isolated && total == 0 => {
+                    return vec![(owner, vec![*log], Some(lease))];
+                }
                 Ok(it) if !it.is_isolated => {
                     logs.push(*log);
                     total += it.available.max(1).min(lease.messages_max - total);
@@ -399,7 +512,15 @@ fn divide_lease<'a>(lease: LeaseRequest, probes: impl Iterator<Item = (Owner, &'
     let requests = parts.into_iter().map(|(owner, logs, count)| {
         let messages_max = share(lease.messages_max.into(), count) as u32;
         let bytes_max = share(lease.bytes_max as u64, count).max(1) as usize;
-        (owner, logs, Some(LeaseRequest { messages_max, bytes_max, ..lease }))
+        (
+            owner,
+            logs,
+            Some(LeaseRequest {
+                messages_max,
+                bytes_max,
+                ..lease
+            }),
+        )
     });
     requests.collect()
 }
@@ -415,5 +536,8 @@ fn poll_all(fetches: &mut [PendingFetch], context: &mut Context<'_>) -> Poll<()>
 }
 
 const fn failure(log: PartitionId, rejection: Rejection) -> ShareFetched {
-    ShareFetched { log, result: Err(rejection) }
+    ShareFetched {
+        log,
+        result: Err(rejection),
+    }
 }

@@ -7,6 +7,7 @@ use corelog_engine::limits::{SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PAR
 use corelog_engine::metadata::settings::{Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request;
+use corelog_engine::share::{self, LEASE_MS};
 use corelog_engine::tenant::Quota;
 use corelog_engine::tenant::limits::{NAME_BYTES_MAX, WEIGHTS};
 use serde_json::{Map, Value, json};
@@ -14,7 +15,7 @@ use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::{ObjectBuilder, RefOr};
 use utoipa::{PartialSchema, ToSchema};
 
-use crate::http::limits::{MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PAGE_SIZE_MAX};
+use crate::http::limits::{MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PAGE_SIZE_MAX, RECEIPTS_MAX};
 use crate::http::problem::{HTTP_ERROR_TYPES, RetainedRange};
 use crate::http::{deletion, fetch, offsets, publish, publish_response};
 
@@ -58,6 +59,10 @@ named_schemas! {
     PartitionCount = integer(1, TOPIC_PARTITIONS_MAX);
     PartitionIndex = integer(0, u32::MAX);
     SessionTimeout = integer(*SESSION_TIMEOUT_MS.start(), *SESSION_TIMEOUT_MS.end());
+    LeaseDuration = integer(*LEASE_MS.start(), *LEASE_MS.end());
+    Receipts = array(json!({ "type": "string" }), 1, RECEIPTS_MAX);
+    Stall = choice(&share::Stall::ALL.map(share::Stall::name));
+    GroupType = choice(&["classic", "consumer", "share"]);
     Uint64 = integer(0, u64::MAX);
     Durability = {
         use request::Durability::*;
@@ -119,6 +124,7 @@ pub fn problem_extensions() -> Schema {
         "retained": list(reference::<RetainedRange>()),
         "messages": list(reference::<publish_response::PublishResult>()),
         "offsets": list(json!({ "anyOf": offset })),
+        "results": list(reference::<crate::http::share::SettleResult>()),
         "errors": list(reference::<fetch::PartitionErrorView>()),
     } }))
 }
@@ -134,7 +140,7 @@ fn add_cross_field_rules(schemas: &mut Value) {
             alternatives.map(|(required, forbidden)| restrict(&schemas[name], required, forbidden));
         schemas[name] = json!({ "anyOf": alternatives });
     };
-    either("FetchRequest", [(&[], NON_MEMBER), (MEMBER, &[])]);
+    either("FetchRequest", [(&[], NON_MEMBER), (MEMBER, &["lease_ms"])]);
     either("CommitRequest", [(&[], NON_MEMBER), (MEMBER, &[])]);
     either(
         "LeaveRequest",

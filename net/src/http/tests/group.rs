@@ -185,6 +185,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
         topic: "t".into(),
         partition: 0,
         committed: committed.map(Offset),
+        share: None,
         stats: Ok(LogStats {
             log_start_offset: Offset(100),
             high_watermark: Offset(200),
@@ -220,6 +221,7 @@ fn describe(lags: &[PartitionLag]) -> Value {
         "billing",
         &description,
         lags,
+        None,
         10_000,
     ))
 }
@@ -293,6 +295,6 @@ fn listing_returns_next_page_token() {
     let body = json(&list_groups_response(&[listing], true));
     assert_eq!(
         body,
-        json!({"groups": [{"group": "billing", "state": "Empty", "protocol_type": "consumer"}], "next_page_token": "billing"})
+        json!({"groups": [{"group": "billing", "type": "classic", "state": "Empty", "protocol_type": "consumer"}], "next_page_token": "billing"})
     );
 }

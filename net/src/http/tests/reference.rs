@@ -6,9 +6,11 @@ use super::super::deletion::DeleteMessagesBody;
 use super::super::fetch::FetchBody;
 use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
 use super::super::offsets::CommitBody;
+use super::super::paused::SkipBody;
 use super::super::producers::ProducerBody;
 use super::super::publish::PublishBody;
 use super::super::reset::ResetBody;
+use super::super::share::{AckBody, ExtendBody, NackBody};
 use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
 use super::super::topics::{ChangeTopicBody, CreateTopicBody};
 use super::super::users::{ChangeUserBody, CreateUserBody};
@@ -65,6 +67,10 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
             Ok(())
         }
         Route::Fetch { .. } => parse_body::<FetchBody>(body)?.validate().map(drop),
+        Route::Ack { .. } => parse_body::<AckBody>(body)?.validate().map(drop),
+        Route::Nack { .. } => parse_body::<NackBody>(body)?.validate().map(drop),
+        Route::Extend { .. } => parse_body::<ExtendBody>(body)?.validate().map(drop),
+        Route::SkipKey { .. } => parse_body::<SkipBody<'_>>(body)?.target(1).map(drop),
         Route::CommitOffsets { .. } => parse_body::<CommitBody>(body)?.validate().map(drop),
         Route::ResetOffsets { .. } => parse_body::<ResetBody>(body)?.validate().map(drop),
         Route::JoinGroup { .. } => {

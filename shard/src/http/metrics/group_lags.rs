@@ -1,8 +1,9 @@
-//! Consumer lag in records for the groups that this broker coordinates.
+//! Collects the lag and the share state of the groups that this broker coordinates.
 //!
 //! Invariants:
 //! 1. A topic's lag covers all of its partitions or is omitted. A topic is included if the group
-//!    has committed to any of its partitions. In partitions without a commit, all records count as
+//!    leases from it or has committed to any of its partitions.
+//!    In partitions without a commit, all records count as
 //!    lag, as in [`crate::http::lag`].
 //! 2. The number of groups queried, the number of series and the collection time are bounded.
 
@@ -11,12 +12,15 @@ use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
-use corelog_net::http::group::unread_offsets;
-use corelog_runtime::timeout;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::PartitionDescription;
+use corelog_runtime::{clock, timeout};
 
 use super::exposition::Labels;
+use super::groups::ShareMetrics;
+use crate::http::lag::combine;
 use crate::mesh::CoreReport;
-use crate::service::{Positions, Routing, Service};
+use crate::service::{Positions, Routing, Service, ShareStatuses};
 
 /// Maximum number of groups queried.
 const GROUPS_MAX: usize = 1_000;
@@ -27,64 +31,115 @@ const LAGS_MAX: usize = 1_000;
 /// Lags that are not collected within this time are omitted.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Log start offset and high watermark per partition; `None` if unavailable.
-type Ranges = BTreeMap<PartitionId, Option<(Offset, Offset)>>;
+/// The age of unread records costs a read, so it covers this many partitions per series: those with the
+/// largest backlog.
+const AGE_LOOKUPS_MAX: usize = 16;
 
-/// Returns the number of records between the committed offsets and the high watermarks, per group
-/// and topic.
+/// The state of the source partitions.
+type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
+
+/// The metrics of one group and topic.
+#[derive(Debug, Default)]
+pub(super) struct GroupMetrics {
+    pub labels: Labels,
+    pub records: u64,
+    pub bytes: u64,
+    pub age_ms: Option<u64>,
+    /// Records per second by which the lag shrinks.
+    pub net_rate: Option<f64>,
+    pub retention_percent: u64,
+    pub share: Option<ShareMetrics>,
+}
+
+/// A series whose age is not yet known.
+#[derive(Default)]
+struct Series {
+    metrics: GroupMetrics,
+    retention_ms: Option<u64>,
+    oldest_parked_ms: Option<u64>,
+    /// The size, partition and first offset of the unread records, largest first.
+    cursors: Vec<(u64, PartitionId, Offset)>,
+}
+
+impl Series {
+    async fn look_up_age(&mut self, service: &Service) -> Option<()> {
+        let age = |timestamp_ms| clock::now().wall.0.saturating_sub(timestamp_ms);
+        let mut age_ms = 0;
+        for (_, partition, offset) in &self.cursors {
+            age_ms = age(service.batch_timestamp_ms(*partition, *offset).await?).max(age_ms);
+        }
+        let metrics = &mut self.metrics;
+        metrics.retention_percent = metrics
+            .retention_percent
+            .max(percent(age_ms, self.retention_ms));
+        metrics.age_ms = Some(self.oldest_parked_ms.map_or(0, age).max(age_ms));
+        Some(())
+    }
+}
+
+fn percent(used: u64, limit: Option<u64>) -> u64 {
+    limit.map_or(0, |limit| used.saturating_mul(100) / limit.max(1))
+}
+
+/// Returns the metrics of each group and topic.
 pub(super) async fn group_lags(
     service: &Service,
     cores: &[(CoreIndex, CoreReport)],
-) -> Vec<(Labels, u64)> {
-    let description = cores.iter().flat_map(|(_, core)| &core.partitions);
-    let mut ranges: Ranges = description
-        .map(|(partition, description)| {
-            (
-                *partition,
-                Some((description.log_start_offset, description.high_watermark)),
-            )
-        })
-        .collect();
+) -> Vec<GroupMetrics> {
+    let local = cores.iter().flat_map(|(_, core)| &core.partitions);
+    let mut logs: Logs = local.map(|(id, log)| (*id, Ok(*log))).collect();
     // Retries for one offline partition would use up the time of all other groups.
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
-    let mut samples = Vec::new();
+    let (mut collected, mut observed) = (Vec::new(), Vec::new());
     let collect_all = async {
-        let mut series = SharedLimit::new(LAGS_MAX);
+        let mut limit = SharedLimit::new(LAGS_MAX);
         for (tenant, group) in select_groups(service.coordinated_groups().await) {
-            if !series.fits(tenant, 1) {
+            if !limit.fits(tenant, 1) {
                 continue;
             }
-            let positions = service
-                .positions_in(tenant, &group)
-                .await
-                .unwrap_or_default();
-            fetch_remote_ranges(service, &positions, &mut ranges).await;
-            for (topic, lag) in topic_lags(&positions, &ranges) {
-                let name = service.catalog(|catalog| {
-                    catalog
-                        .topic(topic)
-                        .map(|it| (it.tenant.clone(), it.name.clone()))
+            let Ok(mut positions) = service.positions_in(tenant, &group).await else {
+                continue;
+            };
+            let shares = service.share_statuses(tenant, &group).await;
+            for partition in shares.keys() {
+                positions.entry(*partition).or_default();
+            }
+            describe_remote_logs(service, &positions, &mut logs).await;
+            for (id, mut series) in topic_series(&positions, &shares, &logs) {
+                service.catalog(|catalog| {
+                    let Some(topic) = catalog.topic(id).ok().filter(|_| limit.fits(tenant, 1))
+                    else {
+                        return;
+                    };
+                    limit.add(tenant, 1);
+                    series.metrics.labels = vec![
+                        ("tenant", topic.tenant.clone()),
+                        ("group", group.clone()),
+                        ("topic", topic.name.clone()),
+                    ];
+                    let unread_bytes = series.cursors.first().map_or(0, |it| it.0);
+                    series.metrics.retention_percent =
+                        percent(unread_bytes, topic.settings.retention_bytes);
+                    series.retention_ms = topic.settings.retention_ms;
+                    observed.push(((tenant, group.clone(), id), series.metrics.records));
+                    collected.push(series);
                 });
-                if !series.fits(tenant, 1) {
-                    break;
-                }
-                series.add(tenant, usize::from(name.is_ok()));
-                if let Ok((tenant, name)) = name {
-                    samples.push((
-                        vec![
-                            ("tenant", tenant),
-                            ("group", group.clone()),
-                            ("topic", name),
-                        ],
-                        lag,
-                    ));
-                }
             }
         }
     };
-    // On timeout, return the samples collected so far.
-    let _ = timeout(COLLECT_TIMEOUT, collect_all).await;
-    samples
+    // On timeout, return the values collected so far.
+    timeout(COLLECT_TIMEOUT, collect_all).await;
+    let rates = service.lag_rates(observed).await.unwrap_or_default();
+    for (series, rate) in collected.iter_mut().zip(rates) {
+        series.metrics.net_rate = rate;
+    }
+    let look_up_ages = async {
+        for series in &mut collected {
+            series.look_up_age(service).await;
+        }
+    };
+    timeout(COLLECT_TIMEOUT, look_up_ages).await;
+    collected.into_iter().map(|it| it.metrics).collect()
 }
 
 /// Selects the groups to query: round robin over the tenants, and by name within a tenant.
@@ -101,41 +156,59 @@ fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)>
 }
 
 /// Queries the leaders of partitions without a local replica, once per partition and scrape.
-async fn fetch_remote_ranges(service: &Service, positions: &Positions, ranges: &mut Ranges) {
-    let missing = positions.keys().filter(|id| !ranges.contains_key(id));
-    let missing: Vec<PartitionId> = missing.copied().collect();
-    for (id, log) in missing
-        .iter()
-        .zip(service.describe_partitions(&missing).await)
-    {
-        let range = log.map(|log| (log.log_start_offset, log.high_watermark));
-        ranges.insert(*id, range.ok());
-    }
+async fn describe_remote_logs(service: &Service, positions: &Positions, logs: &mut Logs) {
+    let missing = Vec::from_iter(
+        positions
+            .keys()
+            .filter(|id| !logs.contains_key(id))
+            .copied(),
+    );
+    let described = service.describe_partitions(&missing).await;
+    logs.extend(missing.into_iter().zip(described));
 }
 
-/// Returns the lag of each topic whose partition ranges are all known.
-fn topic_lags(positions: &Positions, ranges: &Ranges) -> BTreeMap<TopicId, u64> {
-    let mut lags: BTreeMap<TopicId, Option<u64>> = BTreeMap::new();
-    for (partition, offset) in positions {
-        let range = ranges.get(partition).copied().flatten();
-        let partition_lag = range.map(|(start, end)| {
-            let unread = unread_offsets(*offset, start, end);
-            unread.end - unread.start
+/// Returns the series of each topic whose partitions are all available.
+fn topic_series(
+    positions: &Positions,
+    shares: &ShareStatuses,
+    logs: &Logs,
+) -> Vec<(TopicId, Series)> {
+    let lags = Vec::from_iter(combine(
+        positions,
+        shares,
+        positions.keys().map(|id| logs[id]),
+    ));
+    let topics = lags
+        .chunk_by(|a, b| a.0.topic == b.0.topic)
+        .filter_map(|lags| {
+            let (mut series, mut statuses) = (Series::default(), Vec::new());
+            let metrics = &mut series.metrics;
+            for (id, lag) in lags {
+                let stats = lag.stats.ok()?;
+                metrics.records = metrics.records.saturating_add(lag.records(&stats));
+                metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
+                series.cursors.extend(
+                    lag.cursor()
+                        .map(|offset| (stats.bytes_from(Some(offset)), *id, offset)),
+                );
+                statuses.extend(shares.get(id).and_then(|it| it.1.as_ref().ok()));
+            }
+            metrics.share = (statuses.len() == lags.len()).then(|| ShareMetrics::sum(&statuses));
+            series.oldest_parked_ms = statuses
+                .iter()
+                .filter_map(|it| it.oldest_timestamp_ms)
+                .min();
+            series.cursors.sort_unstable_by(|a, b| b.cmp(a));
+            series.cursors.truncate(AGE_LOOKUPS_MAX);
+            series.cursors.shrink_to_fit();
+            Some((lags[0].0.topic, series))
         });
-        let lag = lags.entry(partition.topic).or_insert(Some(0));
-        *lag = lag
-            .zip(partition_lag)
-            .map(|(lag, partition_lag)| lag.saturating_add(partition_lag));
-    }
-    let known = lags.into_iter();
-    known
-        .filter_map(|(topic, lag)| Some((topic, lag?)))
-        .collect()
+    topics.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use corelog_engine::ids::PartitionIndex;
+    use corelog_engine::ids::{LeaderEpoch, PartitionIndex};
 
     use super::*;
 
@@ -148,12 +221,20 @@ mod tests {
 
     #[test]
     fn lag_counts_retained_records_and_omits_incomplete_topics() {
-        let range = |start, end| Some((Offset(start), Offset(end)));
-        let ranges = Ranges::from([
+        let range = |start, end| {
+            Ok(PartitionDescription {
+                leader_epoch: LeaderEpoch(1),
+                log_start_offset: Offset(start),
+                high_watermark: Offset(end),
+                log_end_offset: Offset(end),
+                log_bytes: 0,
+            })
+        };
+        let ranges = Logs::from([
             (partition(1, 0), range(0, 10)),
             (partition(1, 1), range(50, 60)),
             (partition(2, 0), range(0, 10)),
-            (partition(2, 1), None),
+            (partition(2, 1), Err(Rejection::NotLeader)),
             (partition(3, 0), range(0, 10)),
             (partition(3, 1), range(3, 7)),
         ]);
@@ -167,7 +248,11 @@ mod tests {
             (partition(3, 0), Some(Offset(12))),
             (partition(3, 1), None),
         ]);
-        let lags = topic_lags(&positions, &ranges);
+        let lags = BTreeMap::from_iter(
+            topic_series(&positions, &ShareStatuses::new(), &ranges)
+                .iter()
+                .map(|(id, it)| (*id, it.metrics.records)),
+        );
         assert_eq!(
             lags,
             BTreeMap::from([(TopicId([1; 16]), 13), (TopicId([3; 16]), 4)])

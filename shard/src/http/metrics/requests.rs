@@ -100,14 +100,6 @@ impl Snapshot {
         )
     }
 
-    pub(super) fn groups(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        out.gauges(
-            "corelog_group_lag_records",
-            "Records between the group's committed offsets and the high watermarks",
-            self.group_lags.iter().cloned(),
-        )
-    }
-
     /// Returns one sample per core for each counter for which `labels` returns a label set.
     pub(super) fn counter_samples<'s>(
         &'s self,

@@ -36,6 +36,7 @@ fn snapshot() -> Snapshot {
             (Counter::KeySetLoadFailure, 1),
             (Counter::BudgetWait, 3),
             (Counter::FailoverWait, 1),
+            (Counter::LeaseReturned, 1),
             (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),
         ]),
         io_backend: crate::IoBackend::Epoll,
@@ -47,6 +48,8 @@ fn snapshot() -> Snapshot {
         connections: (1, 2),
         partitions: HashMap::new(),
         follower_lag: 8,
+        share_stalls: Vec::new(),
+        share_memory_bytes: 0,
         tenant_cpu: Vec::new(),
         tenant_disk: Vec::new(),
         disk_operations: (128, 6),
@@ -96,7 +99,14 @@ fn snapshot() -> Snapshot {
             partitions: vec![(vec![topic(), ("partition", String::from("0"))], description)],
             topics: vec![(vec![topic()], TopicTotals::default())],
         },
-        group_lags: vec![(vec![("group", String::from("g")), topic()], 9)],
+        group_lags: vec![GroupMetrics {
+            labels: vec![("group", String::from("g")), topic()],
+            records: 9,
+            age_ms: Some(1),
+            net_rate: Some(3.0),
+            share: Some(Default::default()),
+            ..GroupMetrics::default()
+        }],
         partition_sums: PartitionCounts {
             partitions: 5,
             leaderless: 1,

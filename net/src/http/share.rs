@@ -1,0 +1,267 @@
+//! Share groups: the delivery fields of a leased message, and `messages:ack`, `:nack` and `:extend`.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corelog_batch::headers;
+use corelog_engine::ids::TopicId;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::share::{
+    Contract, DELAY_MS_MAX, ERROR_BYTES_MAX, ErrorClass, Failure, LEASE_MS, LeasedRange, Outcome,
+    Settled,
+};
+use serde::{Deserialize, Serialize};
+
+use super::body::bounded;
+use super::limits::RECEIPTS_MAX;
+#[cfg(test)]
+use super::openapi::schema;
+use super::problem::{ItemProblem, Problem, all_rejected};
+use super::{HttpResponse, Message};
+
+/// The fields that a share group adds to a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct DeliveryFields {
+    receipt: String,
+    attempt: u32,
+    first_seen_ms: u64,
+    last_error: Option<LastError>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Version>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct LastError {
+    error_class: String,
+    error: String,
+}
+
+/// Orders the messages of a key, by epoch and then by offset.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct Version {
+    epoch: u64,
+    offset: u64,
+}
+
+impl Message {
+    /// Marks the message as leased in `range`, and moves its history from the headers to fields.
+    pub fn set_delivery(
+        &mut self,
+        source: TopicId,
+        contract: Contract,
+        range: &LeasedRange,
+        receipt: &[u8],
+    ) {
+        let header = |name: &str| {
+            self.headers
+                .iter()
+                .rfind(|(key, _)| key == name)?
+                .1
+                .as_deref()
+        };
+        let text = |name| header(name).map(|value| String::from_utf8_lossy(value).into_owned());
+        // A first delivery may be the producer's own record, whose headers prove nothing.
+        let last_error = text(headers::LAST_ERROR_CLASS)
+            .filter(|_| range.attempt > 1)
+            .map(|error_class| LastError {
+                error_class,
+                error: text(headers::LAST_ERROR).unwrap_or_default(),
+            });
+        let version = header(headers::VERSION)
+            .filter(|_| contract == Contract::ConvergeByVersion)
+            .and_then(headers::parse_version);
+        self.delivery = Some(Box::new(DeliveryFields {
+            receipt: URL_SAFE_NO_PAD.encode(receipt),
+            attempt: range.attempt,
+            first_seen_ms: range.first_seen_ms,
+            last_error,
+            version: version.map(|(epoch, offset)| Version {
+                epoch: epoch.into(),
+                offset,
+            }),
+        }));
+        self.headers
+            .retain(|(key, _)| !headers::is_delivery_header(key));
+        self.message_id.get_or_insert_with(|| {
+            headers::derived_message_id(&source.0, self.partition.get(), self.offset.get())
+        });
+    }
+}
+
+/// A validated acknowledgment, negative acknowledgment or extension.
+#[derive(Debug)]
+pub struct SettleRequest {
+    /// The unverified receipts. A malformed one is empty, so that it fails without affecting the others.
+    pub receipts: Vec<Vec<u8>>,
+    /// The outcome of all deliveries.
+    pub outcome: Outcome,
+}
+
+impl SettleRequest {
+    fn new(receipts: &[String], outcome: Outcome) -> Result<Self, Problem> {
+        if receipts.is_empty() {
+            return Err(Problem::invalid("receipts must not be empty"));
+        }
+        let receipts = receipts
+            .iter()
+            .map(|it| URL_SAFE_NO_PAD.decode(it).unwrap_or_default());
+        Ok(Self {
+            receipts: receipts.collect(),
+            outcome,
+        })
+    }
+}
+
+/// The body of `messages:ack`.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = AckRequest))]
+#[serde(deny_unknown_fields)]
+pub struct AckBody {
+    #[serde(deserialize_with = "bounded::<_, _, RECEIPTS_MAX>")]
+    #[cfg_attr(test, schema(value_type = schema::Receipts))]
+    receipts: Vec<String>,
+}
+
+impl AckBody {
+    /// Decodes the receipts.
+    ///
+    /// # Errors
+    /// 400 without receipts.
+    pub fn validate(self) -> Result<SettleRequest, Problem> {
+        SettleRequest::new(&self.receipts, Outcome::Ack)
+    }
+}
+
+/// The body of `messages:nack`.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NackRequest))]
+#[serde(deny_unknown_fields)]
+pub struct NackBody {
+    #[serde(deserialize_with = "bounded::<_, _, RECEIPTS_MAX>")]
+    #[cfg_attr(test, schema(value_type = schema::Receipts))]
+    receipts: Vec<String>,
+    error_class: Option<NackClass>,
+    error: Option<String>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, DELAY_MS_MAX>))]
+    delay_ms: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum NackClass {
+    Transient,
+    Permanent,
+}
+
+impl NackBody {
+    /// Decodes the receipts. A long error text, such as a stack trace, is truncated.
+    ///
+    /// # Errors
+    /// 400 without receipts, or if the delay is too long.
+    pub fn validate(self) -> Result<SettleRequest, Problem> {
+        let mut error = self.error.unwrap_or_default();
+        error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+        let class = match self.error_class {
+            Some(NackClass::Permanent) => ErrorClass::Permanent,
+            Some(NackClass::Transient) | None => ErrorClass::Transient,
+        };
+        let delay_ms = self.delay_ms;
+        if let Some(delay_ms) = delay_ms.filter(|it| *it > DELAY_MS_MAX) {
+            let detail = format!("delay_ms must be at most {DELAY_MS_MAX}, got {delay_ms}");
+            return Err(Problem::rejected(Rejection::InvalidDelay).with_detail(detail));
+        }
+        SettleRequest::new(
+            &self.receipts,
+            Outcome::Nack(Failure {
+                class,
+                error,
+                delay_ms,
+            }),
+        )
+    }
+}
+
+/// The body of `messages:extend`.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ExtendRequest))]
+#[serde(deny_unknown_fields)]
+pub struct ExtendBody {
+    #[serde(deserialize_with = "bounded::<_, _, RECEIPTS_MAX>")]
+    #[cfg_attr(test, schema(value_type = schema::Receipts))]
+    receipts: Vec<String>,
+    #[cfg_attr(test, schema(value_type = schema::LeaseDuration))]
+    lease_ms: u64,
+}
+
+impl ExtendBody {
+    /// Decodes the receipts.
+    ///
+    /// # Errors
+    /// 400 without receipts, or if the duration is out of range.
+    pub fn validate(self) -> Result<SettleRequest, Problem> {
+        SettleRequest::new(
+            &self.receipts,
+            Outcome::Extend(validate_lease(self.lease_ms)?),
+        )
+    }
+}
+
+pub(super) fn validate_lease(lease_ms: u64) -> Result<u32, Problem> {
+    u32::try_from(lease_ms)
+        .ok()
+        .filter(|it| LEASE_MS.contains(it))
+        .ok_or_else(|| {
+            let (min, max) = LEASE_MS.into_inner();
+            let detail = format!("lease_ms must be between {min} and {max}, got {lease_ms}");
+            Problem::rejected(Rejection::InvalidLease).with_detail(detail)
+        })
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct SettleResponse {
+    results: Vec<SettleResult>,
+    failed: usize,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct SettleResult {
+    status: SettleStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    error: Option<ItemProblem>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum SettleStatus {
+    Applied,
+    Duplicate,
+    Rejected,
+}
+
+/// Returns 200 with one result per receipt. If all failed, returns a problem for the first error.
+pub fn settle_response(outcomes: &[Result<Settled, Rejection>]) -> HttpResponse {
+    let results = Vec::from_iter(outcomes.iter().map(|outcome| {
+        SettleResult {
+            status: match outcome {
+                Ok(Settled::Applied) => SettleStatus::Applied,
+                Ok(Settled::Duplicate) => SettleStatus::Duplicate,
+                Err(_) => SettleStatus::Rejected,
+            },
+            error: outcome
+                .err()
+                .map(|rejection| ItemProblem::new(rejection, None)),
+        }
+    }));
+    if let Some(rejected) = all_rejected(outcomes.iter().map(|outcome| outcome.err())) {
+        return rejected.into_problem("results", &results).into_response();
+    }
+    let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
+    HttpResponse::json(200, &SettleResponse { results, failed })
+}

@@ -1,0 +1,297 @@
+//! Share groups: fetches with a lease, settlements, paused keys and resets.
+
+use std::collections::BTreeMap;
+
+use corelog_engine::group::GroupType;
+use corelog_engine::ids::{Offset, PartitionId, TopicId};
+use corelog_engine::operation::DescribeGroup;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{GroupState, OffsetQuery};
+use corelog_engine::share::{
+    Contract, DescribeShare, LeaseRequest, Leased, LeasedRange, ListPaused, Outcome, Receipt,
+    ResetShare, Skip, SubscriptionKind,
+};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
+use corelog_net::http::paused::{PausedQuery, SkipBody, paused_response, skip_response};
+use corelog_net::http::share::{SettleRequest, settle_response};
+use corelog_net::http::{HttpResponse, Problem, parse_body};
+use futures_lite::future::or;
+
+use super::context::{RequestContext, offload_if_large};
+use super::decoder::BatchDecoder;
+use super::fetch::all_partitions;
+use crate::randomness::random_id;
+use crate::service::{Delivery, Service, ShareFetchParameters};
+
+/// Maximum number of failures in flight per request, because each has a copy of the error text.
+const NACKS_MAX: usize = 1_000;
+
+/// A topic from which a fetch leases.
+struct Source<'a> {
+    name: &'a str,
+    id: TopicId,
+    contract: Contract,
+}
+
+/// Leases messages, and subscribes the group to the topics if necessary.
+pub(super) async fn fetch(
+    context: &mut RequestContext,
+    group: &str,
+    request: &FetchRequest,
+    lease_ms: u32,
+) -> Result<HttpResponse, Problem> {
+    let service = &context.service;
+    service.require_group(GroupAccess::Read, group)?;
+    let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
+    // All topics are checked before the first subscription is created.
+    let (partitions, _) = all_partitions(context, &request.topics)?;
+    let from = match request.from {
+        FetchFrom::Earliest => OffsetQuery::Earliest,
+        FetchFrom::Latest => OffsetQuery::Latest,
+    };
+    let (mut sources, mut retry_topics) = (BTreeMap::new(), BTreeMap::new());
+    for name in &request.topics {
+        let (id, contract) = service.topic(name, |topic| (topic.id, topic.settings.contract()))?;
+        let retry_topic = service
+            .subscribe(group, id, SubscriptionKind::Share, Some(from))
+            .await?;
+        sources.insert(retry_topic, Source { name, id, contract });
+        retry_topics.insert(name, retry_topic);
+    }
+    let logs = Vec::from_iter(partitions.iter().map(|(name, partition)| PartitionId {
+        topic: retry_topics[name],
+        partition: *partition,
+    }));
+    let parameters = ShareFetchParameters {
+        lease: LeaseRequest {
+            messages_max: request.messages_max as u32,
+            bytes_max: request.bytes_max,
+            lease_ms,
+            session: None,
+        },
+        wait_until,
+        // A counter could advance in step with other requests and always select the same partition.
+        rotation: u128::from_be_bytes(random_id()) as usize,
+        delivery: Delivery::Decoded,
+    };
+    let disconnected = async {
+        context.stream.until_peer_closes().await;
+        None
+    };
+    let Some(fetched) = or(disconnected, async {
+        Some(service.share_fetch(&logs, &parameters).await)
+    })
+    .await
+    else {
+        return Err(Problem::invalid(
+            "the client closed its side of the connection, so no messages were leased",
+        ));
+    };
+    let (leases, reservation) = fetched?;
+    let mut decoder = BatchDecoder::new(request.reader(), reservation);
+    let (mut ends, mut errors) = (Vec::new(), BTreeMap::new());
+    for fetched in leases.logs() {
+        let mut end = Offset::ZERO;
+        let decoded = match (&fetched.result, sources.get(&fetched.log.topic)) {
+            (Ok(leased), Some(source)) => {
+                decode(service, &mut decoder, source, fetched.log, leased, &mut end).await
+            }
+            (Ok(_), None) => Ok(()),
+            (Err(rejection), _) => Err((*rejection, None)),
+        };
+        errors.extend(decoded.err().map(|error| (fetched.log, error)));
+        ends.push(end);
+    }
+    let partitions = Vec::from_iter(partitions.into_iter().zip(&logs).map(
+        |((topic, partition), log)| FetchedPartition {
+            topic,
+            partition,
+            next_offset: None,
+            log_start_offset: None,
+            high_watermark: None,
+            rejection: errors.remove(log),
+        },
+    ));
+    let (messages, reservation) = decoder.finish();
+    context.response_reservation = Some(reservation);
+    let response = offload_if_large(service, leases.bytes(), move || {
+        fetch_response(&messages, &partitions)
+    })
+    .await;
+    leases.deliver_below(&ends);
+    Ok(response)
+}
+
+/// Decodes the leased messages of one log, and sets `end` to the first offset that does not fit.
+async fn decode(
+    service: &Service,
+    decoder: &mut BatchDecoder,
+    source: &Source<'_>,
+    log: PartitionId,
+    leased: &Leased,
+    end: &mut Offset,
+) -> Result<(), (Rejection, Option<String>)> {
+    let sign = service
+        .receipt_signer(log.topic)
+        .ok_or((Rejection::UnknownTopicOrPartition, None))?;
+    let first = decoder.reader().messages_mut().len();
+    decoder.reader().select(leased.ranges.clone());
+    let decoded = decoder
+        .read(source.name, log.partition, end, leased.batches.clone())
+        .await;
+    for message in &mut decoder.reader().messages_mut()[first..] {
+        let (offset, lease) = (message.offset, leased.lease);
+        if let Some(range) = LeasedRange::find(&leased.ranges, offset) {
+            message.set_delivery(
+                source.id,
+                source.contract,
+                range,
+                &sign(Receipt { log, offset, lease }),
+            );
+        }
+    }
+    decoded
+}
+
+/// Acknowledges, fails or extends deliveries.
+pub(super) async fn settle(
+    context: &mut RequestContext,
+    group: &str,
+    parse: fn(&[u8]) -> Result<SettleRequest, Problem>,
+) -> Result<HttpResponse, Problem> {
+    let SettleRequest { receipts, outcome } = parse(&context.read_body(2).await?)?;
+    let service = &context.service;
+    service.require_group(GroupAccess::Read, group)?;
+    let chunk = if matches!(outcome, Outcome::Nack(_)) {
+        NACKS_MAX
+    } else {
+        receipts.len()
+    };
+    let mut results = Vec::with_capacity(receipts.len());
+    for receipts in receipts.chunks(chunk) {
+        results.extend(service.settle_receipts(group, receipts, &outcome).await);
+    }
+    if results
+        .iter()
+        .all(|it| *it == Err(Rejection::InvalidReceipt))
+        && is_consumer_group(service, group).await
+    {
+        return Err(Rejection::WrongGroupType.into());
+    }
+    Ok(settle_response(&results))
+}
+
+/// Lists one page of blocked keys, ordered by partition and by the offset of the failed message.
+pub(super) async fn list_paused(
+    context: &RequestContext,
+    group: &str,
+    query: &PausedQuery,
+) -> Result<HttpResponse, Problem> {
+    let (mut partition, mut offset, size) = query.page()?;
+    let service = &context.service;
+    service.require_group(GroupAccess::Describe, group)?;
+    let (topic, partitions) = find_subscription(service, group, &query.topic).await?;
+    let mut entries = Vec::new();
+    while partition.get() < partitions && entries.len() <= size {
+        let list = ListPaused(offset, (size + 1 - entries.len()) as u32);
+        let keys = service
+            .call_share(PartitionId { topic, partition }, list)
+            .await?;
+        let next = keys
+            .last()
+            .map(|it| Offset(it.offset.get().saturating_add(1)));
+        entries.extend(keys.into_iter().map(|key| (partition, key)));
+        partition.0 += u32::from(next.is_none());
+        offset = next.unwrap_or(Offset::ZERO);
+    }
+    Ok(paused_response(&entries, size))
+}
+
+/// Gives up the failed message that blocks a key or a partition.
+pub(super) async fn skip(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_body(2).await?;
+    let body = parse_body::<SkipBody<'_>>(&body)?;
+    let service = &context.service;
+    service.require_group(GroupAccess::Read, group)?;
+    let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
+    let (index, key) = body.target(partitions)?;
+    let log = PartitionId {
+        topic,
+        ..service.require_partition(&body.topic, index)?
+    };
+    Ok(skip_response(
+        index,
+        service.call_share(log, Skip(key.map(Into::into))).await?,
+    ))
+}
+
+/// Restarts delivery at `targets`, which are partitions of one topic. Returns their previous start offsets.
+pub(super) async fn reset(
+    service: &Service,
+    group: &str,
+    targets: &[(PartitionId, Offset)],
+    is_dry_run: bool,
+) -> Result<BTreeMap<PartitionId, Offset>, Problem> {
+    let logs = targets
+        .iter()
+        .filter_map(|(source, _)| service.retry_log(group, *source));
+    let statuses = service
+        .call_shares(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
+        .await;
+    let mut previous = BTreeMap::new();
+    // The reset starts only if all partitions are available, because it is atomic only within each.
+    for ((source, _), status) in targets.iter().zip(statuses) {
+        previous.insert(*source, status?.start_offset);
+    }
+    if let Some((source, _)) = targets.first().filter(|_| !is_dry_run) {
+        let offsets =
+            BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
+        let topic = service.subscribe_at(group, source.topic, &offsets).await?;
+        let resets = offsets
+            .into_iter()
+            .map(|(partition, offset)| (PartitionId { topic, partition }, ResetShare(offset)));
+        for result in service.call_shares(resets).await {
+            result?;
+        }
+    }
+    Ok(previous)
+}
+
+/// Whether the principal can see that the group has a share subscription. Sends no request.
+pub(super) fn is_share_group(service: &Service, group: &str) -> bool {
+    service.permits(Action::Group(GroupAccess::Describe, group))
+        && service
+            .subscriptions(group)
+            .iter()
+            .flatten()
+            .any(|(.., kind)| *kind != SubscriptionKind::Consumer)
+}
+
+async fn is_consumer_group(service: &Service, group: &str) -> bool {
+    let described = service.call_group(group, DescribeGroup).await;
+    described.is_ok_and(|it| it.state != GroupState::Dead && it.group_type != GroupType::Share)
+}
+
+/// The retry topic and the partition count of a share group's subscription.
+async fn find_subscription(
+    service: &Service,
+    group: &str,
+    topic: &str,
+) -> Result<(TopicId, u32), Problem> {
+    let (source, partitions) =
+        service.topic_for(TopicAccess::Read, topic, |it| (it.id, it.partition_count()))?;
+    let mut subscriptions = service.subscriptions(group)?.into_iter();
+    match subscriptions.find(|(id, _, kind)| *id == source && *kind != SubscriptionKind::Consumer) {
+        Some((_, retry_topic, _)) => Ok((retry_topic, partitions)),
+        None if is_consumer_group(service, group).await => Err(Rejection::WrongGroupType.into()),
+        None => Err(
+            Problem::rejected(Rejection::GroupIdNotFound).with_detail(format!(
+                "group {group} has not leased messages from topic {topic}"
+            )),
+        ),
+    }
+}
