@@ -6,14 +6,15 @@
 //! level changes:
 //!
 //! ```sh
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_6.tar.gz cargo test --test system current_format
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_7.tar.gz cargo test --test system current_format
 //! ```
 //!
 //! Never modify an existing archive. Each contains batches in every codec, closed segments with
 //! their indexes and seals, a clean-shutdown checkpoint followed by more writes and a SIGKILL, a
 //! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
 //! retention is disabled. From number 5, each also has a tenant with users, ACLs, a quota, a producer
-//! and group offsets.
+//! and group offsets. From number 6, each has a share group with settings, an acknowledged message and
+//! a paused key with its dead letter.
 //!
 //! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
@@ -27,7 +28,7 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
 use corelog_tests::access::Access;
 use corelog_tests::broker::{Broker, Options, binary};
 use corelog_tests::scratch::Scratch;
-use corelog_tests::{http, kafka, message_api};
+use corelog_tests::{http, kafka, message_api, wait};
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
 
@@ -48,6 +49,8 @@ struct Manifest {
     producers: BTreeMap<(i64, i16, String, i32), i32>,
     /// The writes of the tenant `shop`.
     tenant: Option<Box<Manifest>>,
+    /// Whether the directory has the state of [`populate_share_group`].
+    has_share_group: bool,
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -84,6 +87,7 @@ impl Manifest {
             "offsets": offsets.collect::<Vec<_>>(),
             "producers": producers.collect::<Vec<_>>(),
             "tenant": self.tenant.as_deref().map(Self::to_json),
+            "has_share_group": self.has_share_group,
         })
     }
 
@@ -96,6 +100,7 @@ impl Manifest {
         let tenant = document.get("tenant").filter(|tenant| !tenant.is_null());
         let mut manifest = Self {
             tenant: tenant.map(Self::from_json).map(Box::new),
+            has_share_group: document["has_share_group"] == true,
             ..Self::default()
         };
         for entry in entries("batches") {
@@ -270,8 +275,86 @@ fn populate_directory(data: &Path) -> Manifest {
     let key = ("http-readers".to_owned(), "rolled".to_owned(), 0);
     manifest.offsets.insert(key, messages.len() as i64);
     manifest.tenant = Some(Box::new(populate_tenant(&broker)));
+    populate_share_group(&broker);
+    manifest.has_share_group = true;
     broker.kill9().unwrap();
     manifest
+}
+
+/// Leases the next message of the topic `jobs`, which must have this payload, and settles it.
+fn process_job(http: &mut http::Connection, payload: &str, verb: &str, mut body: Value) {
+    let fetch =
+        json!({ "topic": "jobs", "lease_ms": 600_000, "max_messages": 1, "max_wait_ms": 500 });
+    let message = wait::for_value(payload, || {
+        http.post("/v1/groups/workers/messages:fetch", &fetch)
+            .ok()?["messages"]
+            .get(0)
+            .cloned()
+    });
+    assert_eq!(message["payload"], payload);
+    body["receipts"] = json!([message["receipt"]]);
+    http.post(&format!("/v1/groups/workers/messages:{verb}"), &body)
+        .unwrap();
+}
+
+fn populate_share_group(broker: &Broker) {
+    let mut http = broker.http().unwrap();
+    for name in ["jobs", "failed-jobs"] {
+        let settings = json!({ "retention.ms": "-1", "corelog.on_failure": "pause-key" });
+        http.post(
+            "/v1/topics",
+            &json!({ "name": name, "partitions": 1, "settings": settings }),
+        )
+        .unwrap();
+    }
+    let settings = br#"{"settings": {"corelog.dead_letter.topic": "failed-jobs"}}"#;
+    assert_eq!(
+        http.request("PATCH", "/v1/groups/workers/settings", settings)
+            .unwrap()
+            .status,
+        200
+    );
+    message_api::publish(
+        &mut http,
+        "jobs",
+        &[
+            ("a", "poison"),
+            ("a", "waiting"),
+            ("b", "done"),
+            ("b", "next"),
+        ],
+    )
+    .unwrap();
+    process_job(
+        &mut http,
+        "poison",
+        "nack",
+        json!({ "error_class": "permanent", "error": "invalid" }),
+    );
+    process_job(&mut http, "done", "ack", json!({}));
+    let mut kafka = broker.kafka().unwrap();
+    wait::until("the dead letter is stored", || {
+        kafka.fetch("failed-jobs", 0, 0).unwrap().high_watermark == 1
+    });
+}
+
+/// Asserts that the key is still paused, and resumes in order after a redrive.
+fn assert_share_group(broker: &Broker) {
+    let mut http = broker.http().unwrap();
+    process_job(&mut http, "next", "ack", json!({}));
+    http.post("/v1/groups/workers/redrives", &json!({ "topic": "jobs" }))
+        .unwrap();
+    process_job(&mut http, "poison", "ack", json!({}));
+    process_job(&mut http, "waiting", "ack", json!({}));
+    assert_eq!(
+        broker
+            .kafka()
+            .unwrap()
+            .fetch("failed-jobs", 0, 0)
+            .unwrap()
+            .high_watermark,
+        1
+    );
 }
 
 const PASSWORD: &str = "reference-password";
@@ -359,6 +442,9 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
         broker.restart().unwrap();
     }
     assert_accepts_writes(&broker, manifest);
+    if manifest.has_share_group {
+        assert_share_group(&broker);
+    }
 }
 
 /// Asserts that every batch is at its original offset and that there are no other batches.

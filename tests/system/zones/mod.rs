@@ -557,12 +557,23 @@ fn rolling_upgrade_is_transparent_to_clients() {
         }
         lines
     });
+    let share_fetch = "/v1/groups/workers/messages:fetch";
+    let lease = json!({ "topic": TOPIC, "lease_ms": 1_000, "max_messages": 1 });
     for broker in 0..zones.brokers.len() {
         sleep_secs(1.0);
         zones.brokers[broker].stop().unwrap();
         zones.brokers[broker].upgrade_to(binary().unwrap());
         zones.brokers[broker].restart().unwrap();
         zones.wait_fully_replicated().unwrap();
+        let status = zones.status().unwrap();
+        if broker == 0 && status["feature_level"].as_u64() < Some(3) {
+            let error = zones.brokers[0]
+                .http()
+                .unwrap()
+                .post(share_fetch, &lease)
+                .unwrap_err();
+            assert!(error.to_string().contains("unsupported_version"), "{error}");
+        }
     }
     let is_finalized = |status: &serde_json::Value| {
         status["feature_level"] == status["brokers"][0]["feature_level_max"]
@@ -571,6 +582,10 @@ fn rolling_upgrade_is_transparent_to_clients() {
     let mut http = zones.brokers[0].http().unwrap();
     http.post("/v1/tenants", &json!({ "name": "shop" }))
         .unwrap();
+    wait::until("a share group receives a message", || {
+        http.post(share_fetch, &lease)
+            .is_ok_and(|it| it["messages"][0].is_object())
+    });
     should_stop.store(true, Ordering::Relaxed);
     let lines = writer.join().unwrap();
     assert!(publisher.wait().unwrap().success());

@@ -10,6 +10,7 @@ mod random;
 mod reassignment;
 mod replica_sets;
 mod replicas;
+mod retry_logs;
 mod admin;
 mod world;
 

@@ -1,5 +1,6 @@
 //! Proptest strategies for metadata records and mostly valid record sequences.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,9 +17,11 @@ use crate::metadata::record::{
 };
 use crate::metadata::settings::{KeyOrder, Partitioner, TimestampType, TopicSettings};
 use crate::metadata::{
-    ElectionStarted, FeatureLevel, FeatureRange, Image, LeaderAssigned, LossAccepted, TopicTag,
+    ElectionStarted, FeatureLevel, FeatureRange, GroupConfigChange, Image, LeaderAssigned,
+    LossAccepted, RedriveChange, SubscriptionCreated, TopicTag,
 };
 use crate::request::Durability;
+use crate::share::{Subscription, SubscriptionKind};
 use crate::tenant::{Quota, RegistryChange, Role};
 
 /// Uses few distinct ids, so that records often refer to the same entities.
@@ -215,9 +218,45 @@ fn registry_change() -> impl Strategy<Value = RegistryChange> {
     })
 }
 
+fn delivery_record() -> impl Strategy<Value = MetadataRecord> {
+    let topic = || id().prop_map(TopicId);
+    (0..8, topic(), topic(), "[xy]", assignment()).prop_map(
+        |(kind, topic, retry_topic, group, assignment)| match kind {
+            0 => MetadataRecord::SubscribedTopicDeleted {
+                topic,
+                expected: None,
+                retry_topics: vec![retry_topic],
+            },
+            1 => MetadataRecord::RedriveChanged(
+                retry_topic,
+                RedriveChange::Add(Box::new(super::subscriptions::redrive(1, 6_000))),
+            ),
+            2 => MetadataRecord::GroupConfigChanged(GroupConfigChange {
+                tenant: TenantId(1),
+                group,
+                replaces: false,
+                values: vec![super::config("corelog.dead_letter.topic", "a")],
+            }),
+            _ => MetadataRecord::SubscriptionCreated(Box::new(SubscriptionCreated {
+                retry_topic,
+                source_tag: TopicTag(0),
+                subscription: Subscription {
+                    group,
+                    source: topic,
+                    kind: SubscriptionKind::Share,
+                    start_offsets: Vec::new(),
+                    secret: (1, 2),
+                    redrives: Vec::new(),
+                },
+                partitions: vec![assignment],
+            })),
+        },
+    )
+}
+
 /// Any record.
 pub(super) fn record() -> impl Strategy<Value = MetadataRecord> {
-    prop_oneof![2 => broker_or_topic_record(), 1 => replica_record(), 1 => registry_change().prop_map(MetadataRecord::from)]
+    prop_oneof![2 => broker_or_topic_record(), 1 => replica_record(), 1 => delivery_record(), 1 => registry_change().prop_map(MetadataRecord::from)]
 }
 
 fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
@@ -274,6 +313,12 @@ pub(super) fn history() -> impl Strategy<Value = Vec<MetadataRecord>> {
                 && let Some(topic) = image.topic(*topic)
             {
                 *expected = topic.tag();
+            }
+            if let MetadataRecord::SubscriptionCreated(created) = record
+                && let Some(source) = image.topics().find(|it| !it.internal)
+            {
+                (created.subscription.source, created.source_tag) = (source.id, source.tag());
+                created.partitions = vec![created.partitions[0].clone(); source.partitions.len()];
             }
             let _ = image.apply(record);
         }

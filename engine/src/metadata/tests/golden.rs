@@ -1,6 +1,7 @@
 //! Pins the stored form of every record and of a snapshot. A changed line of `golden.txt` means that
 //! existing metadata is unreadable, so lines may only be appended.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -9,6 +10,7 @@ use super::{apply_all, config, sequential_ids};
 use crate::ids::*;
 use crate::metadata::recovery::RecoveryRequest;
 use crate::metadata::*;
+use crate::share::{RedriveId, RedriveState, Subscription, SubscriptionKind};
 use crate::tenant::{
     Author, DecoyKey, Priority, Quota, RegistryChange, Role, ScramMechanism, TenantPatch,
 };
@@ -217,6 +219,74 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// The records of [`FeatureLevel::DELIVERY`]. The snapshot also pins the derived name, settings and
+/// log ids of a retry topic.
+fn delivery_records() -> (Vec<MetadataRecord>, Image) {
+    let (_, mut image) = tenant_records();
+    image.feature_level = FeatureLevel::DELIVERY;
+    let (source, retry_topic) = (image.topics().next().unwrap(), TopicId([9; 16]));
+    let (topic, broker, group) = (source.id, BrokerId(1), "eu.workers");
+    let assign = |log| {
+        vec![PartitionAssignment {
+            leader: broker,
+            replicas: vec![ReplicaAssignment {
+                broker,
+                log_id: LogId([log; 16]),
+                core: CoreIndex(3),
+            }],
+        }]
+    };
+    let configs = [
+        config("corelog.retry.max.attempts", "2"),
+        config("min.insync.replicas", "2"),
+    ];
+    let mut records = vec![
+        MetadataRecord::SubscriptionCreated(Box::new(SubscriptionCreated {
+            retry_topic,
+            source_tag: source.tag(),
+            subscription: Subscription {
+                group: group.into(),
+                source: topic,
+                kind: SubscriptionKind::Share,
+                start_offsets: vec![Offset(1)],
+                secret: (2, 3),
+                redrives: Vec::new(),
+            },
+            partitions: assign(4),
+        })),
+        MetadataRecord::TopicChanged {
+            topic,
+            expected: source.tag(),
+            settings: source.settings.with_configs(&configs).unwrap().0,
+            added: assign(5),
+        },
+        MetadataRecord::GroupConfigChanged(GroupConfigChange {
+            tenant: TenantId(1),
+            group: group.into(),
+            replaces: true,
+            values: vec![
+                config("share.auto.offset.reset", "earliest"),
+                ("corelog.lease.max.ms".into(), None),
+            ],
+        }),
+        MetadataRecord::RedriveChanged(
+            retry_topic,
+            RedriveChange::Add(Box::new(super::subscriptions::redrive(6, 7))),
+        ),
+        MetadataRecord::RedriveChanged(
+            retry_topic,
+            RedriveChange::SetState(RedriveId(6), RedriveState::Completed),
+        ),
+    ];
+    apply_all(&mut image, &records);
+    records.push(MetadataRecord::SubscribedTopicDeleted {
+        topic,
+        expected: Some(TopicTag(8)),
+        retry_topics: vec![retry_topic],
+    });
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -236,9 +306,11 @@ fn stored_form_is_stable() {
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let mut actual = String::new();
     let (tenant_records, tenant_image) = tenant_records();
+    let (delivery_records, delivery_image) = delivery_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
+        (vec![delivery_image], delivery_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -7,6 +7,7 @@ mod elections;
 mod encoding;
 mod generators;
 mod golden;
+mod subscriptions;
 mod tenants;
 mod topic_settings;
 mod recovery;

@@ -8,7 +8,7 @@ use crate::disk::DiskLevel;
 use crate::ids::TopicId;
 use crate::log::LogSettings;
 use crate::metadata::{
-    ApplyError, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
+    ApplyError, GroupConfig, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
 };
 use crate::partition::log_settings;
 
@@ -149,7 +149,8 @@ fn empty_cleanup_policy_disables_retention() {
 #[test]
 fn documentation_lists_every_setting() {
     let page = include_str!("../../../../docs/topics.md");
-    for setting in TopicSettings::default().describe(Partitioner::Murmur2) {
+    let topic = TopicSettings::default().describe(Partitioner::Murmur2);
+    for setting in topic.into_iter().chain(GroupConfig::default().describe()) {
         let row = format!(
             "| `{}` | {} | {} |",
             setting.name, setting.value, setting.documentation

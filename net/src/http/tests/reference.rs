@@ -5,6 +5,7 @@ use super::super::cluster::ClusterChange;
 use super::super::deletion::DeleteMessagesBody;
 use super::super::fetch::FetchBody;
 use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
+use super::super::group_settings::ChangeGroupSettingsBody;
 use super::super::offsets::CommitBody;
 use super::super::paused::SkipBody;
 use super::super::producers::ProducerBody;
@@ -49,6 +50,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
     match route {
         Route::CreateTopic => parse_body::<CreateTopicBody>(body).map(drop),
         Route::ChangeTopic { .. } => parse_body::<ChangeTopicBody>(body).map(drop),
+        Route::ChangeGroupSettings { .. } => parse_body::<ChangeGroupSettingsBody>(body).map(drop),
         Route::DeleteMessages { .. } => {
             parse_body::<DeleteMessagesBody>(body)?.validate().map(drop)
         }

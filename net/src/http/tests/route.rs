@@ -88,6 +88,16 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/groups/billing/members:leave",
             Route::LeaveGroup { group: group() },
         ),
+        (
+            "GET",
+            "/v1/groups/billing/settings",
+            Route::DescribeGroupSettings { group: group() },
+        ),
+        (
+            "PATCH",
+            "/v1/groups/billing/settings",
+            Route::ChangeGroupSettings { group: group() },
+        ),
         ("GET", "/v1/groups", Route::ListGroups(first_page())),
         (
             "GET",

@@ -41,6 +41,11 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "init_producer" => (Acls(&[("topic", "write")]), json!({})),
         "list_groups" => (Listing(("group", "describe")), Null),
         "describe_group" => (Acls(&[("group", "describe")]), Null),
+        "describe_group_settings" => (Acls(&[("group", "describe_configs")]), Null),
+        "change_group_settings" => (
+            Acls(&[("group", "alter_configs")]),
+            json!({ "settings": { "corelog.retry.max.attempts": "7" } }),
+        ),
         "delete_group" => (Acls(&[("group", "delete")]), Null),
         "fetch" => (
             Acls(&[("topic", "read"), ("group", "describe")]),

@@ -327,6 +327,11 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 4,
                 request(4, "1"),
             ));
+            cases.push(send(
+                Acls(&[("group", "describe_configs")]),
+                4,
+                request(32, "billing"),
+            ));
             send(
                 Acls(&[("topic", "describe_configs")]),
                 4,
@@ -347,6 +352,15 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
             )
         }
         ApiKey::IncrementalAlterConfigs => {
+            let group = message!(IncrementalAlterConfigsResource {
+                resource_type: 32_i8,
+                resource_name: "billing"
+            });
+            cases.push(send(
+                Acls(&[("group", "alter_configs")]),
+                1,
+                message!(IncrementalAlterConfigsRequest { resources: [group] }),
+            ));
             let config = message!(IncrementalAlterableConfig {
                 name: "retention.ms",
                 value: WireString::from("-1")

@@ -265,6 +265,7 @@ fn state(secured: &Secured) -> Value {
         "topics/orders",
         "groups",
         "groups/billing",
+        "groups/billing/settings",
         "groups/members",
     ];
     let registry = ["/v1/tenants", "/v1/users", ACLS];
