@@ -277,6 +277,13 @@ pub struct RecordRefs<'a> {
     cursor: Cursor,
 }
 
+impl RecordRefs<'_> {
+    /// The size of the records that have not been returned yet, in bytes.
+    pub fn remaining_bytes(&self) -> usize {
+        self.reader.remaining()
+    }
+}
+
 impl<'a> Iterator for RecordRefs<'a> {
     type Item = Result<RecordRef<'a>, BatchError>;
 

@@ -1,61 +1,214 @@
 //! The delivery state of one partition of a subscription.
-#![allow(unused_variables)]
+//!
+//! `state` has the durable tables, and `entry` their log format. A source message enters the `window`
+//! through `admission`, or through `rescan` if its key has a backlog. `selection` leases it, and
+//! `settlement` ends the lease. `failures` copies a failed message into the retry log, as a `parked`
+//! message or a dead letter. The tables contain no message content: `buffers` reads it on demand.
 
+mod compact_map;
+mod entry;
+mod journal;
+mod window;
+mod parked;
+mod backlogs;
+mod recent;
+mod dead_letters;
+mod state;
+mod snapshot;
+mod reads;
+mod source_batch;
+mod source_cache;
+mod source_loader;
+mod copies;
+mod buffers;
+mod admission;
+mod rescan;
+mod retention;
+mod selection;
+mod settlement;
+mod failures;
+mod admin;
+
+use alloc::format;
 use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
+use self::buffers::{Buffers, Needs};
+use self::entry::{Entry, KeyHash};
+use self::parked::CopyRef;
+use self::reads::Reader;
+use self::rescan::Rescan;
+use self::selection::Selection;
+use self::snapshot::Snapshots;
+use self::state::State;
+use super::Redrives;
 use super::{
     Availability, CallToken, LeaseRequest, Leased, ShareAction, ShareContext, ShareResponse,
-    ShareStatus,
+    ShareStatus, Stall, SubscriptionKind,
 };
+use super::{OUTBOX_BATCH_BYTES, Outbox};
 use crate::ids::{Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::RequestResult;
 use crate::time::Monotonic;
 
+/// The work that an activity may still do in this call, in bytes processed.
+struct Budget(usize);
+
+impl Budget {
+    /// The cost of updating a table row.
+    const ROW_BYTES: usize = 256;
+
+    fn new(cx: &ShareContext) -> Self {
+        Self(cx.settings.work_bytes)
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.0 = self.0.saturating_sub(bytes);
+    }
+
+    fn spend_row(&mut self, content_bytes: usize) {
+        self.spend(Self::ROW_BYTES + content_bytes);
+    }
+
+    fn is_spent(&self) -> bool {
+        self.0 == 0
+    }
+}
+
 /// The state machine of one retry log.
 ///
 /// A transition takes effect in memory immediately. The caller then calls [`Self::poll`], and withholds
 /// each response until all appends up to that point are committed.
-#[derive(Debug)]
-pub struct SharePartition {}
+pub struct SharePartition {
+    source: PartitionId,
+    state: State,
+    buffers: Buffers,
+    rescan: Rescan,
+    snapshots: Snapshots,
+    outbox: Outbox,
+    redrives: Redrives,
+    /// The dead letters that the outbox is waiting for.
+    outbox_batch: Vec<CopyRef>,
+    /// Messages are read ahead until this time.
+    demand_until: Monotonic,
+    /// The message limit of the latest lease request.
+    lease_messages: u32,
+    /// The rescan and the frontier alternate, so that neither takes all free capacity.
+    is_rescan_next: bool,
+    stall: Option<Stall>,
+    next_wake: Option<Monotonic>,
+}
+
+/// Omits the buffers, which contain the data of a tenant.
+impl core::fmt::Debug for SharePartition {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_tuple("SharePartition")
+            .field(&self.source)
+            .field(&self.status())
+            .finish()
+    }
+}
 
 impl SharePartition {
     /// Creates the state of an empty retry log.
     pub fn new(log: PartitionId, cx: &mut ShareContext) -> Self {
-        Self {}
+        let source = PartitionId {
+            topic: cx.subscription.source,
+            ..log
+        };
+        let start = cx.subscription.start_offsets.get(log.partition.0 as usize);
+        Self {
+            source,
+            state: State::new(start.map_or(0, |it| it.0), cx.settings),
+            buffers: Buffers::new(source, log),
+            rescan: Rescan::default(),
+            snapshots: Snapshots::new(Reader::new(log, 0)),
+            outbox: Outbox::new(log),
+            redrives: Redrives::new(log),
+            outbox_batch: Vec::new(),
+            demand_until: Monotonic(0),
+            lease_messages: 0,
+            is_rescan_next: false,
+            stall: None,
+            next_wake: None,
+        }
     }
 
     /// Applies the next batch of the retry log.
     ///
     /// # Errors
     /// The reason, if the batch is invalid.
-    pub fn replay(&mut self, batch: &Bytes, cx: &mut ShareContext) -> Result<(), String> {
-        Ok(())
+    pub fn replay(&mut self, batch: &Bytes, _: &mut ShareContext) -> Result<(), String> {
+        self.state.journal.total_bytes += batch.len() as u64;
+        journal::read_entries(batch, |offset, bytes| {
+            match Entry::parse(bytes)
+                .map_err(|error| format!("invalid entry at offset {offset}: {error}"))?
+            {
+                Entry::Outbox(entry) => _ = self.outbox.apply(&entry),
+                Entry::Redrive(entry) => self.redrives.apply(&entry),
+                Entry::SnapshotStart(outbox, redrives) => {
+                    self.outbox.restore(outbox);
+                    self.redrives.restore(redrives);
+                    self.snapshots.on_start(offset, &self.state);
+                }
+                Entry::SnapshotEnd => self.snapshots.on_end(&self.state),
+                entry => self.state.apply(offset, entry),
+            }
+            Ok(())
+        })
     }
 
     /// Ends the replay. `log` is the range of offsets in the retry log.
     ///
     /// # Errors
     /// The reason, if the replayed state is incomplete.
-    pub fn activate(
-        &mut self,
-        log: core::ops::Range<Offset>,
-        cx: &mut ShareContext,
-    ) -> Result<(), String> {
-        Ok(())
+    pub fn activate(&mut self, log: Range<Offset>, cx: &mut ShareContext) -> Result<(), String> {
+        self.state.journal.next_offset = log.end.0;
+        self.state.window.restart_leases(cx.now.monotonic);
+        self.next_wake = Some(cx.now.monotonic);
+        self.snapshots.activate(log.start, cx)
     }
 
     /// Whether messages can be leased. A call also signals demand, which starts reads. It is repeated
     /// at least once a second while a fetch waits.
     pub fn availability(&mut self, cx: &mut ShareContext) -> Availability {
-        Availability::Empty
+        self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
+        if self.exceeds_dead_letter_rate(cx) {
+            return Availability::Empty;
+        }
+        let has_more_work = self.fill_window(cx);
+        let Buffers { source, copies, .. } = &self.buffers;
+        match Selection::new((1, 0), &self.state, source, copies, cx) {
+            Some(next) if next.is_isolated() => return Availability::Isolated,
+            Some(_) => return Availability::Ready(selection::available(&self.state, cx)),
+            None => {}
+        }
+        self.state.flush(cx);
+        self.update_buffers(cx);
+        if has_more_work || self.buffers.is_loading() {
+            Availability::Reading
+        } else {
+            Availability::Empty
+        }
     }
 
     /// Leases available messages.
     pub fn lease(&mut self, request: &LeaseRequest, cx: &mut ShareContext) -> Option<Leased> {
-        None
+        self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
+        self.lease_messages = request.messages_max;
+        if self.exceeds_dead_letter_rate(cx) {
+            return None;
+        }
+        self.fill_window(cx);
+        let Buffers { source, copies, .. } = &self.buffers;
+        let limits = (request.messages_max, request.bytes_max);
+        let selection = Selection::new(limits, &self.state, source, copies, cx)?;
+        Some(selection.grant(request, self.source, &mut self.state, cx))
     }
 
     /// Performs an operation.
@@ -67,28 +220,252 @@ impl SharePartition {
         action: ShareAction,
         cx: &mut ShareContext,
     ) -> Result<ShareResponse, Rejection> {
-        Ok(ShareResponse::Done)
+        let state = &mut self.state;
+        settlement::expire_leases(state, &mut Budget::new(cx), cx);
+        let response = match action {
+            ShareAction::Settle(settlements) => ShareResponse::Settled(settlement::settle_all(
+                &settlements,
+                state,
+                &mut self.buffers.copies,
+                cx,
+            )),
+            ShareAction::EndSession(session, end) => {
+                settlement::end_session(session, end, state, cx);
+                ShareResponse::Done
+            }
+            ShareAction::Describe => ShareResponse::Status(self.status()),
+            ShareAction::ListPaused(from, limit) => {
+                ShareResponse::Paused(admin::list_paused(state, from, limit))
+            }
+            ShareAction::Skip(key) => ShareResponse::Skipped(admin::skip(
+                key.as_ref().map(|it| it.as_slice()),
+                state,
+                cx,
+            )?),
+            ShareAction::Reset(offset) => {
+                if i64::try_from(offset.0).is_err() {
+                    return Err(Rejection::OffsetOutOfRange(None));
+                }
+                admin::reset(offset, state);
+                self.rescan = Rescan::default();
+                self.buffers.source.release_below(u64::MAX);
+                ShareResponse::Done
+            }
+            ShareAction::DeadLetter(_) if cx.subscription.kind != SubscriptionKind::Consumer => {
+                return Err(Rejection::WrongGroupType);
+            }
+            ShareAction::DeadLetter(failure) => {
+                ShareResponse::Settled(vec![Ok(failures::report(&failure, state, cx)?)])
+            }
+            ShareAction::FindRedriven(sequences) => {
+                ShareResponse::Redriven(self.redrives.find_redriven(sequences))
+            }
+        };
+        self.state.end_transition(cx);
+        Ok(response)
     }
 
     /// Processes the response to a call.
-    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut ShareContext) {}
+    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut ShareContext) {
+        let state = &mut self.state;
+        if token == Outbox::TOKEN {
+            if let Some(entry) = self.outbox.on_response(result, cx) {
+                let last = state
+                    .dead_letters
+                    .iter_from(0)
+                    .take(entry.completed() as usize)
+                    .last();
+                if let Some((sequence, _)) = last {
+                    state.write(Entry::Published(sequence));
+                }
+                state.write(Entry::Outbox(entry));
+                state.end_transition(cx);
+            }
+        } else if token == Redrives::TOKEN {
+            self.redrives.on_response(result, cx);
+        } else if self.snapshots.reader.owns(token) {
+            self.snapshots.on_response(result, state, cx);
+        } else {
+            self.buffers.on_response(token, result, cx);
+        }
+    }
 
     /// Performs a bounded amount of due work, and emits appends for all earlier transitions. Called after
     /// the other methods, at [`Self::next_wake`], when congestion ends, and once a second.
-    pub fn poll(&mut self, cx: &mut ShareContext) {}
+    pub fn poll(&mut self, cx: &mut ShareContext) {
+        // Each activity has its own budget, so that none can starve another.
+        let mut budgets = [(); 5].map(|()| Budget::new(cx));
+        let [decoding, expiring, parking, redriving, snapshotting] = &mut budgets;
+        let state = &mut self.state;
+        self.buffers.decode(state, decoding, cx);
+        let Buffers { source, copies, .. } = &mut self.buffers;
+        settlement::expire_leases(state, expiring, cx);
+        if !cx.is_congested {
+            failures::park_failed(state, source, copies, &mut self.rescan, parking, cx);
+        }
+        let has_expired = retention::expire(state, source, expiring, cx);
+        admin::redrive(&mut self.redrives, state, redriving, cx);
+        let has_more_work = self.fill_window(cx) || has_expired;
+        self.submit_dead_letters(cx);
+        if !cx.is_congested {
+            if self.snapshots.is_due(&self.state, cx) {
+                let entry = Entry::SnapshotStart(
+                    self.outbox.state().clone(),
+                    self.redrives.state().clone(),
+                );
+                self.snapshots.start(entry, &mut self.state, cx);
+            }
+            self.snapshots.advance(&mut self.state, snapshotting, cx);
+        }
+        // Publishes and reads of the retry log must follow the appends that they depend on.
+        self.state.flush(cx);
+        self.outbox.poll(cx);
+        self.update_buffers(cx);
+        self.stall = self.find_stall(cx);
+        self.next_wake = if has_more_work || budgets.iter().any(Budget::is_spent) {
+            Some(cx.now.monotonic)
+        } else {
+            self.next_timer(cx)
+        };
+    }
 
     /// When [`Self::poll`] is next due.
     pub fn next_wake(&self) -> Option<Monotonic> {
-        None
+        self.next_wake
     }
 
     /// The memory in use, including reads in progress, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        0
+        self.state.memory_bytes()
+            + self.buffers.memory_bytes()
+            + self.snapshots.reader.memory_bytes()
+            + self.outbox.memory_bytes()
+            + self.redrives.memory_bytes()
     }
 
     /// The position, the lag and the totals.
     pub fn status(&self) -> ShareStatus {
-        ShareStatus::default()
+        ShareStatus {
+            stall: self.stall,
+            redrives: self.redrives.progress(),
+            ..admin::status(&self.state)
+        }
+    }
+
+    fn exceeds_dead_letter_rate(&self, cx: &ShareContext) -> bool {
+        let limit = cx.policy.dead_letters_per_minute_max;
+        limit.is_some_and(|it| {
+            self.state.dead_letters.in_last_minute(cx.now.wall.0) >= u64::from(it.max(1))
+        })
+    }
+
+    fn has_demand(&self, cx: &ShareContext) -> bool {
+        cx.now.monotonic < self.demand_until && !self.exceeds_dead_letter_rate(cx)
+    }
+
+    fn reads_source(&self, cx: &ShareContext) -> bool {
+        cx.subscription.kind == SubscriptionKind::Share && self.has_demand(cx)
+    }
+
+    fn needs_messages(&self, cx: &ShareContext) -> bool {
+        let counts = self.state.window.counts();
+        let target = (cx.settings.ready_messages as u64).max(2 * u64::from(self.lease_messages));
+        let bytes_max = buffers::capacity_bytes(&self.state, cx) as u64 / 4;
+        counts.ready == 0
+            || (!cx.is_congested && counts.ready < target && counts.ready_bytes < bytes_max)
+    }
+
+    /// Admits cached messages until enough are ready. Returns whether the budget ran out first.
+    fn fill_window(&mut self, cx: &mut ShareContext) -> bool {
+        if !self.reads_source(cx) {
+            return false;
+        }
+        let (mut budget, mut idle_steps) = (Budget::new(cx), 0);
+        while idle_steps < 2 && !budget.is_spent() && self.needs_messages(cx) {
+            let (state, source) = (&mut self.state, &self.buffers.source);
+            let has_progress = if self.is_rescan_next {
+                self.rescan.advance(state, source, &mut budget, cx)
+            } else {
+                admission::advance(state, source, &mut budget, cx)
+            };
+            self.is_rescan_next = !self.is_rescan_next;
+            idle_steps = if has_progress { 0 } else { idle_steps + 1 };
+        }
+        budget.is_spent()
+    }
+
+    fn update_buffers(&mut self, cx: &mut ShareContext) {
+        let reads_source = self.reads_source(cx);
+        let needs = Needs {
+            has_demand: self.has_demand(cx),
+            frontier: reads_source.then_some(self.state.progress.frontier),
+            rescan: self.rescan.position().filter(|_| reads_source),
+            dead_letters: &self.outbox_batch,
+        };
+        self.buffers.update(&needs, &self.state, cx);
+    }
+
+    /// Passes the oldest dead letters to the outbox once their copies are loaded.
+    fn submit_dead_letters(&mut self, cx: &mut ShareContext) {
+        let (pending, copies) = (&self.state.dead_letters, &mut self.buffers.copies);
+        let Some(counts) = (pending.len() > 0)
+            .then(|| self.outbox.wanted(cx))
+            .flatten()
+        else {
+            return self.outbox_batch.clear();
+        };
+        let queue = || pending.iter_from(0).map(|it| it.1).take(*counts.end());
+        // A batch that grew while it was loading might never be complete.
+        let count = match self.outbox_batch.len() {
+            0 => copies::within(queue(), OUTBOX_BATCH_BYTES).count(),
+            count => count,
+        };
+        self.outbox_batch = queue().take(count.max(*counts.start())).collect();
+        if self.outbox_batch.iter().all(|it| copies.get(*it).is_some()) {
+            let messages =
+                Vec::from_iter(self.outbox_batch.drain(..).filter_map(|it| copies.take(it)));
+            if let Some(entry) = self.outbox.submit(&messages, cx) {
+                self.state.write(Entry::Outbox(entry));
+            }
+        }
+    }
+
+    fn find_stall(&self, cx: &ShareContext) -> Option<Stall> {
+        let state = &self.state;
+        let is_window_full =
+            admission::window_capacity(state, cx) == 0 && state.window.counts().ready == 0;
+        if self.exceeds_dead_letter_rate(cx) {
+            Some(Stall::DeadLetterRate)
+        } else if self.outbox.is_failing() {
+            Some(Stall::DeadLetterTopic)
+        } else if self.buffers.readers().any(Reader::is_failing) {
+            Some(Stall::Unreadable)
+        } else if admin::failed_head(state, KeyHash::PARTITION).is_some() {
+            Some(Stall::FailedMessage)
+        } else {
+            (state.is_full(cx) || is_window_full).then_some(Stall::StateLimit)
+        }
+    }
+
+    fn next_timer(&self, cx: &ShareContext) -> Option<Monotonic> {
+        let (now, now_ms) = (cx.now.monotonic, cx.now.wall.0);
+        let expiry = self.state.window.leased().next().map(|it| it.2.deadline);
+        let due_ms = self
+            .state
+            .parked
+            .next_due_after(now_ms)
+            .filter(|_| self.has_demand(cx));
+        let due = due_ms.map(|it| now.plus_ms(it - now_ms));
+        let readers = self.buffers.readers().chain([&self.snapshots.reader]);
+        readers
+            .map(|it| it.next_wake(now))
+            .chain([
+                expiry,
+                due,
+                self.outbox.next_wake(),
+                self.redrives.next_wake(),
+            ])
+            .flatten()
+            .min()
     }
 }

@@ -1,0 +1,159 @@
+//! The operations of administrators: status, paused keys, skip, reset and redrive.
+
+use alloc::vec::Vec;
+
+use super::Budget;
+use super::admission::key_hash;
+use super::entry::{Entry, KeyHash, Reason};
+use super::state::State;
+use crate::ids::Offset;
+use crate::rejection::Rejection;
+use crate::share::Redrives;
+use crate::share::{PausedKey, ShareContext, ShareStatus, SubscriptionKind};
+
+const LISTED_KEYS_MAX: u32 = 10_000;
+
+/// The part of the status that follows from the durable tables.
+pub(super) fn status(state: &State) -> ShareStatus {
+    let State {
+        window,
+        parked,
+        backlogs,
+        progress,
+        ..
+    } = state;
+    let counts = window.counts();
+    let first_run = window
+        .first_unparked()
+        .map(|(first, run)| (first, run.timestamp_ms));
+    let first_backlog = backlogs
+        .oldest()
+        .map(|(_, it)| (it.cursor, it.timestamp_ms));
+    let first_parked = parked.next(0).map(|(offset, it)| (offset, it.timestamp_ms));
+    let in_source = first_run.into_iter().chain(first_backlog).min();
+    let oldest = in_source.into_iter().chain(first_parked).min();
+    let retries = parked.count(Reason::Retry) + parked.count(Reason::Redriven);
+    ShareStatus {
+        start_offset: Offset(oldest.map_or(progress.frontier, |it| it.0)),
+        read_offset: Offset(progress.frontier),
+        source_cursor: Offset(in_source.map_or(progress.frontier, |it| it.0)),
+        unfinished: backlogs
+            .messages()
+            .saturating_add(counts.messages + parked.len() as u64),
+        unfinished_bytes: backlogs
+            .bytes()
+            .saturating_add(counts.bytes)
+            .saturating_add(parked.copy_bytes()),
+        oldest_timestamp_ms: oldest.map(|it| it.1).filter(|it| *it > 0),
+        leased: counts.leased,
+        retrying: retries.saturating_sub(counts.parked - counts.delayed) + counts.failed,
+        delayed: parked.count(Reason::Delayed).saturating_sub(counts.delayed),
+        paused_keys: parked.count(Reason::Paused),
+        dead_letters_pending: state.dead_letters.len() as u64,
+        totals: progress.totals.clone(),
+        ..ShareStatus::default()
+    }
+}
+
+pub(super) fn list_paused(state: &State, from: Offset, limit: u32) -> Vec<PausedKey> {
+    let keys = state.parked.failures_from(from.0).filter_map(|failure| {
+        let parked = state.parked.get(failure.offset.0)?;
+        let backlog = state.backlogs.get(parked.key).map_or(0, |it| it.count);
+        Some(PausedKey {
+            waiting: backlog + state.window.queue(parked.key).count() as u64,
+            retry_at_ms: (parked.reason != Reason::Paused).then_some(parked.due_ms),
+            ..failure
+        })
+    });
+    keys.take(limit.min(LISTED_KEYS_MAX) as usize).collect()
+}
+
+/// The offset of the failed message that blocks `key`.
+pub(super) fn failed_head(state: &State, key: KeyHash) -> Option<u64> {
+    let offset = state.parked.first_of(key)?;
+    (state.parked.get(offset)?.reason != Reason::Delayed).then_some(offset)
+}
+
+pub(super) fn skip(
+    key: Option<&[u8]>,
+    state: &mut State,
+    cx: &ShareContext,
+) -> Result<Offset, Rejection> {
+    let hash = key_hash(key, cx);
+    let offset = failed_head(state, hash).ok_or(Rejection::NotPaused)?;
+    if hash == KeyHash::PARTITION
+        && let Some(key) = key
+        && state.parked.failure(offset).and_then(|it| it.key)
+            != Some(super::failures::listed_key(key))
+    {
+        return Err(Rejection::NotPaused);
+    }
+    if state.window.outstanding(hash).is_some() {
+        return Err(Rejection::MessageLeased);
+    }
+    count_skipped(1, state);
+    state.write(Entry::Unparked(offset));
+    Ok(Offset(offset))
+}
+
+/// Counts the unfinished messages below `offset` as skipped. The offsets within a backlog are unknown,
+/// so the count is interpolated for a backlog that spans `offset`.
+pub(super) fn reset(Offset(offset): Offset, state: &mut State) {
+    let backlogs = state.backlogs.messages_below(offset);
+    count_skipped(backlogs, state);
+    count_skipped(state.window.messages_below(offset), state);
+    count_skipped(state.parked.messages_below(offset), state);
+    count_skipped(offset.saturating_sub(state.progress.frontier), state);
+    state.progress.frontier = offset;
+    state.write(Entry::Reset);
+}
+
+fn count_skipped(count: u64, state: &mut State) {
+    let totals = &mut state.progress.totals;
+    totals.skipped = totals.skipped.saturating_add(count);
+}
+
+/// Parks the due messages of running redrives.
+pub(super) fn redrive(
+    redrives: &mut Redrives,
+    state: &mut State,
+    budget: &mut Budget,
+    cx: &mut ShareContext,
+) {
+    while !budget.is_spent()
+        && state.parked.redriven_ready() < cx.settings.redriven_ready_max
+        && state.dead_letters.len() < cx.settings.dead_letters_pending_max
+        && let Some(message) = redrives.peek(cx)
+    {
+        let (offset, key) = (message.offset.0, key_hash(message.key.as_deref(), cx));
+        let parked = state.parked.get(offset);
+        let resumes_key = parked.is_some_and(|it| it.reason == Reason::Paused);
+        let is_finished = parked.is_none() && state.window.find(offset).is_none();
+        let is_added = is_finished
+            && match cx.subscription.kind {
+                // After a skip or a reset, successors of an ordered message may have been delivered.
+                SubscriptionKind::Share => !key.is_ordered() && offset < state.progress.frontier,
+                SubscriptionKind::Shadow => true,
+                SubscriptionKind::Consumer => false,
+            };
+        // A state that is full of paused keys still takes one message at a time, because later
+        // messages of the redrive may resume those keys.
+        let in_progress = state.parked.count(Reason::Redriven) + state.parked.count(Reason::Retry);
+        if is_added && state.is_full(cx) && in_progress > 0 {
+            break;
+        }
+        budget.spend_row(message.bytes());
+        if let Some(entry) = redrives.advance(resumes_key || is_added, cx) {
+            state.write(Entry::Redrive(entry));
+        }
+        if resumes_key || is_added {
+            state.progress.totals.redriven += 1;
+            state.write(Entry::Parked(key, Reason::Redriven, cx.now.wall.0, message));
+        }
+        state.end_transition(cx);
+    }
+    for entry in redrives.poll(cx) {
+        state.write(Entry::Redrive(entry));
+    }
+    state.end_transition(cx);
+}

@@ -1,0 +1,233 @@
+//! Advances the frontier: each new source message enters the window, is parked until its delivery time,
+//! or is added to the backlog of its key.
+//!
+//! Invariants:
+//! 1. Under `pause-key`, no message in the window waits behind a parked message.
+//! 2. A message that must wait for its key enters only while the window is less than half full, so hot
+//!    keys cannot fill it.
+
+use alloc::collections::BTreeMap;
+
+use corelog_batch::RecordRef;
+use siphasher::sip::SipHasher13;
+
+use super::Budget;
+use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
+use super::source_batch::SourceBatch;
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::share::{Contract, DELAY_MS_MAX, ShareContext};
+
+pub(super) fn key_hash(key: Option<&[u8]>, cx: &ShareContext) -> KeyHash {
+    match (cx.policy.contract, key) {
+        (Contract::PausePartition, _) => KeyHash::PARTITION,
+        (Contract::PauseKey, Some(key)) => KeyHash(keyed_hash(key, cx).max(2)),
+        _ => KeyHash::UNORDERED,
+    }
+}
+
+pub(super) fn keyed_hash(bytes: &[u8], cx: &ShareContext) -> u64 {
+    // Inverting half of the secret separates these hashes from receipts.
+    let (key0, key1) = cx.subscription.secret;
+    SipHasher13::new_with_keys(key0, !key1).hash(bytes)
+}
+
+pub(super) fn pending_run(key: KeyHash, record: &RecordRef, batch: &SourceBatch) -> Run {
+    Run {
+        count: 1,
+        key,
+        message_bytes: record.content_bytes() as u32,
+        timestamp_ms: record.timestamp_ms(&batch.header).max(0) as u64,
+        is_parked: false,
+        phase: Phase::Pending,
+    }
+}
+
+/// The number of messages that the window can still take.
+pub(super) fn window_capacity(state: &State, cx: &ShareContext) -> u64 {
+    let messages = state.window.counts().messages;
+    if messages > 0 && state.message_memory_bytes() > cx.memory_bytes_max {
+        return 0;
+    }
+    (cx.settings.window_messages_max as u64).saturating_sub(messages)
+}
+
+/// Whether the next message of an ordered key may enter the window (invariants 1 and 2).
+pub(super) fn key_has_capacity(
+    state: &State,
+    key: KeyHash,
+    offset: u64,
+    cx: &ShareContext,
+) -> bool {
+    let window = &state.window;
+    let queued = window.queue(key).count();
+    let is_head = queued == 0 && window.outstanding(key).is_none();
+    let can_wait = queued < cx.settings.key_queue_max
+        && window.counts().messages < cx.settings.window_messages_max as u64 / 2
+        && window.memory_bytes() < cx.memory_bytes_max / 2;
+    (is_head || can_wait) && !state.parked.blocks(key, offset)
+}
+
+/// Returns the backlog with one more message.
+pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -> Backlog {
+    let timestamp_ms = run.timestamp_ms;
+    let old = backlog.unwrap_or(Backlog {
+        cursor: offset,
+        last: offset,
+        count: 0,
+        bytes: 0,
+        timestamp_ms,
+    });
+    Backlog {
+        cursor: old.cursor.min(offset),
+        last: old.last.max(offset),
+        count: old.count + 1,
+        bytes: old.bytes + run.bytes(),
+        timestamp_ms: if offset < old.cursor {
+            timestamp_ms
+        } else {
+            old.timestamp_ms
+        },
+    }
+}
+
+/// Performs one transition, and returns whether the frontier moved.
+pub(super) fn advance(
+    state: &mut State,
+    source: &SourceCache,
+    budget: &mut Budget,
+    cx: &mut ShareContext,
+) -> bool {
+    let start = state.progress.frontier;
+    let mut step = Step {
+        state,
+        budget,
+        records_left: cx.settings.scan_records,
+        run: None,
+        backlogs: BTreeMap::new(),
+    };
+    while step.capacity(cx) > 0 {
+        let frontier = step.state.progress.frontier;
+        step.state.progress.frontier = match source.lookup(frontier) {
+            Lookup::Batch(batch) => step.admit_batch(batch, frontier, cx),
+            Lookup::Gap(end) => end,
+            Lookup::Deleted(end) => {
+                step.state.count_expired(end - frontier);
+                end
+            }
+            Lookup::Uncached => break,
+        };
+        if step.state.progress.frontier == frontier {
+            break;
+        }
+    }
+    step.write_run();
+    for (key, backlog) in step.backlogs {
+        state.write(Entry::Backlog(key, Some(backlog)));
+    }
+    state.end_transition(cx);
+    state.progress.frontier > start
+}
+
+/// Accumulates changes, so that a run or a backlog is logged once per transition.
+struct Step<'a> {
+    state: &'a mut State,
+    budget: &'a mut Budget,
+    records_left: usize,
+    run: Option<(u64, Run)>,
+    backlogs: BTreeMap<KeyHash, Backlog>,
+}
+
+impl Step<'_> {
+    fn capacity(&self, cx: &ShareContext) -> u64 {
+        if self.records_left == 0 || self.state.is_full(cx) || self.state.is_batch_full(cx) {
+            return 0;
+        }
+        let unwritten = self.run.as_ref().map_or(0, |it| it.1.count);
+        window_capacity(self.state, cx).saturating_sub(unwritten.into())
+    }
+
+    /// Returns the new frontier.
+    fn admit_batch(&mut self, batch: &SourceBatch, first: u64, cx: &ShareContext) -> u64 {
+        let is_uniform = !cx.policy.contract.is_ordered() && !batch.has_delays && !batch.has_gaps();
+        for (offset, record) in batch.records(first) {
+            let capacity = self.capacity(cx);
+            if capacity == 0 {
+                return offset;
+            }
+            let mut run = pending_run(key_hash(record.key, cx), &record, batch);
+            if is_uniform {
+                run.count = capacity.min(batch.end() - offset) as u32;
+                run.message_bytes = batch.record_bytes() as u32;
+            }
+            let (count, end) = (run.count, run.end(offset));
+            if !self.admit(batch, offset, run, cx) {
+                return offset;
+            }
+            self.records_left = self.records_left.saturating_sub(count as usize);
+            self.budget.spend_row(record.key.map_or(0, <[u8]>::len));
+            if is_uniform {
+                return end;
+            }
+        }
+        batch.end()
+    }
+
+    /// Returns `false` if the frontier must stop before the message.
+    fn admit(&mut self, batch: &SourceBatch, offset: u64, run: Run, cx: &ShareContext) -> bool {
+        let (key, now_ms) = (run.key, cx.now.wall.0);
+        if batch.has_delays
+            && let Some(message) = batch.messages(offset).next()
+            && let Some(due_ms) = message.deliver_at_ms().filter(|it| *it > now_ms)
+        {
+            if cx.is_congested {
+                return false;
+            }
+            self.budget.spend(message.bytes());
+            let due_ms = due_ms.min(now_ms.saturating_add(DELAY_MS_MAX));
+            self.state
+                .write(Entry::Parked(key, Reason::Delayed, due_ms, message));
+            return true;
+        }
+        if !key.is_ordered() {
+            self.extend_run(offset, run);
+            return true;
+        }
+        self.write_run();
+        let backlog = self
+            .backlogs
+            .get(&key)
+            .copied()
+            .or_else(|| self.state.backlogs.get(key));
+        if backlog.is_none() && key_has_capacity(self.state, key, offset, cx) {
+            self.state.write(Entry::Run(offset, run));
+        } else if key == KeyHash::PARTITION {
+            return false;
+        } else {
+            self.backlogs
+                .insert(key, extend_backlog(backlog, offset, &run));
+        }
+        true
+    }
+
+    fn extend_run(&mut self, offset: u64, next: Run) {
+        if let Some((first, run)) = &mut self.run
+            && run.end(*first) == offset
+            // A run has one timestamp, from which the age of the lag is computed.
+            && run.timestamp_ms.abs_diff(next.timestamp_ms) < 1_000
+        {
+            let bytes = run.bytes() + next.bytes();
+            run.count += next.count;
+            run.message_bytes = (bytes / u64::from(run.count)) as u32;
+        } else {
+            self.write_run();
+            self.run = Some((offset, next));
+        }
+    }
+
+    fn write_run(&mut self) {
+        if let Some((first, run)) = self.run.take() {
+            self.state.write(Entry::Run(first, run));
+        }
+    }
+}

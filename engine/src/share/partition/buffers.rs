@@ -1,0 +1,203 @@
+//! Decides which message content to read and to keep in memory.
+//!
+//! Invariant 1: content that the next step needs is never evicted, so a small memory limit reduces
+//! throughput but does not stop delivery.
+
+use alloc::vec::Vec;
+
+use super::Budget;
+use super::copies::{Copies, within};
+use super::parked::CopyRef;
+use super::reads::Reader;
+use super::source_cache::SourceCache;
+use super::source_loader::SourceLoader;
+use super::state::State;
+use crate::ids::PartitionId;
+use crate::request::RequestResult;
+use crate::share::{CallToken, ShareContext};
+
+const READ_BYTES_MIN: usize = 4 << 10;
+
+/// Copies are loaded when one of the next `COPIES_LOW` of a queue is uncached, up to `COPIES_HIGH`.
+const COPIES_LOW: usize = 16;
+const COPIES_HIGH: usize = 1_024;
+
+/// The content that is needed in addition to that of failed messages.
+pub(super) struct Needs<'a> {
+    /// Whether workers are fetching.
+    pub has_demand: bool,
+    pub frontier: Option<u64>,
+    pub rescan: Option<u64>,
+    pub dead_letters: &'a [CopyRef],
+}
+
+#[derive(Debug)]
+pub(super) struct Buffers {
+    pub source: SourceCache,
+    pub copies: Copies,
+    /// For failed messages, ready messages, the rescan and the frontier.
+    loaders: [SourceLoader; 4],
+}
+
+/// The memory that is available for content, in bytes.
+pub(super) fn capacity_bytes(state: &State, cx: &ShareContext) -> usize {
+    // A large state must not leave the messages that would shrink it without buffers.
+    let free_bytes = cx.memory_bytes_max.saturating_sub(state.memory_bytes());
+    free_bytes
+        .max(cx.memory_bytes_max / 8)
+        .min(cx.settings.buffer_bytes)
+}
+
+fn read_bytes(capacity_bytes: usize, cx: &ShareContext) -> usize {
+    (capacity_bytes / 8)
+        .max(READ_BYTES_MIN)
+        .min(cx.settings.read_bytes)
+}
+
+impl Buffers {
+    pub fn new(source: PartitionId, log: PartitionId) -> Self {
+        Self {
+            source: SourceCache::default(),
+            copies: Copies::new(log),
+            loaders: [1, 2, 3, 4].map(|id| SourceLoader::new(Reader::new(source, id))),
+        }
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let loading: usize = self.loaders.iter().map(SourceLoader::memory_bytes).sum();
+        loading + self.source.memory_bytes() + self.copies.memory_bytes()
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.copies.is_reading() || self.loaders.iter().any(SourceLoader::is_busy)
+    }
+
+    pub fn readers(&self) -> impl Iterator<Item = &Reader> {
+        self.loaders
+            .iter()
+            .map(|it| &it.reader)
+            .chain(self.copies.readers())
+    }
+
+    pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &ShareContext) {
+        match self.loaders.iter_mut().find(|it| it.reader.owns(token)) {
+            Some(loader) => loader.on_response(result, &mut self.source, cx),
+            None => self.copies.on_response(token, result, cx),
+        }
+    }
+
+    pub fn decode(&mut self, state: &State, budget: &mut Budget, cx: &ShareContext) {
+        let bytes_max = (capacity_bytes(state, cx) / 4).max(2 * READ_BYTES_MIN);
+        for loader in &mut self.loaders {
+            loader.decode(&mut self.source, bytes_max, budget, cx);
+        }
+    }
+
+    /// Releases content that is not needed, and starts reads.
+    pub fn update(&mut self, needs: &Needs, state: &State, cx: &mut ShareContext) {
+        let is_idle = !needs.has_demand && state.window.counts().leased == 0;
+        let capacity = capacity_bytes(state, cx);
+        let kept_bytes = if is_idle { 0 } else { capacity };
+        self.update_source(needs, capacity, kept_bytes / 4 * 3, state, cx);
+        self.update_copies(needs, capacity, kept_bytes / 4, state, cx);
+    }
+
+    fn update_source(
+        &mut self,
+        needs: &Needs,
+        capacity: usize,
+        kept_bytes: usize,
+        state: &State,
+        cx: &mut ShareContext,
+    ) {
+        let (window, source) = (&state.window, &mut self.source);
+        let read_bytes = read_bytes(capacity, cx);
+        let failed = window
+            .failed()
+            .next()
+            .filter(|it| !it.1.is_parked)
+            .map(|it| it.0);
+        let ready = window
+            .ready()
+            .next()
+            .filter(|_| needs.has_demand)
+            .map(|it| it.0);
+        let ahead = needs.frontier.and_then(|it| source.extent_end(it));
+        let ahead = ahead.filter(|_| capacity >= 8 * read_bytes);
+
+        let first_run = window
+            .first_unparked()
+            .map_or(state.progress.frontier, |it| it.0);
+        let cursor = state.backlogs.oldest().map(|it| it.1.cursor);
+        source.release_below(
+            [cursor, needs.rescan, ready]
+                .into_iter()
+                .flatten()
+                .fold(first_run, u64::min),
+        );
+        source.trim(
+            kept_bytes,
+            &[failed, ready, needs.rescan, needs.frontier, ahead],
+            window,
+        );
+
+        // Messages that are read again may be far apart.
+        let reread_bytes = read_bytes.div_ceil(4);
+        let reads = [
+            (failed, reread_bytes),
+            (ready, reread_bytes),
+            (needs.rescan, read_bytes),
+            (ahead.or(needs.frontier), read_bytes),
+        ];
+        for (loader, (offset, bytes_max)) in self.loaders.iter_mut().zip(reads) {
+            loader.load(offset.filter(|it| source.needs_read(*it)), bytes_max, cx);
+        }
+    }
+
+    fn update_copies(
+        &mut self,
+        needs: &Needs,
+        capacity: usize,
+        kept_bytes: usize,
+        state: &State,
+        cx: &mut ShareContext,
+    ) {
+        let (parked, now_ms, copies) = (&state.parked, cx.now.wall.0, &mut self.copies);
+        let needed = |count: usize| {
+            let bytes_max = capacity / 16;
+            let failed = state
+                .window
+                .failed()
+                .take(count)
+                .filter_map(|it| parked.get(it.0));
+            let mut needed = Vec::from(needs.dead_letters);
+            needed.extend(within(failed.map(|it| it.copy), bytes_max));
+            if needs.has_demand {
+                needed.extend(within(
+                    parked.redriven().take(count).map(|it| it.copy),
+                    bytes_max,
+                ));
+                needed.extend(within(
+                    parked.due(now_ms).take(count).map(|it| it.copy),
+                    bytes_max,
+                ));
+            }
+            needed
+        };
+        if copies.is_reading() {
+            return;
+        }
+        if copies.cached_bytes() > kept_bytes {
+            copies.retain(&needed(COPIES_HIGH));
+        }
+        let is_low = needed(COPIES_LOW)
+            .iter()
+            .any(|it| copies.get(*it).is_none());
+        let missing = if is_low {
+            needed(COPIES_HIGH)
+        } else {
+            Vec::new()
+        };
+        copies.load(&missing, read_bytes(capacity, cx), cx);
+    }
+}

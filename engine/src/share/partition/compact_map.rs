@@ -1,0 +1,82 @@
+//! An ordered map for millions of small entries. A `BTreeMap` that is filled in key order leaves its
+//! nodes half empty, whereas this map has about 5% of overhead.
+//!
+//! Invariants:
+//! 1. A chunk is sorted and not empty.
+//! 2. Its keys are at least its own key in `chunks`, and less than that of the next chunk.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+const CHUNK_ENTRIES_MAX: usize = 128;
+const GROWTH_ENTRIES: usize = 8;
+const CHUNK_OVERHEAD_BYTES: usize = 80;
+
+#[derive(Debug, Default)]
+pub(super) struct CompactMap<K, V> {
+    chunks: BTreeMap<K, Vec<(K, V)>>,
+    len: usize,
+}
+
+impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let chunks = self.chunks.len();
+        (self.len + chunks * GROWTH_ENTRIES) * size_of::<(K, V)>() + chunks * CHUNK_OVERHEAD_BYTES
+    }
+
+    pub fn get(&self, key: K) -> Option<V> {
+        let (_, chunk) = self.chunks.range(..=key).next_back()?;
+        let index = chunk.binary_search_by_key(&key, |it| it.0).ok()?;
+        Some(chunk[index].1)
+    }
+
+    /// The entries at or after `key`.
+    pub fn iter_from(&self, key: K) -> impl Iterator<Item = (K, V)> {
+        let first = self.chunks.range(..=key).next_back();
+        self.chunks
+            .range(first.map_or(key, |it| *it.0)..)
+            .flat_map(move |(_, chunk)| &chunk[chunk.partition_point(|it| it.0 < key)..])
+            .copied()
+    }
+
+    pub fn insert(&mut self, key: K, value: V) {
+        let Some((_, chunk)) = self.chunks.range_mut(..=key).next_back() else {
+            self.chunks
+                .insert(key.min(K::default()), [(key, value)].into());
+            self.len += 1;
+            return;
+        };
+        match chunk.binary_search_by_key(&key, |it| it.0) {
+            Ok(index) => chunk[index].1 = value,
+            Err(index) => {
+                if chunk.len() == chunk.capacity() {
+                    chunk.reserve_exact(GROWTH_ENTRIES);
+                }
+                chunk.insert(index, (key, value));
+                self.len += 1;
+            }
+        }
+        if chunk.len() == CHUNK_ENTRIES_MAX {
+            let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
+            chunk.shrink_to_fit();
+            self.chunks.insert(upper[0].0, upper);
+        }
+    }
+
+    pub fn remove(&mut self, key: K) -> Option<V> {
+        let (&bound, chunk) = self.chunks.range_mut(..=key).next_back()?;
+        let index = chunk.binary_search_by_key(&key, |it| it.0).ok()?;
+        let (_, value) = chunk.remove(index);
+        self.len -= 1;
+        if chunk.is_empty() {
+            self.chunks.remove(&bound);
+        } else if chunk.capacity() > chunk.len() + GROWTH_ENTRIES {
+            chunk.shrink_to_fit();
+        }
+        Some(value)
+    }
+}

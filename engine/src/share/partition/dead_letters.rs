@@ -1,0 +1,73 @@
+//! The dead letters that wait for the outbox, and the rate at which they were produced.
+
+use alloc::collections::BTreeMap;
+
+use super::parked::CopyRef;
+
+const RATE_WINDOW_S: u64 = 60;
+const ENTRY_BYTES: usize = 48;
+
+#[derive(Debug, Default)]
+pub(super) struct DeadLetters {
+    pending: BTreeMap<u64, CopyRef>,
+    copy_bytes: u64,
+    per_second: BTreeMap<u64, u32>,
+}
+
+impl DeadLetters {
+    pub fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub fn copy_bytes(&self) -> u64 {
+        self.copy_bytes
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.len() * ENTRY_BYTES
+    }
+
+    pub fn get(&self, sequence: u64) -> Option<CopyRef> {
+        self.pending.get(&sequence).copied()
+    }
+
+    /// The pending dead letters at or after `sequence`.
+    pub fn iter_from(&self, sequence: u64) -> impl Iterator<Item = (u64, CopyRef)> {
+        self.pending.range(sequence..).map(|it| (*it.0, *it.1))
+    }
+
+    pub fn put(&mut self, sequence: u64, copy: CopyRef) {
+        self.copy_bytes += copy.bytes as u64;
+        if let Some(old) = self.pending.insert(sequence, copy) {
+            self.copy_bytes -= old.bytes as u64;
+        }
+    }
+
+    pub fn remove_through(&mut self, sequence: u64) {
+        while let Some(first) = self.pending.first_entry()
+            && *first.key() <= sequence
+        {
+            self.copy_bytes -= first.remove().bytes as u64;
+        }
+    }
+
+    /// The number of dead letters in each recent second.
+    pub fn rates(&self) -> &BTreeMap<u64, u32> {
+        &self.per_second
+    }
+
+    pub fn set_rate(&mut self, second: u64, count: u32) {
+        self.per_second.insert(second, count);
+        // The wall clock can step in either direction.
+        self.per_second
+            .retain(|it, _| it.abs_diff(second) < RATE_WINDOW_S);
+    }
+
+    pub fn in_last_minute(&self, now_ms: u64) -> u64 {
+        let recent = self
+            .per_second
+            .iter()
+            .filter(|it| it.0.abs_diff(now_ms / 1_000) < RATE_WINDOW_S);
+        recent.map(|it| u64::from(*it.1)).sum()
+    }
+}

@@ -1,0 +1,317 @@
+//! The entries of a retry log (`docs/formats.md`). Each is the value of one record.
+//!
+//! An entry stores the new value of a table row instead of the operation that changed it. Writing a row
+//! again is harmless, so a snapshot can be interleaved with other transitions.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use minicbor::{Decode, Encode};
+
+use crate::encoding;
+use crate::share::message::Message;
+use crate::share::{Failure, LeaseId, PausedKey, SessionId, ShareTotals};
+use crate::share::{OutboxEntry, OutboxState};
+use crate::share::{RedriveEntry, RedrivesState};
+use crate::time::Monotonic;
+
+const FORMAT_VERSION: u8 = 1;
+
+/// Offsets and counters are at most this large, so that sums of two cannot overflow.
+const NUMBER_MAX: u64 = i64::MAX as u64;
+
+/// Identifies messages that are delivered in order. For a message key, it is a SipHash with the
+/// subscription's secret. Two keys that collide are ordered as one, which is safe.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
+pub(super) struct KeyHash(pub u64);
+
+impl KeyHash {
+    pub const UNORDERED: Self = Self(0);
+    /// All messages under `pause-partition`.
+    pub const PARTITION: Self = Self(1);
+
+    pub fn is_ordered(self) -> bool {
+        self != Self::UNORDERED
+    }
+}
+
+#[derive(Debug, Encode, Decode)]
+pub(super) enum Entry {
+    /// The last entry of a batch.
+    #[n(0)]
+    Progress(#[n(0)] Progress),
+    /// Overwrites the window from this offset.
+    #[n(1)]
+    Run(#[n(0)] u64, #[n(1)] Run),
+    /// Removes this many offsets from the window.
+    #[n(2)]
+    RunRemoved(#[n(0)] u64, #[n(1)] u32),
+    /// The copy of a message, with its due time in milliseconds since the Unix epoch.
+    #[n(3)]
+    Parked(
+        #[n(0)] KeyHash,
+        #[n(1)] Reason,
+        #[n(2)] u64,
+        #[n(3)] Message,
+    ),
+    /// A dead-lettered message that blocks its key: its offset and timestamp.
+    #[n(4)]
+    Paused(#[n(0)] KeyHash, #[n(1)] u64, #[n(2)] u64),
+    /// Removes a parked or paused message and its `LastFailure`.
+    #[n(5)]
+    Unparked(#[n(0)] u64),
+    /// Describes the failed message at the head of a key.
+    #[n(6)]
+    LastFailure(#[n(0)] PausedKey),
+    #[n(7)]
+    Backlog(#[n(0)] KeyHash, #[n(1)] Option<Backlog>),
+    /// A settlement, by sequence number.
+    #[n(8)]
+    Settled(#[n(0)] u64, #[n(1)] SettledRange),
+    /// The copy of a dead letter that waits for the outbox, by sequence number.
+    #[n(9)]
+    DeadLetter(#[n(0)] u64, #[n(1)] Message),
+    /// The dead letters up to and including this sequence number are in the dead-letter topic.
+    #[n(10)]
+    Published(#[n(0)] u64),
+    /// The number of dead letters in one second since the Unix epoch.
+    #[n(11)]
+    DeadLetterRate(#[n(0)] u64, #[n(1)] u32),
+    /// Adds or removes an offset that a consumer group has dead-lettered.
+    #[n(12)]
+    Reported(#[n(0)] u64, #[n(1)] bool),
+    #[n(13)]
+    Outbox(#[n(0)] OutboxEntry),
+    #[n(14)]
+    Redrive(#[n(0)] RedriveEntry),
+    /// Clears the window, the parked messages, the backlogs and the settlements.
+    #[n(15)]
+    Reset,
+    /// The first entry of its batch.
+    #[n(16)]
+    SnapshotStart(#[n(0)] OutboxState, #[n(1)] RedrivesState),
+    /// Every row has been written since the latest `SnapshotStart`.
+    #[n(17)]
+    SnapshotEnd,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Progress {
+    /// The first source offset that has not been read.
+    #[n(0)]
+    pub frontier: u64,
+    #[n(1)]
+    pub last_lease: u64,
+    /// The sequence number of the latest settlement.
+    #[n(2)]
+    pub last_settlement: u64,
+    #[n(3)]
+    pub totals: ShareTotals,
+}
+
+/// Consecutive messages in the same state. An ordered or parked message is a run of its own.
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) struct Run {
+    #[n(0)]
+    pub count: u32,
+    #[n(1)]
+    pub key: KeyHash,
+    /// The average size of a message.
+    #[n(2)]
+    pub message_bytes: u32,
+    #[n(3)]
+    pub timestamp_ms: u64,
+    /// Whether this is the delivery of a parked copy.
+    #[n(4)]
+    pub is_parked: bool,
+    #[n(5)]
+    pub phase: Phase,
+}
+
+impl Run {
+    pub fn with(&self, count: u32, phase: Phase) -> Self {
+        Self {
+            count,
+            phase,
+            ..*self
+        }
+    }
+
+    pub fn end(&self, first: u64) -> u64 {
+        first + u64::from(self.count)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        u64::from(self.count) * u64::from(self.message_bytes)
+    }
+}
+
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) enum Phase {
+    /// Waits for its first delivery.
+    #[n(0)]
+    Pending,
+    #[n(1)]
+    Leased(#[n(0)] Lease),
+    /// Waits to be copied into the retry log, for which its content may have to be read again.
+    #[n(2)]
+    Failed(#[n(0)] Box<FailedDelivery>),
+}
+
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct Lease {
+    #[n(0)]
+    pub id: LeaseId,
+    #[n(1)]
+    pub session: Option<SessionId>,
+    #[n(2)]
+    pub attempt: u32,
+    #[n(3)]
+    pub first_seen_ms: u64,
+    /// The duration of the grant or of the latest extension.
+    #[n(4)]
+    pub duration_ms: u32,
+    /// The time from the grant to the deadline.
+    #[n(5)]
+    pub total_ms: u64,
+    /// Whether the lease was granted for more than one message.
+    #[n(6)]
+    pub is_shared: bool,
+    /// Each leader has its own clock.
+    #[cbor(skip)]
+    pub deadline: Monotonic,
+}
+
+#[derive(Clone, Debug, Encode, Decode)]
+pub(super) struct FailedDelivery {
+    #[n(0)]
+    pub lease: Lease,
+    #[n(1)]
+    pub at_ms: u64,
+    #[n(2)]
+    pub failure: Failure,
+}
+
+/// Why a message is parked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(super) enum Reason {
+    #[n(0)]
+    Delayed,
+    #[n(1)]
+    Retry,
+    #[n(2)]
+    Redriven,
+    /// It was dead-lettered, and has no copy.
+    #[n(3)]
+    Paused,
+}
+
+/// The messages of one key in `cursor..=last` that are not parked. They exist only in the source.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct Backlog {
+    #[n(0)]
+    pub cursor: u64,
+    #[n(1)]
+    pub last: u64,
+    #[n(2)]
+    pub count: u64,
+    #[n(3)]
+    pub bytes: u64,
+    /// The timestamp of the message at or shortly before the cursor.
+    #[n(4)]
+    pub timestamp_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct SettledRange {
+    #[n(0)]
+    pub lease: LeaseId,
+    #[n(1)]
+    pub session: Option<SessionId>,
+    #[n(2)]
+    pub first: u64,
+    #[n(3)]
+    pub count: u32,
+    #[n(4)]
+    pub kind: SettlementKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub(super) enum SettlementKind {
+    #[n(0)]
+    Ack,
+    #[n(1)]
+    Release,
+    #[n(2)]
+    Reject,
+    #[n(3)]
+    Return,
+}
+
+impl Entry {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = encoding::encode(self, 1);
+        bytes[0] = FORMAT_VERSION;
+        bytes
+    }
+
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let (&version, body) = bytes.split_first().ok_or("the entry is empty")?;
+        if version != FORMAT_VERSION {
+            return Err(format!(
+                "unsupported retry log format {version}; upgrade this broker"
+            ));
+        }
+        let entry: Self = encoding::decode(body).map_err(|error| error.to_string())?;
+        if !entry.is_valid() {
+            return Err("the entry has a value that is out of range".into());
+        }
+        Ok(entry)
+    }
+
+    fn is_valid(&self) -> bool {
+        let in_range = |numbers: &[u64]| numbers.iter().all(|it| *it <= NUMBER_MAX);
+        match self {
+            Self::Progress(Progress {
+                frontier,
+                last_lease,
+                last_settlement,
+                totals,
+            }) => in_range(&[
+                *frontier,
+                *last_lease,
+                *last_settlement,
+                totals.delivered,
+                totals.redelivered,
+                totals.acked,
+                totals.nacked,
+                totals.leases_expired,
+                totals.dead_lettered,
+                totals.redriven,
+            ]),
+            Self::Run(first, run) => {
+                let is_single = run.key.is_ordered() || run.is_parked;
+                in_range(&[first.saturating_add(run.count.into())])
+                    && (run.count == 1 || (run.count > 1 && !is_single))
+            }
+            Self::Parked(_, reason, _, message) => {
+                *reason != Reason::Paused && message.offset.0 < NUMBER_MAX
+            }
+            Self::Backlog(key, Some(it)) => {
+                key.is_ordered() && it.cursor <= it.last && in_range(&[it.last, it.count, it.bytes])
+            }
+            Self::Settled(sequence, range) => in_range(&[*sequence, range.first]),
+            Self::RunRemoved(number, _)
+            | Self::Paused(_, number, _)
+            | Self::DeadLetter(number, _)
+            | Self::DeadLetterRate(number, _)
+            | Self::Reported(number, _) => in_range(&[*number]),
+            _ => true,
+        }
+    }
+}

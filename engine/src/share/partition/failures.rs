@@ -1,0 +1,186 @@
+//! Turns failed deliveries into retries and dead letters.
+//!
+//! Invariant 1: a failed message leaves the window in the same append that stores its copy.
+
+use minicbor::bytes::ByteVec;
+
+use super::Budget;
+use super::admission::keyed_hash;
+use super::copies::Copies;
+use super::entry::{Entry, FailedDelivery, KeyHash, Reason};
+use super::rescan::Rescan;
+use super::settlement::prefix;
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::rejection::Rejection;
+use crate::share::message::Message;
+use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext};
+
+/// The lengths to which the list of paused keys truncates keys and error texts.
+const LISTED_KEY_BYTES_MAX: usize = 256;
+const LISTED_ERROR_BYTES_MAX: usize = 128;
+
+/// Copies failed messages into the retry log, up to the first one that is not cached.
+pub(super) fn park_failed(
+    state: &mut State,
+    source: &SourceCache,
+    copies: &mut Copies,
+    rescan: &mut Rescan,
+    budget: &mut Budget,
+    cx: &mut ShareContext,
+) {
+    while !budget.is_spent() {
+        let Some((offset, run, delivery)) = state.window.failed().next() else {
+            return;
+        };
+        let message = match (state.parked.get(offset), source.lookup(offset)) {
+            (Some(parked), _) => copies.take(parked.copy),
+            (None, Lookup::Batch(batch)) => batch.messages(offset).next(),
+            _ => None,
+        };
+        let Some(message) = message.filter(|it| it.offset.0 == offset) else {
+            return;
+        };
+        let (key, delivery) = (run.key, delivery.clone());
+        budget.spend_row(message.bytes() + delivery.failure.error.len());
+        park(message, key, &delivery, state, cx);
+        rescan.evict(key, state);
+        state.write(Entry::RunRemoved(offset, 1));
+        state.end_transition(cx);
+    }
+}
+
+fn park(
+    mut message: Message,
+    key: KeyHash,
+    delivery: &FailedDelivery,
+    state: &mut State,
+    cx: &ShareContext,
+) {
+    let FailedDelivery {
+        lease,
+        at_ms,
+        failure,
+    } = delivery;
+    let offset = message.offset.0;
+    message.history.record_failure(
+        lease.attempt,
+        lease.first_seen_ms,
+        *at_ms,
+        failure.class,
+        &failure.error,
+    );
+    let retry_at_ms = retry_time(&message, delivery, cx);
+    if key.is_ordered() {
+        state.write(Entry::LastFailure(PausedKey {
+            key: message.key.as_deref().map(listed_key),
+            offset: message.offset,
+            since_ms: state
+                .parked
+                .failure(offset)
+                .map_or(*at_ms, |it| it.since_ms),
+            attempts: lease.attempt,
+            error_class: failure.class,
+            error: prefix(&failure.error, LISTED_ERROR_BYTES_MAX).into(),
+            waiting: 0,
+            retry_at_ms: None,
+        }));
+    }
+    if let Some(due_ms) = retry_at_ms {
+        return state.write(Entry::Parked(key, Reason::Retry, due_ms, message));
+    }
+    state.write(if key.is_ordered() {
+        Entry::Paused(key, offset, message.timestamp_ms.max(0) as u64)
+    } else {
+        Entry::Unparked(offset)
+    });
+    dead_letter(message, state, cx);
+}
+
+pub(super) fn listed_key(key: &[u8]) -> ByteVec {
+    key[..key.len().min(LISTED_KEY_BYTES_MAX)].to_vec().into()
+}
+
+/// The time of the next attempt, or `None` if the message must be dead-lettered.
+fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -> Option<u64> {
+    let (failure, history) = (&delivery.failure, &message.history);
+    let delay_ms = failure.delay_ms.unwrap_or_else(|| backoff_ms(message, cx));
+    let due_ms = delivery.at_ms.saturating_add(delay_ms);
+    let age_ms = due_ms.saturating_sub(history.deadline_start_ms());
+    let is_retried = match failure.class {
+        ErrorClass::Permanent => false,
+        // Another message of the lease may have crashed the worker. The next attempt is isolated.
+        ErrorClass::LeaseExpired if delivery.lease.is_shared => true,
+        _ => {
+            history.attempts_used() < cx.policy.attempts_max
+                && cx.policy.deadline_ms.is_none_or(|it| age_ms <= it)
+        }
+    };
+    is_retried.then_some(due_ms)
+}
+
+/// An exponential backoff, jittered between half and all of it.
+fn backoff_ms(message: &Message, cx: &ShareContext) -> u64 {
+    let history = &message.history;
+    let factor = 2_u64.saturating_pow(history.attempts_used().saturating_sub(1));
+    let full_ms = cx
+        .policy
+        .backoff_ms
+        .saturating_mul(factor)
+        .min(cx.policy.backoff_max_ms);
+    let seed = [
+        message.offset.0,
+        history.attempts.into(),
+        history.first_seen_ms,
+    ]
+    .map(u64::to_le_bytes);
+    full_ms - keyed_hash(seed.as_flattened(), cx) % (full_ms / 2 + 1)
+}
+
+fn dead_letter(message: Message, state: &mut State, cx: &ShareContext) {
+    state.progress.totals.dead_lettered += 1;
+    state.write(Entry::DeadLetter(
+        state.progress.totals.dead_lettered,
+        message,
+    ));
+    let second = cx.now.wall.0 / 1_000;
+    let count = state
+        .dead_letters
+        .rates()
+        .get(&second)
+        .map_or(1, |it| it.saturating_add(1));
+    state.write(Entry::DeadLetterRate(second, count));
+}
+
+/// Dead-letters a message for a consumer group, at most once per offset.
+pub(super) fn report(
+    failure: &ConsumerFailure,
+    state: &mut State,
+    cx: &ShareContext,
+) -> Result<Settled, Rejection> {
+    let offset = failure.offset.0;
+    if state.reported.contains(&offset) {
+        return Ok(Settled::Duplicate);
+    }
+    let is_at_limit = state.reported.len() >= cx.settings.reported_offsets_max;
+    let evicted = state.reported.first().copied().filter(|_| is_at_limit);
+    if evicted.is_some_and(|oldest| offset < oldest.min(failure.committed.0)) {
+        // The group has committed past the offset, and an earlier report may have been evicted.
+        return Err(Rejection::InvalidRequest);
+    }
+    if state.is_full(cx) || cx.is_congested || evicted >= Some(failure.committed.0) {
+        return Err(Rejection::Overloaded);
+    }
+    let mut message =
+        Message::find(&failure.batch, failure.offset).ok_or(Rejection::InvalidRequest)?;
+    let now_ms = cx.now.wall.0;
+    message
+        .history
+        .record_failure(1, now_ms, now_ms, ErrorClass::Permanent, &failure.error);
+    if let Some(oldest) = evicted {
+        state.write(Entry::Reported(oldest, false));
+    }
+    state.write(Entry::Reported(offset, true));
+    dead_letter(message, state, cx);
+    Ok(Settled::Applied)
+}

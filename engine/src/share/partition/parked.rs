@@ -1,0 +1,232 @@
+//! The index of messages that wait for a due time, a redrive or a skip. Their content is in the retry
+//! log. A message takes 56 bytes here, or 72 if it is ordered.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+use super::compact_map::CompactMap;
+use super::entry::{KeyHash, Reason};
+use crate::encoding;
+use crate::share::PausedKey;
+use crate::share::message::Message;
+
+const FAILURE_OVERHEAD_BYTES: usize = 56;
+
+/// The location of a message's content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CopyRef {
+    /// The offset in the retry log.
+    pub log_offset: u64,
+    pub bytes: usize,
+}
+
+impl CopyRef {
+    pub fn new(log_offset: u64, message: &Message) -> Self {
+        Self {
+            log_offset,
+            bytes: message.bytes(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ParkedMessage {
+    pub key: KeyHash,
+    pub reason: Reason,
+    pub due_ms: u64,
+    pub timestamp_ms: u64,
+    /// Unused if the reason is `Paused`.
+    pub copy: CopyRef,
+}
+
+/// A [`ParkedMessage`] with 48 bits for each time, 30 for the size and 2 for the reason.
+#[derive(Clone, Copy, Debug, Default)]
+struct Packed([u64; 4]);
+
+impl Packed {
+    fn new(message: ParkedMessage) -> Self {
+        let time = |ms: u64| ms.min(u64::MAX >> 16) << 16;
+        let rest = ((message.copy.bytes as u64).min((1 << 30) - 1) << 2) | message.reason as u64;
+        Self([
+            message.key.0,
+            message.copy.log_offset,
+            time(message.due_ms) | (rest >> 16),
+            time(message.timestamp_ms) | (rest & 0xffff),
+        ])
+    }
+
+    fn unpack(self) -> ParkedMessage {
+        const REASONS: [Reason; 4] = [
+            Reason::Delayed,
+            Reason::Retry,
+            Reason::Redriven,
+            Reason::Paused,
+        ];
+        let [key, log_offset, due, timestamp] = self.0;
+        let rest = (((due & 0xffff) << 16) | (timestamp & 0xffff)) as usize;
+        ParkedMessage {
+            key: KeyHash(key),
+            reason: REASONS[rest & 3],
+            due_ms: due >> 16,
+            timestamp_ms: timestamp >> 16,
+            copy: CopyRef {
+                log_offset,
+                bytes: rest >> 2,
+            },
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Parked {
+    messages: CompactMap<u64, Packed>,
+    keys: CompactMap<(KeyHash, u64), ()>,
+    /// The due time and offset of each delayed or retried message that is neither leased nor blocked.
+    timers: CompactMap<(u64, u64), ()>,
+    /// The same for redriven messages.
+    redriven: CompactMap<(u64, u64), ()>,
+    /// An encoded [`PausedKey`] for each ordered message that has failed.
+    failures: BTreeMap<u64, Box<[u8]>>,
+    failure_bytes: usize,
+    counts: [u64; 4],
+    copy_bytes: u64,
+}
+
+impl Parked {
+    pub fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    pub fn count(&self, reason: Reason) -> u64 {
+        self.counts[reason as usize]
+    }
+
+    pub fn messages_below(&self, offset: u64) -> u64 {
+        self.messages
+            .iter_from(0)
+            .take_while(|it| it.0 < offset)
+            .count() as u64
+    }
+
+    pub fn copy_bytes(&self) -> u64 {
+        self.copy_bytes
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.messages.memory_bytes()
+            + self.keys.memory_bytes()
+            + self.timers.memory_bytes()
+            + self.redriven.memory_bytes()
+            + self.failure_bytes
+    }
+
+    pub fn get(&self, offset: u64) -> Option<ParkedMessage> {
+        self.messages.get(offset).map(Packed::unpack)
+    }
+
+    /// The first message at or after `offset`.
+    pub fn next(&self, offset: u64) -> Option<(u64, ParkedMessage)> {
+        let (offset, packed) = self.messages.iter_from(offset).next()?;
+        Some((offset, packed.unpack()))
+    }
+
+    /// The offset of the oldest message of `key`.
+    pub fn first_of(&self, key: KeyHash) -> Option<u64> {
+        let ((found, offset), ()) = self.keys.iter_from((key, 0)).next()?;
+        (found == key).then_some(offset)
+    }
+
+    /// Whether an earlier message of the key is parked.
+    pub fn blocks(&self, key: KeyHash, offset: u64) -> bool {
+        self.first_of(key).is_some_and(|first| first < offset)
+    }
+
+    /// The delayed and retried messages that can be leased, in delivery order.
+    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = ParkedMessage> {
+        let timers = self.timers.iter_from((0, 0)).map(|it| it.0);
+        timers
+            .take_while(move |it| it.0 <= now_ms)
+            .filter_map(|it| self.get(it.1))
+    }
+
+    pub fn next_due_after(&self, now_ms: u64) -> Option<u64> {
+        let ((due_ms, _), ()) = self.timers.iter_from((now_ms, u64::MAX)).next()?;
+        Some(due_ms)
+    }
+
+    /// The redriven messages that can be leased, in delivery order.
+    pub fn redriven(&self) -> impl Iterator<Item = ParkedMessage> {
+        self.redriven
+            .iter_from((0, 0))
+            .filter_map(|((_, offset), ())| self.get(offset))
+    }
+
+    pub fn redriven_ready(&self) -> usize {
+        self.redriven.len()
+    }
+
+    pub fn failures_from(&self, offset: u64) -> impl Iterator<Item = PausedKey> {
+        self.failures
+            .range(offset..)
+            .filter_map(|it| encoding::decode(it.1).ok())
+    }
+
+    pub fn failure(&self, offset: u64) -> Option<PausedKey> {
+        encoding::decode(self.failures.get(&offset)?).ok()
+    }
+
+    pub fn put(&mut self, offset: u64, message: ParkedMessage) {
+        self.remove_message(offset);
+        let packed = Packed::new(message);
+        self.messages.insert(offset, packed);
+        if message.key.is_ordered() {
+            self.keys.insert((message.key, offset), ());
+        }
+        self.counts[message.reason as usize] += 1;
+        self.copy_bytes += packed.unpack().copy.bytes as u64;
+    }
+
+    pub fn put_failure(&mut self, failure: &PausedKey) {
+        self.remove_failure(failure.offset.0);
+        let bytes = encoding::encode(failure, 0);
+        self.failure_bytes += bytes.len() + FAILURE_OVERHEAD_BYTES;
+        self.failures.insert(failure.offset.0, bytes.into());
+    }
+
+    pub fn remove(&mut self, offset: u64) {
+        self.remove_message(offset);
+        self.remove_failure(offset);
+    }
+
+    /// Sets whether the message can be leased once it is due.
+    pub fn set_ready(&mut self, offset: u64, is_ready: bool) {
+        let Some(message) = self.get(offset) else {
+            return;
+        };
+        let queue = match message.reason {
+            Reason::Delayed | Reason::Retry => &mut self.timers,
+            Reason::Redriven => &mut self.redriven,
+            Reason::Paused => return,
+        };
+        if is_ready {
+            queue.insert((message.due_ms, offset), ());
+        } else {
+            queue.remove((message.due_ms, offset));
+        }
+    }
+
+    fn remove_message(&mut self, offset: u64) {
+        self.set_ready(offset, false);
+        if let Some(message) = self.messages.remove(offset).map(Packed::unpack) {
+            self.keys.remove((message.key, offset));
+            self.counts[message.reason as usize] -= 1;
+            self.copy_bytes -= message.copy.bytes as u64;
+        }
+    }
+
+    fn remove_failure(&mut self, offset: u64) {
+        if let Some(bytes) = self.failures.remove(&offset) {
+            self.failure_bytes -= bytes.len() + FAILURE_OVERHEAD_BYTES;
+        }
+    }
+}

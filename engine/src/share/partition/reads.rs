@@ -1,0 +1,174 @@
+//! Fetch calls to the source partition and the retry log, with a backoff after a failure.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::ids::{Offset, PartitionId};
+use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
+use crate::share::{CallToken, ShareContext, ShareEffect};
+use crate::time::Monotonic;
+
+/// A sequence of reads, of which one is in flight at a time.
+#[derive(Debug)]
+pub(super) struct Reader {
+    partition: PartitionId,
+    /// The low byte identifies the reader.
+    token: CallToken,
+    in_flight: Option<Read>,
+    retry_at: Monotonic,
+    /// When a response last showed that this offset is the high watermark.
+    end_seen: Option<(Monotonic, u64)>,
+    is_failing: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Read {
+    offset: u64,
+    bytes_max: usize,
+    /// Set for a long poll.
+    wait_until: Option<Monotonic>,
+}
+
+/// The result of a read. After an error, it has no batches.
+#[derive(Debug, Default)]
+pub(super) struct ReadResult {
+    pub offset: u64,
+    pub log_start: u64,
+    pub batches: Vec<Bytes>,
+}
+
+impl Reader {
+    pub fn new(partition: PartitionId, id: u8) -> Self {
+        Self {
+            partition,
+            token: CallToken(id.into()),
+            in_flight: None,
+            retry_at: Monotonic(0),
+            end_seen: None,
+            is_failing: false,
+        }
+    }
+
+    pub fn owns(&self, token: CallToken) -> bool {
+        self.token == token
+    }
+
+    /// Whether a read other than a long poll is in flight.
+    pub fn is_reading(&self) -> bool {
+        self.in_flight.is_some_and(|it| it.wait_until.is_none())
+    }
+
+    pub fn is_failing(&self) -> bool {
+        self.is_failing
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.in_flight
+            .filter(|_| self.is_reading())
+            .map_or(0, |it| it.bytes_max)
+    }
+
+    pub fn next_wake(&self, now: Monotonic) -> Option<Monotonic> {
+        (self.retry_at > now).then_some(self.retry_at)
+    }
+
+    /// Starts a read unless one is in flight or has just failed. It replaces a long poll at another offset.
+    pub fn read(&mut self, offset: u64, bytes_max: usize, cx: &mut ShareContext) {
+        let now = cx.now.monotonic;
+        if now < self.retry_at
+            || self.is_reading()
+            || self.in_flight.is_some_and(|it| it.offset == offset)
+        {
+            return;
+        }
+        // A fetch does not wait for a long poll, so the high watermark must be recent.
+        let is_at_end = self
+            .end_seen
+            .is_some_and(|(at, end)| end == offset && now.ms_since(at) < 100);
+        let wait_until = is_at_end.then(|| now.plus_ms(cx.settings.source_wait_ms));
+        self.in_flight = Some(Read {
+            offset,
+            bytes_max,
+            wait_until,
+        });
+        self.token.0 += 1 << 8;
+        let partition = self.partition;
+        let fetch = Fetch {
+            partitions: vec![FetchPartition {
+                partition,
+                offset: Offset(offset),
+                bytes_max,
+                leader_epoch: None,
+                last_fetched_epoch: None,
+            }],
+            bytes_min: 1,
+            bytes_max,
+            wait_until: wait_until.unwrap_or(now),
+            client_zone: None,
+        };
+        cx.effects.push(ShareEffect::Call(
+            self.token,
+            partition,
+            Request::Fetch(fetch),
+        ));
+    }
+
+    pub fn on_response(&mut self, result: RequestResult, cx: &ShareContext) -> ReadResult {
+        let Some(Read {
+            offset, wait_until, ..
+        }) = self.in_flight.take()
+        else {
+            return ReadResult::default();
+        };
+        let now = cx.now.monotonic;
+        let part = match result {
+            Ok(Response::Fetched(mut parts)) => parts.pop().map(|it| it.result),
+            _ => None,
+        };
+        (self.is_failing, self.end_seen) = (false, None);
+        let (log_start, batches) = match part {
+            Some(Ok(fetched)) => {
+                if fetched.batches.is_empty() {
+                    let is_at_end = fetched.high_watermark.0 <= offset;
+                    self.end_seen = is_at_end.then_some((now, offset));
+                    // A broker that is stopping or short of memory responds at once, without data.
+                    let is_early =
+                        |until: Monotonic| until.ms_since(now) > cx.settings.source_wait_ms / 2;
+                    if !is_at_end || wait_until.is_some_and(is_early) {
+                        self.back_off(cx);
+                    }
+                }
+                (fetched.log_start_offset, fetched.batches)
+            }
+            Some(Err(error)) if error.log_start_offset > Some(Offset(offset)) => {
+                (error.log_start_offset.unwrap_or_default(), Vec::new())
+            }
+            _ => {
+                self.fail(cx);
+                Default::default()
+            }
+        };
+        ReadResult {
+            offset,
+            log_start: log_start.0,
+            batches,
+        }
+    }
+
+    /// Records that the latest response was unusable.
+    pub fn fail(&mut self, cx: &ShareContext) {
+        self.is_failing = true;
+        self.back_off(cx);
+    }
+
+    /// Clears a failure once its data is no longer needed.
+    pub fn clear_failure(&mut self) {
+        self.is_failing = false;
+    }
+
+    pub fn back_off(&mut self, cx: &ShareContext) {
+        self.retry_at = cx.now.monotonic.plus_ms(cx.settings.read_backoff_ms);
+    }
+}

@@ -1,0 +1,67 @@
+//! The latest settlements, which distinguish a repeated settlement from a stale one.
+
+use alloc::collections::BTreeMap;
+
+use super::entry::SettledRange;
+use crate::share::Holder;
+
+/// The estimated memory of a settlement and its index entry.
+const SETTLEMENT_BYTES: usize = 150;
+
+/// Whether the holder is a session, its id, and the first offset.
+type IndexKey = (bool, u64, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct RecentSettlements {
+    by_sequence: BTreeMap<u64, SettledRange>,
+    by_holder: BTreeMap<IndexKey, u64>,
+}
+
+impl RecentSettlements {
+    pub fn memory_bytes(&self) -> usize {
+        self.by_sequence.len() * SETTLEMENT_BYTES
+    }
+
+    /// The first settlement at or after `sequence`.
+    pub fn next(&self, sequence: u64) -> Option<(u64, SettledRange)> {
+        self.by_sequence
+            .range(sequence..)
+            .next()
+            .map(|it| (*it.0, *it.1))
+    }
+
+    pub fn find(&self, holder: Holder, offset: u64) -> Option<&SettledRange> {
+        let keys = index_key(holder, 0)..=index_key(holder, offset);
+        let (_, sequence) = self.by_holder.range(keys).next_back()?;
+        let range = self.by_sequence.get(sequence)?;
+        (offset < range.first + u64::from(range.count)).then_some(range)
+    }
+
+    pub fn put(&mut self, sequence: u64, range: SettledRange, len_max: usize) {
+        self.by_sequence.insert(sequence, range);
+        // A session can settle an offset again, and a snapshot repeats its older settlement.
+        let latest = self.by_holder.entry(key_of(&range)).or_default();
+        *latest = sequence.max(*latest);
+        while self.by_sequence.len() > len_max
+            && let Some((sequence, range)) = self.by_sequence.pop_first()
+        {
+            if self.by_holder.get(&key_of(&range)) == Some(&sequence) {
+                self.by_holder.remove(&key_of(&range));
+            }
+        }
+    }
+}
+
+fn key_of(range: &SettledRange) -> IndexKey {
+    let holder = range
+        .session
+        .map_or(Holder::Receipt(range.lease), Holder::Session);
+    index_key(holder, range.first)
+}
+
+fn index_key(holder: Holder, offset: u64) -> IndexKey {
+    match holder {
+        Holder::Receipt(lease) => (false, lease.0, offset),
+        Holder::Session(session) => (true, session.0, offset),
+    }
+}

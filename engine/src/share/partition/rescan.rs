@@ -1,0 +1,205 @@
+//! Moves messages between the window and the backlogs of their keys.
+//!
+//! A *pass* reads the source from the cursor of one key until that key has enough messages in the
+//! window. It also serves every other key whose cursor it crosses.
+//!
+//! Invariant 1: a pass admits a message only if it has seen every offset since the cursor of its key.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::Budget;
+use super::admission::{extend_backlog, key_has_capacity, key_hash, pending_run, window_capacity};
+use super::entry::{Backlog, Entry, KeyHash, Run};
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::share::ShareContext;
+
+/// A pass ends after this many transitions, so that a sparse key does not delay the others.
+const PASS_STEPS_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Rescan {
+    pass: Option<Pass>,
+}
+
+#[derive(Debug)]
+struct Pass {
+    key: KeyHash,
+    start: u64,
+    position: u64,
+    steps: usize,
+    /// The keys of which the pass has left a message behind.
+    excluded: BTreeSet<KeyHash>,
+    /// The backlogs to log at the end of the transition.
+    changed: BTreeMap<KeyHash, Backlog>,
+}
+
+impl Rescan {
+    /// The next source offset to read.
+    pub fn position(&self) -> Option<u64> {
+        self.pass.as_ref().map(|it| it.position)
+    }
+
+    /// Moves the pending messages of a blocked key from the window to its backlog.
+    pub fn evict(&mut self, key: KeyHash, state: &mut State) {
+        let offsets = Vec::from_iter(state.window.queue(key));
+        if key == KeyHash::PARTITION || offsets.is_empty() {
+            return;
+        }
+        let mut backlog = state.backlogs.get(key);
+        for offset in offsets {
+            if let Some((_, run)) = state.window.find(offset) {
+                backlog = Some(extend_backlog(backlog, offset, run));
+            }
+            state.write(Entry::RunRemoved(offset, 1));
+        }
+        state.write(Entry::Backlog(key, backlog));
+        if let Some(pass) = &mut self.pass {
+            pass.excluded.insert(key);
+        }
+    }
+
+    /// Performs one transition, and returns whether there was work to do.
+    pub fn advance(
+        &mut self,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &mut ShareContext,
+    ) -> bool {
+        if window_capacity(state, cx) == 0 {
+            return false;
+        }
+        if self.pass.is_none() {
+            let Some((cursor, key)) = state.backlogs.pop_rescan() else {
+                return false;
+            };
+            budget.spend_row(0);
+            // A key without capacity has another message, whose settlement requests the rescan again.
+            self.pass = key_has_capacity(state, key, cursor, cx).then(|| Pass {
+                key,
+                start: cursor,
+                position: cursor,
+                steps: 0,
+                excluded: BTreeSet::new(),
+                changed: BTreeMap::new(),
+            });
+        }
+        let Some(pass) = &mut self.pass else {
+            return true;
+        };
+        pass.position = pass.position.max(source.log_start);
+        if pass.position < state.progress.frontier && source.needs_read(pass.position) {
+            return false;
+        }
+        budget.spend_row(0);
+        pass.scan(state, source, budget, cx);
+        if pass.end_step(state) {
+            self.pass = None;
+        }
+        state.end_transition(cx);
+        true
+    }
+}
+
+impl Pass {
+    fn scan(
+        &mut self,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &ShareContext,
+    ) {
+        let frontier = state.progress.frontier;
+        let mut records_left = cx.settings.scan_records;
+        while self.position < frontier {
+            let end = match source.lookup(self.position) {
+                Lookup::Batch(batch) => {
+                    for (offset, record) in batch.records(self.position) {
+                        self.position = offset.min(frontier);
+                        let is_useless = self.excluded.len() >= state.backlogs.len()
+                            && self.excluded.contains(&self.key);
+                        if offset >= frontier || records_left == 0 || is_useless {
+                            return;
+                        }
+                        records_left -= 1;
+                        budget.spend_row(record.key.map_or(0, <[u8]>::len));
+                        self.visit(
+                            offset,
+                            pending_run(key_hash(record.key, cx), &record, batch),
+                            state,
+                            cx,
+                        );
+                    }
+                    batch.end()
+                }
+                Lookup::Gap(end) | Lookup::Deleted(end) => end,
+                Lookup::Uncached => return,
+            };
+            self.position = end.min(frontier);
+        }
+    }
+
+    /// The backlog of `key`, if the pass serves it (invariant 1).
+    fn backlog(&self, key: KeyHash, state: &State) -> Option<Backlog> {
+        let backlog = self
+            .changed
+            .get(&key)
+            .copied()
+            .or_else(|| state.backlogs.get(key))?;
+        let is_covered = (self.start..=self.position).contains(&backlog.cursor);
+        (is_covered && !self.excluded.contains(&key)).then_some(backlog)
+    }
+
+    fn visit(&mut self, offset: u64, run: Run, state: &mut State, cx: &ShareContext) {
+        let key = run.key;
+        let Some(mut backlog) = self.backlog(key, state).filter(|it| offset <= it.last) else {
+            return;
+        };
+        backlog.timestamp_ms = run.timestamp_ms;
+        if state.parked.get(offset).is_some() {
+            backlog.cursor = offset + 1;
+        } else if window_capacity(state, cx) > 0 && key_has_capacity(state, key, offset, cx) {
+            backlog.cursor = offset + 1;
+            backlog.count = backlog.count.saturating_sub(1);
+            backlog.bytes = backlog.bytes.saturating_sub(run.bytes());
+            state.write(Entry::Run(offset, run));
+        } else {
+            self.excluded.insert(key);
+            // Logging the backlog of the pass's own key requests its next rescan.
+            if backlog.cursor == offset && key != self.key {
+                return;
+            }
+            backlog.cursor = offset;
+        }
+        self.changed.insert(key, backlog);
+    }
+
+    /// Logs the new cursors, and returns whether the pass is complete.
+    fn end_step(&mut self, state: &mut State) -> bool {
+        if let Some(mut backlog) = self.backlog(self.key, state) {
+            let is_at_frontier = self.position >= state.progress.frontier;
+            backlog.cursor = if is_at_frontier {
+                u64::MAX
+            } else {
+                self.position
+            };
+            self.changed.insert(self.key, backlog);
+        }
+        while let Some((key, backlog)) = self.changed.pop_first() {
+            write_backlog(state, key, backlog);
+        }
+        self.steps += 1;
+        self.steps >= PASS_STEPS_MAX || self.backlog(self.key, state).is_none()
+    }
+}
+
+/// Logs a backlog whose cursor has advanced. Messages that were not found before its end have expired.
+pub(super) fn write_backlog(state: &mut State, key: KeyHash, backlog: Backlog) {
+    let is_finished = backlog.cursor > backlog.last;
+    if is_finished {
+        state.count_expired(backlog.count);
+    }
+    state.write(Entry::Backlog(key, (!is_finished).then_some(backlog)));
+}

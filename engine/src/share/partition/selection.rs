@@ -1,0 +1,335 @@
+//! Chooses the messages of a lease and encodes them.
+//!
+//! Due messages come first, then new messages, then redriven ones.
+//!
+//! Invariants:
+//! 1. The batches and ranges of a lease ascend without overlap.
+//! 2. A message whose previous lease expired is the only message of its lease.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+use core::{mem, ptr};
+
+use bytes::Bytes;
+use corelog_batch::HEADER_BYTES;
+
+use super::copies::Copies;
+use super::entry::{Entry, Lease, Phase, Reason, Run};
+use super::parked::ParkedMessage;
+use super::source_batch::SourceBatch;
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::ids::{Offset, PartitionId};
+use crate::share::message::{DeliveryEncoder, Message};
+use crate::share::{
+    Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, ShareContext,
+};
+
+/// Bounds the work and the log entries of one lease.
+const PARTS_MAX: usize = 4_096;
+
+/// The selection passes over at most this many ready runs that are not cached.
+const UNCACHED_RUNS_MAX: usize = 32;
+
+/// Redriven messages come first in one of this many leases, so that a backlog cannot starve them.
+const REDRIVE_INTERVAL_LEASES: u64 = 8;
+
+/// An upper estimate of the size of the headers that the broker adds, without the error text.
+const ADDED_HEADER_BYTES: usize = 256;
+
+pub(super) struct Selection<'a> {
+    parts: Vec<Part<'a>>,
+    messages_left: u32,
+    bytes_left: usize,
+    is_isolated: bool,
+    contract: Contract,
+}
+
+/// Consecutive messages of one run and one batch.
+struct Part<'a> {
+    first: u64,
+    run: Run,
+    content: Content<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Content<'a> {
+    Source(&'a SourceBatch),
+    Parked(&'a Message),
+}
+
+impl Part<'_> {
+    fn offsets(&self) -> Range<u64> {
+        self.first..self.run.end(self.first)
+    }
+
+    fn shares_batch(&self, other: &Self) -> bool {
+        matches!((self.content, other.content), (Content::Source(a), Content::Source(b)) if ptr::eq(a, b))
+    }
+}
+
+impl<'a> Selection<'a> {
+    /// Returns `None` if no message is both ready and cached.
+    pub fn new(
+        (messages_max, bytes_max): (u32, usize),
+        state: &State,
+        source: &'a SourceCache,
+        copies: &'a Copies,
+        cx: &ShareContext,
+    ) -> Option<Self> {
+        let mut selection = Self {
+            parts: Vec::new(),
+            messages_left: messages_max,
+            bytes_left: bytes_max,
+            is_isolated: false,
+            contract: cx.policy.contract,
+        };
+        let leased = state.window.counts().parked as usize;
+        let mut capacity = cx.settings.window_messages_max.saturating_sub(leased);
+        if leased > 0 && state.window.memory_bytes() > cx.memory_bytes_max {
+            capacity = 0;
+        }
+        let prefers_redriven =
+            (state.progress.last_lease + 1).is_multiple_of(REDRIVE_INTERVAL_LEASES);
+        if prefers_redriven {
+            selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+        }
+        selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
+        selection.add_ready(state, source);
+        if !prefers_redriven {
+            selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+        }
+        (!selection.parts.is_empty()).then_some(selection)
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated
+    }
+
+    fn is_full(&self) -> bool {
+        self.messages_left == 0 || self.is_isolated || self.parts.len() >= PARTS_MAX
+    }
+
+    fn add(&mut self, part: Part<'a>, bytes: usize) {
+        if bytes > self.bytes_left && !self.parts.is_empty() {
+            self.messages_left = 0;
+            return;
+        }
+        self.messages_left -= part.run.count;
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.parts.push(part);
+    }
+
+    fn add_parked(
+        &mut self,
+        mut queue: impl Iterator<Item = ParkedMessage>,
+        copies: &'a Copies,
+        capacity: &mut usize,
+    ) {
+        while !self.is_full()
+            && *capacity > 0
+            && let Some(parked) = queue.next()
+            && let Some(message) = copies.get(parked.copy)
+        {
+            let class = message.history.last_failure().map(|it| it.class);
+            if parked.reason == Reason::Retry && class == Some(ErrorClass::LeaseExpired) {
+                if !self.parts.is_empty() {
+                    return;
+                }
+                self.is_isolated = true;
+            }
+            let run = Run {
+                count: 1,
+                key: parked.key,
+                message_bytes: 0,
+                timestamp_ms: parked.timestamp_ms,
+                is_parked: true,
+                phase: Phase::Pending,
+            };
+            let part = Part {
+                first: message.offset.0,
+                run,
+                content: Content::Parked(message),
+            };
+            self.add(part, HEADER_BYTES + ADDED_HEADER_BYTES + message.bytes());
+            *capacity -= 1;
+        }
+    }
+
+    fn add_ready(&mut self, state: &State, source: &'a SourceCache) {
+        let mut uncached = 0;
+        for (mut offset, run) in state.window.ready() {
+            let end = run.end(offset);
+            while offset < end
+                && !self.is_full()
+                && let Lookup::Batch(batch) = source.lookup(offset)
+                && let count @ 1.. =
+                    batch.consecutive(offset, self.messages_left.min((end - offset) as u32))
+            {
+                let (count, bytes) = self.fit(batch, offset, count);
+                let run = run.with(count, Phase::Pending);
+                self.add(
+                    Part {
+                        first: offset,
+                        run,
+                        content: Content::Source(batch),
+                    },
+                    bytes,
+                );
+                offset += u64::from(count);
+            }
+            uncached += usize::from(offset < end);
+            if self.is_full() || uncached == UNCACHED_RUNS_MAX {
+                return;
+            }
+        }
+    }
+
+    /// Reduces `count` until the records fit or one is left. Returns their number and size.
+    fn fit(&self, batch: &SourceBatch, first: u64, mut count: u32) -> (u32, usize) {
+        let added_bytes = usize::from(self.needs_headers(batch)) * ADDED_HEADER_BYTES;
+        loop {
+            let records = batch.slice(first..first + u64::from(count));
+            let bytes = HEADER_BYTES + records.len() + count as usize * added_bytes;
+            if bytes <= self.bytes_left || count == 1 {
+                return (count, bytes);
+            }
+            count /= 2;
+        }
+    }
+
+    fn needs_headers(&self, batch: &SourceBatch) -> bool {
+        self.contract == Contract::ConvergeByVersion || batch.has_reserved_headers
+    }
+
+    /// Logs the lease and returns its messages.
+    pub fn grant(
+        mut self,
+        request: &LeaseRequest,
+        source: PartitionId,
+        state: &mut State,
+        cx: &mut ShareContext,
+    ) -> Leased {
+        self.parts.sort_unstable_by_key(|it| it.first);
+        let batches = self.encode(source);
+        self.parts.dedup_by(|next, part| {
+            let run = state.window.find(next.first);
+            let is_same_run =
+                run.is_some_and(|it| it.0 <= part.first) && part.offsets().end == next.first;
+            if is_same_run {
+                part.run.count += next.run.count;
+            }
+            is_same_run
+        });
+        state.progress.last_lease += 1;
+        let id = LeaseId(state.progress.last_lease);
+        let duration_ms = cx.policy.lease_total_ms_max.min(request.lease_ms.into());
+        let is_shared = self.parts.iter().map(|it| it.run.count).sum::<u32>() > 1;
+        let mut ranges: Vec<LeasedRange> = Vec::new();
+        for Part {
+            first,
+            run,
+            content,
+        } in self.parts
+        {
+            let (count, totals) = (run.count, &mut state.progress.totals);
+            totals.delivered += u64::from(count);
+            let (attempt, first_seen_ms) = match content {
+                Content::Parked(Message { history, .. }) if history.attempts > 0 => {
+                    totals.redelivered += 1;
+                    (history.attempts.saturating_add(1), history.first_seen_ms)
+                }
+                _ => (1, cx.now.wall.0),
+            };
+            let lease = Lease {
+                id,
+                session: request.session,
+                attempt,
+                first_seen_ms,
+                duration_ms: duration_ms as u32,
+                total_ms: duration_ms,
+                is_shared,
+                deadline: cx.now.monotonic.plus_ms(duration_ms),
+            };
+            state.write(Entry::Run(first, run.with(count, Phase::Leased(lease))));
+            if let Some(last) = ranges.last_mut()
+                && last.first.0 + u64::from(last.count) == first
+                && (last.attempt, last.first_seen_ms) == (attempt, first_seen_ms)
+            {
+                last.count += count;
+            } else {
+                ranges.push(LeasedRange {
+                    first: Offset(first),
+                    count,
+                    attempt,
+                    first_seen_ms,
+                });
+            }
+        }
+        state.end_transition(cx);
+        Leased {
+            lease: id,
+            batches,
+            ranges,
+            is_isolated: self.is_isolated,
+            available: available(state, cx),
+        }
+    }
+
+    fn encode(&self, source: PartitionId) -> Vec<Bytes> {
+        let new_encoder = || DeliveryEncoder::new(source, self.contract);
+        let (mut batches, mut encoder) = (Vec::new(), new_encoder());
+        let (mut previous_end, mut spare_bytes) = (0, self.bytes_left);
+        let mut groups = self.parts.chunk_by(Part::shares_batch).peekable();
+        while let Some(group) = groups.next() {
+            let free = previous_end..groups.peek().map_or(u64::MAX, |it| it[0].first);
+            match group[0].content {
+                Content::Parked(message) => encoder.push(message),
+                Content::Source(batch) => {
+                    match self.pass_through(batch, group, free, &mut spare_bytes) {
+                        Some(bytes) => {
+                            batches.extend(mem::replace(&mut encoder, new_encoder()).finish());
+                            batches.push(bytes);
+                        }
+                        None => group
+                            .iter()
+                            .flat_map(|it| batch.messages(it.first).take(it.run.count as usize))
+                            .for_each(|message| encoder.push(&message)),
+                    }
+                }
+            }
+            previous_end = group[group.len() - 1].offsets().end;
+        }
+        batches.extend(encoder.finish());
+        batches
+    }
+
+    /// Returns the parts of a batch without re-encoding them, if the result stays within the `free` offsets.
+    fn pass_through(
+        &self,
+        batch: &SourceBatch,
+        parts: &[Part],
+        free: Range<u64>,
+        spare_bytes: &mut usize,
+    ) -> Option<Bytes> {
+        if self.needs_headers(batch) || batch.start() < free.start {
+            return None;
+        }
+        let count: u64 = parts.iter().map(|it| u64::from(it.run.count)).sum();
+        if 2 * count > batch.header.record_count as u64 && batch.end() <= free.end {
+            let bytes: usize = parts.iter().map(|it| batch.slice(it.offsets()).len()).sum();
+            let extra_bytes = batch.stored.len().saturating_sub(HEADER_BYTES + bytes);
+            if extra_bytes <= *spare_bytes {
+                *spare_bytes -= extra_bytes;
+                return Some(batch.stored.clone());
+            }
+        }
+        batch.subset(parts.iter().map(Part::offsets))
+    }
+}
+
+/// A lower estimate of the number of ready messages.
+pub(super) fn available(state: &State, cx: &ShareContext) -> u32 {
+    let parked = state.parked.due(cx.now.wall.0).take(64).count() + state.parked.redriven_ready();
+    u32::try_from(state.window.counts().ready + parked as u64).unwrap_or(u32::MAX)
+}

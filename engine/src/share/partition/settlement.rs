@@ -1,0 +1,278 @@
+//! Ends and extends leases.
+//!
+//! Invariant 1: a settlement is validated for all of its offsets before it changes any of them.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::Budget;
+use super::copies::Copies;
+use super::entry::{Entry, FailedDelivery, Lease, Phase, Run, SettledRange, SettlementKind};
+use super::state::State;
+use crate::rejection::Rejection;
+use crate::share::{
+    DELAY_MS_MAX, ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LEASE_MS, Outcome, SessionEnd,
+    SessionId, Settled, Settlement, ShareContext,
+};
+
+/// Leased messages of one run.
+struct Held {
+    first: u64,
+    run: Run,
+    lease: Lease,
+}
+
+impl Held {
+    fn new((first, run, lease): (u64, &Run, Lease)) -> Self {
+        Self {
+            first,
+            run: run.clone(),
+            lease,
+        }
+    }
+
+    fn set_phase(&self, phase: Phase, state: &mut State) {
+        state.write(Entry::Run(self.first, self.run.with(self.run.count, phase)));
+    }
+
+    fn fail(&self, failure: Failure, state: &mut State, cx: &ShareContext) {
+        let delivery = FailedDelivery {
+            lease: self.lease,
+            at_ms: cx.now.wall.0,
+            failure,
+        };
+        self.set_phase(Phase::Failed(Box::new(delivery)), state);
+    }
+
+    fn expire(&self, error: &str, delay_ms: Option<u64>, state: &mut State, cx: &mut ShareContext) {
+        state.progress.totals.leases_expired += u64::from(self.run.count);
+        self.fail(
+            Failure {
+                class: ErrorClass::LeaseExpired,
+                error: error.into(),
+                delay_ms,
+            },
+            state,
+            cx,
+        );
+        state.end_transition(cx);
+    }
+
+    fn settle(&self, outcome: &Outcome, state: &mut State, copies: &mut Copies, cx: &ShareContext) {
+        let (first, count) = (self.first, self.run.count);
+        match outcome {
+            Outcome::Ack => {
+                state.progress.totals.acked += u64::from(count);
+                if let Some(parked) = state.parked.get(first) {
+                    copies.take(parked.copy);
+                    state.write(Entry::Unparked(first));
+                }
+                state.write(Entry::RunRemoved(first, count));
+            }
+            Outcome::Nack(failure) => {
+                state.progress.totals.nacked += u64::from(count);
+                let error = prefix(&failure.error, ERROR_BYTES_MAX).into();
+                self.fail(Failure { error, ..*failure }, state, cx);
+            }
+            Outcome::Extend(_) => self.set_phase(Phase::Leased(self.lease), state),
+            Outcome::Return if self.run.is_parked => state.write(Entry::RunRemoved(first, count)),
+            Outcome::Return => self.set_phase(Phase::Pending, state),
+        }
+    }
+}
+
+/// Applies settlements in order. HTTP has one for each message, so consecutive ones are merged.
+pub(super) fn settle_all(
+    settlements: &[Settlement],
+    state: &mut State,
+    copies: &mut Copies,
+    cx: &mut ShareContext,
+) -> Vec<Result<Settled, Rejection>> {
+    let continues = |a: &Settlement, b: &Settlement| {
+        (a.count, b.count) == (1, 1)
+            && a.first.0.checked_add(1) == Some(b.first.0)
+            && a.holder == b.holder
+            && a.outcome == b.outcome
+    };
+    let mut results = Vec::with_capacity(settlements.len());
+    for group in settlements.chunk_by(continues) {
+        if group.len() > 1
+            && let merged = (Settlement {
+                count: group.len() as u32,
+                ..group[0].clone()
+            })
+            && find_held(&merged, None, state).is_ok()
+            && settle(&merged, state, copies, cx).is_ok()
+        {
+            results.extend(group.iter().map(|_| Ok(Settled::Applied)));
+        } else {
+            results.extend(group.iter().map(|it| settle(it, state, copies, cx)));
+        }
+    }
+    results
+}
+
+fn settle(
+    settlement: &Settlement,
+    state: &mut State,
+    copies: &mut Copies,
+    cx: &mut ShareContext,
+) -> Result<Settled, Rejection> {
+    let kind = validate(settlement)?;
+    let mut held = find_held(settlement, kind, state)?;
+    if let Outcome::Extend(duration_ms) = settlement.outcome {
+        held.iter_mut()
+            .try_for_each(|it| extend(&mut it.lease, duration_ms, cx))?;
+    }
+    for part in &held {
+        part.settle(&settlement.outcome, state, copies, cx);
+        if let Some(kind) = kind {
+            record(part, kind, settlement.first.0, state);
+        }
+        state.end_transition(cx);
+    }
+    Ok(if held.is_empty() {
+        Settled::Duplicate
+    } else {
+        Settled::Applied
+    })
+}
+
+/// Adds `part` to the recent settlements. Adjacent parts from offset `start` share one entry.
+fn record(part: &Held, kind: SettlementKind, start: u64, state: &mut State) {
+    let Lease {
+        id: lease, session, ..
+    } = part.lease;
+    let mut range = SettledRange {
+        lease,
+        session,
+        first: part.first,
+        count: part.run.count,
+        kind,
+    };
+    if let Some((_, last)) = state.recent.next(state.progress.last_settlement)
+        && (last.lease, last.kind) == (lease, kind)
+        && last.first >= start
+        && last.first + u64::from(last.count) == range.first
+    {
+        range.first = last.first;
+        range.count += last.count;
+    } else {
+        state.progress.last_settlement += 1;
+    }
+    state.write(Entry::Settled(state.progress.last_settlement, range));
+}
+
+/// Returns `None` for an extension.
+fn validate(settlement: &Settlement) -> Result<Option<SettlementKind>, Rejection> {
+    match &settlement.outcome {
+        _ if settlement.count == 0 => Err(Rejection::InvalidRequest),
+        Outcome::Ack => Ok(Some(SettlementKind::Ack)),
+        Outcome::Return => Ok(Some(SettlementKind::Return)),
+        Outcome::Extend(duration_ms) if LEASE_MS.contains(duration_ms) => Ok(None),
+        Outcome::Extend(_) => Err(Rejection::InvalidLease),
+        Outcome::Nack(failure) if failure.delay_ms > Some(DELAY_MS_MAX) => {
+            Err(Rejection::InvalidDelay)
+        }
+        Outcome::Nack(failure) => match failure.class {
+            ErrorClass::Transient => Ok(Some(SettlementKind::Release)),
+            ErrorClass::Permanent => Ok(Some(SettlementKind::Reject)),
+            ErrorClass::LeaseExpired => Err(Rejection::InvalidRequest),
+        },
+    }
+}
+
+/// The leased messages of a settlement. The holder must have settled the others in the same way.
+fn find_held(
+    settlement: &Settlement,
+    kind: Option<SettlementKind>,
+    state: &State,
+) -> Result<Vec<Held>, Rejection> {
+    let is_holder = |lease: &Lease| match settlement.holder {
+        Holder::Receipt(id) => lease.id == id,
+        Holder::Session(session) => lease.session == Some(session),
+    };
+    let mut offset = settlement.first.0;
+    let end = offset
+        .checked_add(settlement.count.into())
+        .ok_or(Rejection::StaleReceipt)?;
+    let mut held = Vec::new();
+    while offset < end {
+        if let Some((first, run)) = state.window.find(offset)
+            && let Phase::Leased(lease) = run.phase
+            && is_holder(&lease)
+        {
+            let count = run.end(first).min(end) - offset;
+            held.push(Held {
+                first: offset,
+                run: run.with(count as u32, Phase::Pending),
+                lease,
+            });
+            offset += count;
+        } else if let Some(range) = state.recent.find(settlement.holder, offset)
+            && Some(range.kind) == kind
+        {
+            // A session may hold later offsets of that range again.
+            let next_run = state.window.next(offset + 1).map_or(u64::MAX, |it| it.0);
+            offset = next_run.min(range.first + u64::from(range.count));
+        } else {
+            return Err(Rejection::StaleReceipt);
+        }
+    }
+    Ok(held)
+}
+
+/// An extension is granted in full or not at all, because the worker relies on the new deadline.
+fn extend(lease: &mut Lease, duration_ms: u32, cx: &ShareContext) -> Result<(), Rejection> {
+    let now = cx.now.monotonic;
+    let elapsed_ms = lease.total_ms.saturating_sub(lease.deadline.ms_since(now));
+    lease.total_ms = elapsed_ms.saturating_add(duration_ms.into());
+    if lease.total_ms > cx.policy.lease_total_ms_max {
+        return Err(Rejection::LeaseLimitReached);
+    }
+    lease.duration_ms = duration_ms;
+    lease.deadline = now.plus_ms(duration_ms.into());
+    Ok(())
+}
+
+pub(super) fn expire_leases(state: &mut State, budget: &mut Budget, cx: &mut ShareContext) {
+    while !budget.is_spent() {
+        let next = state.window.leased().next();
+        let Some(held) = next
+            .filter(|it| it.2.deadline <= cx.now.monotonic)
+            .map(Held::new)
+        else {
+            return;
+        };
+        held.expire("the lease expired", None, state, cx);
+        budget.spend_row(0);
+    }
+}
+
+/// The attempts count even after an orderly close, because a worker that exits on a poison message
+/// usually closes its consumer.
+pub(super) fn end_session(
+    session: SessionId,
+    end: SessionEnd,
+    state: &mut State,
+    cx: &mut ShareContext,
+) {
+    if end == SessionEnd::Disconnected && cx.policy.contract.is_ordered() {
+        return;
+    }
+    let leased = state
+        .window
+        .leased()
+        .filter(|it| it.2.session == Some(session));
+    for held in Vec::from_iter(leased.map(Held::new)) {
+        held.expire("the share session ended", Some(0), state, cx);
+    }
+}
+
+/// The longest prefix of at most `bytes_max` bytes.
+pub(super) fn prefix(text: &str, bytes_max: usize) -> &str {
+    (0..=bytes_max.min(text.len()))
+        .rev()
+        .find_map(|end| text.get(..end))
+        .unwrap_or_default()
+}

@@ -1,0 +1,127 @@
+//! The buffered ranges of the source partition. Any of them can be dropped and read again.
+//!
+//! Invariant 1: extents do not overlap, and an extent has every message in its offset range.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::ops::Range;
+
+use super::source_batch::SourceBatch;
+use super::window::Window;
+
+/// The batches of one read. They share a buffer, and are therefore released together.
+#[derive(Debug, Default)]
+pub(super) struct Extent {
+    pub offsets: Range<u64>,
+    pub batches: Vec<SourceBatch>,
+    pub bytes: usize,
+}
+
+/// The content of the source at an offset.
+pub(super) enum Lookup<'a> {
+    Batch(&'a SourceBatch),
+    /// There are only control records or unused offsets before this offset.
+    Gap(u64),
+    /// Retention has deleted the records before this offset.
+    Deleted(u64),
+    Uncached,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SourceCache {
+    extents: BTreeMap<u64, Extent>,
+    bytes: usize,
+    /// The log start offset of the source, as of the latest read.
+    pub log_start: u64,
+}
+
+impl SourceCache {
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn extent(&self, offset: u64) -> Option<&Extent> {
+        let (_, extent) = self.extents.range(..=offset).next_back()?;
+        extent.offsets.contains(&offset).then_some(extent)
+    }
+
+    /// The end of the extent that contains `offset`.
+    pub fn extent_end(&self, offset: u64) -> Option<u64> {
+        self.extent(offset).map(|it| it.offsets.end)
+    }
+
+    pub fn needs_read(&self, offset: u64) -> bool {
+        offset >= self.log_start && self.extent(offset).is_none()
+    }
+
+    pub fn lookup(&self, offset: u64) -> Lookup<'_> {
+        match self.extent(offset) {
+            Some(Extent {
+                offsets, batches, ..
+            }) => match batches.get(batches.partition_point(|it| it.end() <= offset)) {
+                Some(batch) if batch.start() <= offset => Lookup::Batch(batch),
+                next => Lookup::Gap(next.map_or(offsets.end, SourceBatch::start)),
+            },
+            None if offset < self.log_start => Lookup::Deleted(self.log_start),
+            None => Lookup::Uncached,
+        }
+    }
+
+    /// Adds the result of a read at `requested`, without the offsets that are already cached.
+    pub fn insert(&mut self, requested: u64, mut extent: Extent) {
+        let offsets = &mut extent.offsets;
+        if let Some((_, previous)) = self.extents.range(..=requested).next_back() {
+            offsets.start = offsets.start.max(previous.offsets.end);
+        }
+        if let Some((&next, _)) = self.extents.range(requested..).next() {
+            offsets.end = offsets.end.min(next);
+        }
+        offsets.start = offsets.start.max(self.log_start.min(requested));
+        if offsets.contains(&requested) {
+            self.bytes += extent.bytes;
+            self.extents.insert(offsets.start, extent);
+        }
+    }
+
+    pub fn release_below(&mut self, offset: u64) {
+        while let Some(first) = self.extents.first_entry()
+            && first.get().offsets.end <= offset
+        {
+            self.bytes -= first.remove().bytes;
+        }
+    }
+
+    /// Evicts extents if the cache exceeds `bytes_max`. The `pinned` offsets are needed next and always
+    /// stay, so that any limit permits progress.
+    pub fn trim(&mut self, bytes_max: usize, pinned: &[Option<u64>], window: &Window) {
+        if self.bytes <= bytes_max {
+            return;
+        }
+        let mut candidates: Vec<_> = self
+            .extents
+            .values()
+            .filter(|it| {
+                !pinned
+                    .iter()
+                    .flatten()
+                    .any(|offset| it.offsets.contains(offset))
+            })
+            .map(|it| {
+                (
+                    window.overlap(&it.offsets).is_some(),
+                    Reverse(it.offsets.start),
+                )
+            })
+            .collect();
+        candidates.sort_unstable();
+        for (_, Reverse(start)) in candidates {
+            // Evicting more than necessary amortizes the sort.
+            if self.bytes > bytes_max / 4 * 3
+                && let Some(extent) = self.extents.remove(&start)
+            {
+                self.bytes -= extent.bytes;
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The durable tables of a share partition.
+//!
+//! Invariants:
+//! 1. Rows change only in [`State::apply`], both on the leader and in a replay. `progress` is changed
+//!    directly, and logged at the end of each batch.
+//! 2. A batch ends only between transitions, so every prefix of the log is a consistent state.
+//! 3. An unfinished message below the frontier is in the window, parked, or in the backlog of its key.
+//! 4. An ordered message is ready only if it is the oldest unfinished message of its key, and no
+//!    message of that key is outstanding.
+
+use alloc::collections::BTreeSet;
+
+use super::backlogs::Backlogs;
+use super::dead_letters::DeadLetters;
+use super::entry::{Entry, KeyHash, Progress, Reason};
+use super::journal::Journal;
+use super::parked::{CopyRef, Parked, ParkedMessage};
+use super::recent::RecentSettlements;
+use super::window::Window;
+use crate::share::{ShareContext, ShareEffect, ShareSettings};
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub progress: Progress,
+    pub window: Window,
+    pub parked: Parked,
+    pub backlogs: Backlogs,
+    pub recent: RecentSettlements,
+    pub dead_letters: DeadLetters,
+    /// The offsets that a consumer group has dead-lettered.
+    pub reported: BTreeSet<u64>,
+    pub journal: Journal,
+    logged_progress: Progress,
+    settlements_max: usize,
+    /// A backlog is rescanned once its key has at most this many pending messages.
+    rescan_threshold: usize,
+}
+
+impl State {
+    pub fn new(frontier: u64, settings: &ShareSettings) -> Self {
+        let progress = Progress {
+            frontier,
+            ..Progress::default()
+        };
+        Self {
+            logged_progress: progress.clone(),
+            progress,
+            settlements_max: settings.recent_settlements_max,
+            rescan_threshold: settings.key_queue_max / 4,
+            ..Self::default()
+        }
+    }
+
+    /// The memory that finishing all messages would release.
+    pub fn message_memory_bytes(&self) -> usize {
+        self.window.memory_bytes()
+            + self.parked.memory_bytes()
+            + self.backlogs.memory_bytes()
+            + self.dead_letters.memory_bytes()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.message_memory_bytes() + self.recent.memory_bytes() + self.reported.len() * 16
+    }
+
+    /// Whether a limit forbids taking on new messages.
+    pub fn is_full(&self, cx: &ShareContext) -> bool {
+        self.message_memory_bytes() > cx.memory_bytes_max
+            || self.parked.len() + self.backlogs.len() >= cx.settings.parked_max
+            || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
+    }
+
+    /// Logs and applies an entry.
+    pub fn write(&mut self, entry: Entry) {
+        let log_offset = self.journal.push(&entry);
+        self.apply(log_offset, entry);
+    }
+
+    pub fn is_batch_full(&self, cx: &ShareContext) -> bool {
+        self.journal.batch_bytes() >= cx.settings.append_bytes
+    }
+
+    /// Marks a point at which the batch may end.
+    pub fn end_transition(&mut self, cx: &mut ShareContext) {
+        if self.is_batch_full(cx) {
+            self.flush(cx);
+        }
+    }
+
+    /// Emits the append for all transitions so far.
+    pub fn flush(&mut self, cx: &mut ShareContext) {
+        if self.journal.batch_bytes() > 0 || self.progress != self.logged_progress {
+            self.write(Entry::Progress(self.progress.clone()));
+            let batch = self.journal.take_batch(cx.now.wall.0);
+            cx.effects.extend(batch.map(ShareEffect::Append));
+        }
+    }
+
+    pub fn count_expired(&mut self, count: u64) {
+        let totals = &mut self.progress.totals;
+        totals.expired = totals.expired.saturating_add(count);
+    }
+
+    pub fn apply(&mut self, log_offset: u64, entry: Entry) {
+        match entry {
+            Entry::Progress(progress) => {
+                self.logged_progress = progress.clone();
+                self.progress = progress;
+            }
+            Entry::Run(first, run) => self.update(run.key, first, |it| it.window.put(first, run)),
+            Entry::RunRemoved(first, count) => {
+                let key = self
+                    .window
+                    .find(first)
+                    .map_or(KeyHash::UNORDERED, |it| it.1.key);
+                self.update(key, first, |it| {
+                    it.window.remove(first..first + u64::from(count))
+                });
+            }
+            Entry::Parked(key, reason, due_ms, message) => {
+                let copy = CopyRef::new(log_offset, &message);
+                let timestamp_ms = message.timestamp_ms.max(0) as u64;
+                self.park(
+                    message.offset.0,
+                    ParkedMessage {
+                        key,
+                        reason,
+                        due_ms,
+                        timestamp_ms,
+                        copy,
+                    },
+                );
+            }
+            Entry::Paused(key, offset, timestamp_ms) => {
+                let (reason, copy) = (Reason::Paused, CopyRef::default());
+                self.park(
+                    offset,
+                    ParkedMessage {
+                        key,
+                        reason,
+                        due_ms: 0,
+                        timestamp_ms,
+                        copy,
+                    },
+                );
+            }
+            Entry::Unparked(offset) => {
+                let key = self
+                    .parked
+                    .get(offset)
+                    .map_or(KeyHash::UNORDERED, |it| it.key);
+                self.update(key, offset, |it| it.parked.remove(offset));
+            }
+            Entry::LastFailure(failure) => self.parked.put_failure(&failure),
+            Entry::Backlog(key, backlog) => {
+                self.update_key(key, |it| it.backlogs.set(key, backlog))
+            }
+            Entry::Settled(sequence, range) => {
+                self.recent.put(sequence, range, self.settlements_max)
+            }
+            Entry::DeadLetter(sequence, message) => {
+                self.dead_letters
+                    .put(sequence, CopyRef::new(log_offset, &message));
+            }
+            Entry::Published(sequence) => self.dead_letters.remove_through(sequence),
+            Entry::DeadLetterRate(second, count) => self.dead_letters.set_rate(second, count),
+            Entry::Reported(offset, true) => _ = self.reported.insert(offset),
+            Entry::Reported(offset, false) => _ = self.reported.remove(&offset),
+            Entry::Reset => {
+                self.window = Window::default();
+                self.parked = Parked::default();
+                self.backlogs = Backlogs::default();
+                self.recent = RecentSettlements::default();
+            }
+            Entry::Outbox(_)
+            | Entry::Redrive(_)
+            | Entry::SnapshotStart(..)
+            | Entry::SnapshotEnd => {}
+        }
+    }
+
+    fn park(&mut self, offset: u64, message: ParkedMessage) {
+        self.update(message.key, offset, |it| it.parked.put(offset, message));
+    }
+
+    /// Changes a message, and updates the ready queues.
+    fn update(&mut self, key: KeyHash, offset: u64, change: impl FnOnce(&mut Self)) {
+        if key.is_ordered() {
+            return self.update_key(key, change);
+        }
+        change(self);
+        self.window.set_ready(offset, true);
+        self.parked
+            .set_ready(offset, self.window.find(offset).is_none());
+    }
+
+    fn update_key(&mut self, key: KeyHash, change: impl FnOnce(&mut Self)) {
+        let old = self.head(key);
+        change(self);
+        let new = self.head(key);
+        for (head, is_ready) in [(old.filter(|_| old != new), false), (new, true)] {
+            if let Some(offset) = head {
+                self.window.set_ready(offset, is_ready);
+                self.parked.set_ready(offset, is_ready);
+            }
+        }
+        if let Some(backlog) = self.backlogs.get(key)
+            && !self.parked.blocks(key, backlog.cursor)
+            && self.window.queue(key).nth(self.rescan_threshold).is_none()
+        {
+            self.backlogs.request_rescan(key, backlog.cursor);
+        }
+    }
+
+    /// The message of `key` that may be delivered next (invariant 4).
+    fn head(&self, key: KeyHash) -> Option<u64> {
+        if self.window.outstanding(key).is_some() {
+            return None;
+        }
+        let head = self
+            .window
+            .queue(key)
+            .take(1)
+            .chain(self.parked.first_of(key))
+            .min()?;
+        self.backlogs
+            .get(key)
+            .is_none_or(|it| head < it.cursor)
+            .then_some(head)
+    }
+}
