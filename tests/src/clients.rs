@@ -33,6 +33,7 @@ pub struct Client {
     pub unsupported: &'static [&'static str],
     /// The TLS and SASL settings, as a JSON object.
     security: Option<String>,
+    group_protocol: &'static str,
 }
 
 /// The compression codecs. Every client supports all of them.
@@ -44,6 +45,7 @@ pub static CLIENTS: [Client; 8] = [
         name: "kcat",
         unsupported: &["create", "groups", "delete-group"],
         security: None,
+group_protocol: "classic",
     },
     Client::fully_supported("confluent-kafka"),
     Client::fully_supported("kafka-python"),
@@ -51,6 +53,7 @@ pub static CLIENTS: [Client; 8] = [
         name: "aiokafka",
         unsupported: &["delete-group"],
         security: None,
+group_protocol: "classic",
     },
     Client::fully_supported("kafkajs"),
     Client::fully_supported("franz-go"),
@@ -170,6 +173,7 @@ impl Client {
             name,
             unsupported: &[],
             security: None,
+group_protocol: "classic",
         }
     }
 
@@ -180,6 +184,20 @@ impl Client {
             security: serde_json::to_string(settings).ok(),
             ..*self
         }
+    }
+
+    /// The same client with the consumer group protocol (KIP-848), if its driver supports that.
+    pub fn with_consumer_protocol(&self) -> Option<Self> {
+        matches!(self.name, "java" | "confluent-kafka" | "franz-go").then(|| Self {
+            group_protocol: "consumer",
+            security: self.security.clone(),
+            ..*self
+        })
+    }
+
+    /// Whether the driver supports [`Self::share`].
+    pub fn supports_share_groups(&self) -> bool {
+        matches!(self.name, "java" | "franz-go")
     }
 
     /// Tries to produce one record and returns the client's error output.
@@ -224,7 +242,7 @@ impl Client {
     /// # Panics
     /// If the driver program is missing.
     pub fn consume(&self, brokers: &str, topic: &str, group: Option<&str>) -> Consumer {
-        self.start_consumer(brokers, &[topic, group.unwrap_or("-"), "0"])
+        self.start_consumer("consume", brokers, &[topic, group.unwrap_or("-"), "0"])
     }
 
     /// Starts consuming all partitions of a topic from a timestamp.
@@ -232,11 +250,20 @@ impl Client {
     /// # Panics
     /// If the driver program is missing.
     pub fn consume_from(&self, brokers: &str, topic: &str, time_ms: i64) -> Consumer {
-        self.start_consumer(brokers, &[topic, "-", &time_ms.to_string()])
+        self.start_consumer("consume", brokers, &[topic, "-", &time_ms.to_string()])
     }
 
-    fn start_consumer(&self, brokers: &str, arguments: &[&str]) -> Consumer {
-        let mut process = Process::start(self, "consume", brokers, arguments);
+    /// Starts a share consumer. Word `n` of a record's value is the outcome of attempt `n`: `release`,
+    /// `reject`, or `renew`, which accepts the record after `renew_ms`. Any other word accepts it.
+    ///
+    /// # Panics
+    /// If the driver program is missing.
+    pub fn share(&self, brokers: &str, topic: &str, group: &str, renew_ms: u64) -> Consumer {
+        self.start_consumer("share", brokers, &[topic, group, &renew_ms.to_string()])
+    }
+
+    fn start_consumer(&self, command: &str, brokers: &str, arguments: &[&str]) -> Consumer {
+        let mut process = Process::start(self, command, brokers, arguments);
         let state = Arc::new(Mutex::new(ConsumerState::default()));
         let output = process.take_output();
         let reader_state = Arc::clone(&state);
@@ -309,6 +336,7 @@ impl Process {
             .args([command, brokers])
             .args(arguments)
             .envs(client.security.iter().map(|it| ("CORELOG_SECURITY", it)))
+            .env("CORELOG_GROUP_PROTOCOL", client.group_protocol)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -420,6 +448,7 @@ struct ConsumerState {
     last_offsets: BTreeMap<i32, i64>,
     /// The first record consumed out of order.
     out_of_order: Option<Record>,
+    deliveries: Vec<(u32, Record)>,
 }
 
 /// One line of a consumer's output.
@@ -428,6 +457,7 @@ struct ConsumerState {
 enum ConsumerEvent {
     Assigned(BTreeSet<i32>),
     Records(Vec<Record>),
+    Delivery(u32, Record),
 }
 
 fn lock(state: &Mutex<ConsumerState>) -> MutexGuard<'_, ConsumerState> {
@@ -449,6 +479,10 @@ fn apply_event(state: &mut ConsumerState, line: &str) {
                 state.records.insert(record);
             }
         }
+        Ok(ConsumerEvent::Delivery(attempt, record)) => {
+            state.records.insert(record.clone());
+            state.deliveries.push((attempt, record));
+        }
         Err(error) => eprintln!("{error}: {line:.200}"),
     }
 }
@@ -469,6 +503,11 @@ impl Consumer {
     /// The records consumed so far, sorted by partition and offset.
     pub fn records(&self) -> Vec<Record> {
         lock(&self.state).records.iter().cloned().collect()
+    }
+
+    /// The attempt number and the record of each delivery to a share consumer, in order of arrival.
+    pub fn deliveries(&self) -> Vec<(u32, Record)> {
+        lock(&self.state).deliveries.clone()
     }
 
     /// Waits until `count` records have been consumed.

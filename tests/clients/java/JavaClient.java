@@ -8,9 +8,12 @@ import java.util.ArrayList;
 import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
+import java.util.Set;
+import java.util.TreeSet;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.Admin;
@@ -20,10 +23,12 @@ import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.RecordsToDelete;
+import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.CommitFailedException;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
@@ -67,6 +72,7 @@ public final class JavaClient {
                 emit("response", null);
             }
             case "consume" -> consume(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
+            case "share" -> share(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
             case "probe" -> probe(properties, arguments[2], Integer.parseInt(arguments[3]));
             case "admin" -> administer(properties);
             default -> throw new IllegalArgumentException(arguments[0]);
@@ -131,9 +137,11 @@ public final class JavaClient {
 
     /** Prints the member's assignment when it changes. */
     private static final class Listener implements ConsumerRebalanceListener {
-        private static void emitAssignment(Collection<TopicPartition> partitions) {
+        private final Set<Integer> partitions = new TreeSet<>();
+
+        private void emitAssignment() {
             try {
-                emit("assigned", partitions.stream().map(TopicPartition::partition).toList());
+                emit("assigned", partitions);
             } catch (IOException error) {
                 throw new IllegalStateException(error);
             }
@@ -141,12 +149,67 @@ public final class JavaClient {
 
         @Override
         public void onPartitionsRevoked(Collection<TopicPartition> revoked) {
-            emitAssignment(List.of());
+            revoked.forEach(item -> partitions.remove(item.partition()));
+            emitAssignment();
         }
 
         @Override
         public void onPartitionsAssigned(Collection<TopicPartition> assigned) {
-            emitAssignment(assigned);
+            assigned.forEach(item -> partitions.add(item.partition()));
+            emitAssignment();
+        }
+    }
+
+    /** Starts a thread that ends when standard input closes. */
+    private static Thread drainInput() {
+        Thread input = new Thread(() -> {
+            try {
+                System.in.transferTo(java.io.OutputStream.nullOutputStream());
+            } catch (IOException error) {
+                // Treat a read error as end of input.
+            }
+        });
+        input.setDaemon(true);
+        input.start();
+        return input;
+    }
+
+    /** The acknowledgment that a record's value requests for this attempt. */
+    private static AcknowledgeType outcome(String value, int attempt) {
+        String[] words = String.valueOf(value).split(" ");
+        String word = attempt <= words.length ? words[attempt - 1] : "";
+        return switch (word) {
+            case "release", "reject", "renew" -> AcknowledgeType.valueOf(word.toUpperCase(Locale.ROOT));
+            default -> AcknowledgeType.ACCEPT;
+        };
+    }
+
+    private static void share(Properties properties, String topic, String group, long renewMs) throws Exception {
+        properties.put("group.id", group);
+        properties.put("share.acknowledgement.mode", "explicit");
+        Thread input = drainInput();
+        // The next poll returns a renewed record again.
+        Map<List<Object>, Long> renewUntil = new LinkedHashMap<>();
+        try (var consumer = new KafkaShareConsumer<>(properties, new StringDeserializer(), new StringDeserializer())) {
+            consumer.subscribe(List.of(topic));
+            while (input.isAlive()) {
+                for (var record : consumer.poll(Duration.ofMillis(100))) {
+                    int attempt = record.deliveryCount().orElseThrow();
+                    List<Object> delivery = List.of(record.partition(), record.offset(), attempt);
+                    if (!renewUntil.containsKey(delivery)) {
+                        emit("delivery", List.of(attempt, formatRecord(record)));
+                    }
+                    var type = outcome(record.value(), attempt);
+                    if (type == AcknowledgeType.RENEW) {
+                        Thread.sleep(100);
+                        long now = System.nanoTime() / 1_000_000;
+                        if (now > renewUntil.computeIfAbsent(delivery, unused -> now + renewMs)) {
+                            type = AcknowledgeType.ACCEPT;
+                        }
+                    }
+                    consumer.acknowledge(record, type);
+                }
+            }
         }
     }
 
@@ -156,17 +219,14 @@ public final class JavaClient {
         properties.put("enable.auto.commit", "false");
         if (isMember) {
             properties.put("group.id", group);
-            properties.put("session.timeout.ms", "10000");
-            properties.put("heartbeat.interval.ms", "500");
-        }
-        Thread input = new Thread(() -> {
-            try {
-                System.in.transferTo(java.io.OutputStream.nullOutputStream());
-            } catch (IOException error) {
-                // Treat a read error as end of input.
+            if ("consumer".equals(System.getenv("CORELOG_GROUP_PROTOCOL"))) {
+                properties.put("group.protocol", "consumer");
+            } else {
+                properties.put("session.timeout.ms", "10000");
+                properties.put("heartbeat.interval.ms", "500");
             }
-        });
-        input.start();
+        }
+        Thread input = drainInput();
         try (var consumer = new KafkaConsumer<>(properties, new StringDeserializer(), new StringDeserializer())) {
             if (isMember) {
                 consumer.subscribe(List.of(topic), new Listener());

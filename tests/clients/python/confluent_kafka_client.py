@@ -1,5 +1,6 @@
 """Test driver for confluent-kafka, which wraps librdkafka."""
 
+import os
 import time
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupState, KafkaError, KafkaException, Producer, TopicPartition
@@ -8,7 +9,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 import line
 
 # Commit errors expected during a rebalance. Uncommitted records are redelivered.
-REBALANCING = {22, 25, 27}
+REBALANCING = {22, 25, 27, 113}
 
 
 def connection(brokers):
@@ -58,19 +59,26 @@ def probe(brokers, topic, partitions):
 
 
 def consume(brokers, topic, group, from_ms):
+    protocol = {"session.timeout.ms": 10_000, "heartbeat.interval.ms": 500}
+    if os.environ.get("CORELOG_GROUP_PROTOCOL") == "consumer":
+        protocol = {"group.protocol": "consumer"}
     consumer = Consumer({
         **connection(brokers),
         "group.id": group or "none",
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
-        "session.timeout.ms": 10_000,
-        "heartbeat.interval.ms": 500,
+        **protocol,
     })
     if group:
-        def on_assign(_, partitions):
-            line.emit({"assigned": [item.partition for item in partitions]})
+        assigned = set()
 
-        consumer.subscribe([topic], on_assign=on_assign, on_revoke=lambda _, __: line.emit({"assigned": []}))
+        def on_change(update):
+            def callback(_, partitions):
+                update(item.partition for item in partitions)
+                line.emit({"assigned": sorted(assigned)})
+            return callback
+
+        consumer.subscribe([topic], on_assign=on_change(assigned.update), on_revoke=on_change(assigned.difference_update))
     else:
         partitions = consumer.list_topics(topic, line.TIMEOUT_S).topics[topic].partitions
         start = [TopicPartition(topic, number, from_ms or OFFSET_BEGINNING) for number in partitions]

@@ -4,6 +4,8 @@ package main
 import (
 	"context"
 	"errors"
+	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -125,17 +127,16 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 			kgo.OnPartitionsRevoked(changed(false)),
 			kgo.OnPartitionsLost(changed(false)),
 		)
+		if os.Getenv("CORELOG_GROUP_PROTOCOL") == "consumer" {
+			options = append(options, kgo.ServerSideBalancer())
+		}
 	}
 	client, err := connect(brokers, options...)
 	if err != nil {
 		return err
 	}
 	defer client.CloseAllowingRebalance()
-	polling, stop := context.WithCancel(context.Background())
-	go func() {
-		<-ended
-		stop()
-	}()
+	polling := until(ended)
 	for {
 		fetches := client.PollFetches(polling)
 		if polling.Err() != nil {
@@ -146,11 +147,7 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 		}
 		rows := [][]any{}
 		fetches.EachRecord(func(record *kgo.Record) {
-			headers := map[string]string{}
-			for _, header := range record.Headers {
-				headers[header.Key] = string(header.Value)
-			}
-			rows = append(rows, line.FormatRecord(record.Partition, record.Offset, record.Timestamp, record.Key, record.Value, headers))
+			rows = append(rows, format(record))
 		})
 		if len(rows) > 0 {
 			line.Emit("records", rows)
@@ -162,6 +159,63 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 			client.AllowRebalance()
 		}
 	}
+}
+
+func (franz) Share(brokers []string, topic, group string, renewal time.Duration, ended <-chan struct{}) error {
+	client, err := connect(brokers, kgo.ShareGroup(group), kgo.ConsumeTopics(topic))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	polling := until(ended)
+	for {
+		fetches := client.PollFetches(polling)
+		if polling.Err() != nil {
+			return nil
+		}
+		if err := fetches.Err(); err != nil {
+			return err
+		}
+		for _, record := range fetches.Records() {
+			attempt := int(record.DeliveryCount())
+			line.Emit("delivery", []any{attempt, format(record)})
+			status := kgo.AckAccept
+			if words := strings.Fields(string(record.Value)); attempt <= len(words) {
+				switch words[attempt-1] {
+				case "release":
+					status = kgo.AckRelease
+				case "reject":
+					status = kgo.AckReject
+				case "renew":
+					for start := time.Now(); time.Since(start) < renewal; time.Sleep(100 * time.Millisecond) {
+						record.Ack(kgo.AckRenew)
+						if err := client.FlushAcks(polling); err != nil {
+							return err
+						}
+					}
+				}
+			}
+			record.Ack(status)
+		}
+	}
+}
+
+// until returns a context that is canceled when ended is closed.
+func until(ended <-chan struct{}) context.Context {
+	polling, stop := context.WithCancel(context.Background())
+	go func() {
+		<-ended
+		stop()
+	}()
+	return polling
+}
+
+func format(record *kgo.Record) []any {
+	headers := map[string]string{}
+	for _, header := range record.Headers {
+		headers[header.Key] = string(header.Value)
+	}
+	return line.FormatRecord(record.Partition, record.Offset, record.Timestamp, record.Key, record.Value, headers)
 }
 
 func code(err error) int {

@@ -34,6 +34,12 @@ type Prober interface {
 	Probe(brokers []string, topic string, partitions int32) error
 }
 
+// ShareConsumer is a client that supports share groups.
+type ShareConsumer interface {
+	// Share prints and acknowledges deliveries until ended is closed.
+	Share(brokers []string, topic, group string, renewal time.Duration, ended <-chan struct{}) error
+}
+
 // Call is an admin command.
 type Call func(words []string) (any, error)
 
@@ -104,16 +110,15 @@ func run(client Client, command string, brokers, words []string) error {
 		Emit("response", nil)
 		return nil
 	case "consume":
-		ended := make(chan struct{})
-		go func() {
-			_, _ = io.Copy(io.Discard, os.Stdin)
-			close(ended)
-		}()
 		group := words[1]
 		if group == "-" {
 			group = ""
 		}
-		return client.Consume(brokers, words[0], group, Number(words[2]), ended)
+		return client.Consume(brokers, words[0], group, Number(words[2]), inputClosed())
+	case "share":
+		if consumer, ok := client.(ShareConsumer); ok {
+			return consumer.Share(brokers, words[0], words[1], time.Duration(Number(words[2]))*time.Millisecond, inputClosed())
+		}
 	case "probe":
 		if prober, ok := client.(Prober); ok {
 			return prober.Probe(brokers, words[0], int32(Number(words[1])))
@@ -122,6 +127,16 @@ func run(client Client, command string, brokers, words []string) error {
 		return administer(client, brokers)
 	}
 	return fmt.Errorf("unknown command %s", command)
+}
+
+// inputClosed returns a channel that is closed at the end of standard input.
+func inputClosed() <-chan struct{} {
+	ended := make(chan struct{})
+	go func() {
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		close(ended)
+	}()
+	return ended
 }
 
 func administer(client Client, brokers []string) error {
