@@ -263,6 +263,12 @@ rejections! {
     DiskPressure, 19, 507, "disk_pressure", Later, "a broker's disk is nearly full, and the tenant exceeds an ingress quota or 90% of stored_bytes; publish more slowly or delete data";
     /// An offset commit is past the end of the log. Returned over HTTP and to the native client.
     CommitPastEnd(CommitBound), 1, 409, "commit_past_end", Never, "the offset to commit is past the end of the partition";
+    /// The connection has no share session for the member.
+    ShareSessionNotFound, 122, 409, "share_session_not_found", AfterRefresh, "the share session does not exist on this connection, or was closed because its leases expired; open a new one";
+    /// A request of a share session is out of sequence.
+    InvalidShareSessionEpoch, 123, 409, "invalid_share_session_epoch", AfterRefresh, "the share session epoch is not the next one; open a new session with ShareFetch";
+    /// A share session cannot be opened or extended.
+    ShareSessionLimitReached, 133, 429, "share_session_limit_reached", Later, "the connection has too many share sessions, the session has too many partitions, or session memory is exhausted";
     /// The delivery is no longer leased to the caller.
     StaleReceipt, 121, 409, "stale_receipt", Never, "the delivery is no longer leased to this worker because it expired, was settled or was reset; discard the receipt";
     /// The broker did not issue the receipt to this group.

@@ -103,6 +103,10 @@ pub enum AdmissionRejection {
     Connection,
     /// An HTTP request came from a web page of another origin, or named a foreign host.
     CrossOrigin,
+    /// A share session is unknown, has another epoch or exceeds a limit.
+    ShareSession,
+    /// A Kafka acknowledgment is malformed, or names records that its session does not hold.
+    ShareAcknowledgment,
     /// The send queue to another broker's core is full, so a message was dropped.
     LinkFull,
     /// Connecting to another broker's core failed, so a queued message was dropped.
@@ -127,6 +131,8 @@ impl AdmissionRejection {
             Self::ExceedsBudget => "above_budget",
             Self::Connection => "connection",
             Self::CrossOrigin => "cross_origin",
+            Self::ShareSession => "share_session",
+            Self::ShareAcknowledgment => "share_acknowledgment",
             Self::LinkFull => "link_full",
             Self::LinkDown => "link_down",
             Self::DiskLevel => "disk_level",

@@ -45,7 +45,7 @@ pub static CLIENTS: [Client; 8] = [
         name: "kcat",
         unsupported: &["create", "groups", "delete-group"],
         security: None,
-group_protocol: "classic",
+        group_protocol: "classic",
     },
     Client::fully_supported("confluent-kafka"),
     Client::fully_supported("kafka-python"),
@@ -53,7 +53,7 @@ group_protocol: "classic",
         name: "aiokafka",
         unsupported: &["delete-group"],
         security: None,
-group_protocol: "classic",
+        group_protocol: "classic",
     },
     Client::fully_supported("kafkajs"),
     Client::fully_supported("franz-go"),
@@ -173,7 +173,7 @@ impl Client {
             name,
             unsupported: &[],
             security: None,
-group_protocol: "classic",
+            group_protocol: "classic",
         }
     }
 

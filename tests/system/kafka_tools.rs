@@ -53,7 +53,7 @@ impl KafkaTools {
         }
     }
 
-    fn run(&self, tool: &str, arguments: &str) -> String {
+    pub fn run(&self, tool: &str, arguments: &str) -> String {
         match self.try_run(tool, arguments) {
             Ok(output) => output,
             Err(output) => panic!("{tool} {arguments}: {output}"),

@@ -6,7 +6,7 @@ use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
 use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Commit, CommittedOffset, OffsetToCommit};
+use corelog_engine::request::{Commit, CommittedOffset, MemberFence, OffsetToCommit};
 use corelog_engine::tenant::TopicAccess;
 use corelog_wire::{
     ErrorCode, OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
@@ -160,6 +160,8 @@ fn offset_to_commit(
 pub struct OffsetFetchPlan {
     /// The group.
     pub group: WireString,
+    /// The member and its epoch, if a member of a consumer group sent the request (KIP-848).
+    pub fence: Option<MemberFence>,
     /// The requested partitions by topic, or `None` for all.
     topics: Option<Vec<(TopicKey, Vec<i32>)>>,
     uses_topic_ids: bool,
@@ -178,6 +180,7 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
         let topics = request.topics.as_ref();
         return vec![OffsetFetchPlan {
             group: request.group_id.detached(),
+            fence: None,
             topics: topics.map(|topics| topics.iter().map(topic).collect()),
             uses_topic_ids,
         }];
@@ -188,6 +191,10 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
     };
     let group = |group: &corelog_wire::OffsetFetchRequestGroup| OffsetFetchPlan {
         group: group.group_id.detached(),
+        fence: group
+            .member_id
+            .as_ref()
+            .and_then(|id| member_fence(group.member_epoch, id, &None).ok()),
         topics: group
             .topics
             .as_ref()

@@ -36,7 +36,7 @@ fn owned_string(wire: &WireString) -> String {
     wire.as_str().to_owned()
 }
 
-fn optional_string(wire: &Option<WireString>) -> Option<String> {
+pub(super) fn optional_string(wire: &Option<WireString>) -> Option<String> {
     wire.as_ref().map(owned_string)
 }
 
@@ -137,7 +137,7 @@ fn join_error(member_id: String, rejection: Rejection) -> JoinGroupResponse {
     }
 }
 
-fn generation_id(generation: Generation) -> i32 {
+pub(super) fn generation_id(generation: Generation) -> i32 {
     i32::try_from(generation.get()).unwrap_or(i32::MAX)
 }
 

@@ -16,6 +16,7 @@ pub mod cluster;
 pub mod configs;
 pub mod fetch;
 pub mod fetch_session;
+pub mod group_heartbeats;
 pub mod group_offsets;
 pub mod groups;
 pub mod logs;
@@ -25,6 +26,8 @@ pub mod partitions;
 pub mod produce;
 pub mod replicas;
 pub mod scram_credentials;
+pub mod share_fetch;
+pub mod share_session;
 #[cfg(test)]
 mod tests;
 mod topic_key;

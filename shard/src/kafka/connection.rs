@@ -18,6 +18,7 @@ use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
 use super::response_queue::{InFlightRequest, ResponseQueue};
 use super::sasl::Exchange;
+use super::share_sessions::ShareSessions;
 use super::throttle::{ConnectionThrottle, Throttle};
 use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
@@ -36,6 +37,8 @@ pub(super) struct Connection {
     pub shard: Rc<Shard>,
     /// The connection's fetch sessions. A client that reconnects must open a new session.
     pub sessions: Rc<FetchSessions>,
+    /// The connection's share sessions.
+    pub share_sessions: Rc<ShareSessions>,
     /// Incremented on each fetch to rotate the partition that is read first.
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
@@ -78,6 +81,7 @@ pub(super) async fn serve(
         shard: Rc::clone(shard),
         service,
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
+        share_sessions: Rc::default(),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
         throttle,
@@ -94,6 +98,7 @@ pub(super) async fn serve(
         Rc::clone(&writer_close_reason),
     ));
     let reader_close_reason = read_loop(&connection, &queue, reader, slot).await;
+    connection.share_sessions.is_disconnected.set(true);
     if matches!(
         reader_close_reason,
         Disconnect::ClientClosed | Disconnect::Stopping
@@ -161,7 +166,13 @@ async fn read_request(
     }
     let is_admin = !matches!(
         api,
-        Some(ApiKey::Produce | ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
+        Some(
+            ApiKey::Produce
+                | ApiKey::Fetch
+                | ApiKey::ShareFetch
+                | ApiKey::JoinGroup
+                | ApiKey::SyncGroup
+        )
     );
     if !slot.admit(is_admin) {
         shard.reject_connection();

@@ -14,8 +14,9 @@ use super::call::{Call, Disconnect, Pending};
 use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
-    cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions, produce, quorum,
-    replicas, sasl, tenants, topics,
+    cluster, configs, fetch, group_heartbeats, group_offsets, groups, logs, offsets, partitions,
+    produce, quorum, replicas, sasl, share_acknowledge, share_fetch, share_offsets, tenants,
+    topics,
 };
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -31,6 +32,10 @@ pub(super) const fn is_barrier(api: ApiKey) -> bool {
             | ApiKey::DeleteRecords
             | ApiKey::DeleteGroups
             | ApiKey::OffsetDelete
+            | ApiKey::ConsumerGroupDescribe
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::AlterShareGroupOffsets
+            | ApiKey::DeleteShareGroupOffsets
     )
 }
 
@@ -116,15 +121,21 @@ pub(super) async fn handle_request(
             deferred(call, body, tenants::describe_credentials)?
         }
         ApiKey::AlterUserScramCredentials => deferred(call, body, tenants::alter_credentials)?,
-        ApiKey::ConsumerGroupHeartbeat
-        | ApiKey::ConsumerGroupDescribe
-        | ApiKey::ShareGroupHeartbeat
-        | ApiKey::ShareGroupDescribe
-        | ApiKey::ShareFetch
-        | ApiKey::ShareAcknowledge
-        | ApiKey::DescribeShareGroupOffsets
-        | ApiKey::AlterShareGroupOffsets
-        | ApiKey::DeleteShareGroupOffsets => return Err(Disconnect::UnexpectedApi(api)),
+        ApiKey::ConsumerGroupHeartbeat => {
+            group_heartbeats::consumer(call, &client_id.unwrap_or_default(), decode(body, version)?)
+        }
+        ApiKey::ConsumerGroupDescribe => deferred(call, body, group_heartbeats::describe_consumer)?,
+        ApiKey::ShareGroupHeartbeat => {
+            group_heartbeats::share(call, &client_id.unwrap_or_default(), decode(body, version)?)
+        }
+        ApiKey::ShareGroupDescribe => deferred(call, body, group_heartbeats::describe_share)?,
+        ApiKey::ShareFetch => share_fetch::fetch(connection, call, decode(body, version)?),
+        ApiKey::ShareAcknowledge => {
+            share_acknowledge::acknowledge(connection, call, decode(body, version)?)
+        }
+        ApiKey::DescribeShareGroupOffsets => deferred(call, body, share_offsets::describe)?,
+        ApiKey::AlterShareGroupOffsets => deferred(call, body, share_offsets::alter)?,
+        ApiKey::DeleteShareGroupOffsets => deferred(call, body, share_offsets::delete)?,
         ApiKey::SaslAuthenticate => immediate(call, body, sasl::out_of_sequence)?,
         ApiKey::SaslHandshake => {
             // The connection handles SaslHandshake and the exchange that follows it.

@@ -38,7 +38,7 @@ pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFet
     let shapes: Vec<OffsetFetchTopics> = plans.iter().map(|plan| plan.requested_topics()).collect();
     let queries = plans.iter().map(|plan| {
         let query = OffsetFetch {
-            fence: None,
+            fence: plan.fence.clone(),
             partitions: call.service.catalog(|catalog| plan.partitions(catalog)),
         };
         (plan.group.as_str(), query)

@@ -47,7 +47,7 @@ pub(super) fn join(
 }
 
 /// Generates a member id in Kafka's format: the client id followed by a random UUID.
-fn new_member_id(client_id: &str) -> String {
+pub(super) fn new_member_id(client_id: &str) -> String {
     let id = u128::from_be_bytes(random_id());
     // A client id can be very long, and a prefix is enough to identify the client.
     let client: String = client_id.chars().take(100).collect();

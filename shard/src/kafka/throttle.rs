@@ -23,6 +23,9 @@ const DELAY_MS_MAX: u64 = 20_000;
 /// milliseconds.
 const COORDINATOR_DELAY_MS_MAX: u64 = 1_000;
 
+/// The longest delay of a ShareFetch, in milliseconds. It may carry acknowledgments, whose leases are running.
+const SHARE_FETCH_DELAY_MS_MAX: u64 = 500;
+
 /// The throttling state of a connection.
 #[derive(Default)]
 pub(super) struct ConnectionThrottle {
@@ -61,7 +64,9 @@ impl ConnectionThrottle {
         bytes: usize,
     ) -> Result<(Throttle, Option<(RequestPermit, Prepayment<'a>)>), Disconnect> {
         let (kind, now, mut session) = (kind(api), clock::monotonic(), self.session.get());
-        if kind == RequestKind::Essential && api != Some(ApiKey::SaslHandshake) {
+        if kind == RequestKind::Essential
+            && !matches!(api, Some(ApiKey::SaslHandshake | ApiKey::ShareAcknowledge))
+        {
             session.renew(now);
             self.session.set(session);
         }
@@ -71,6 +76,7 @@ impl ConnectionThrottle {
             Some(ApiKey::FindCoordinator | ApiKey::OffsetCommit | ApiKey::OffsetFetch) => {
                 COORDINATOR_DELAY_MS_MAX
             }
+            Some(ApiKey::ShareFetch) => SHARE_FETCH_DELAY_MS_MAX,
             _ => DELAY_MS_MAX,
         });
         let deadline = session
@@ -113,13 +119,16 @@ impl Throttle {
 fn kind(api: Option<ApiKey>) -> RequestKind {
     match api {
         Some(ApiKey::Produce) => RequestKind::Publish,
-        Some(ApiKey::Fetch) => RequestKind::Fetch,
+        Some(ApiKey::Fetch | ApiKey::ShareFetch) => RequestKind::Fetch,
         Some(ApiKey::InitProducerId) => RequestKind::InitProducer,
         Some(
             ApiKey::JoinGroup
             | ApiKey::SyncGroup
             | ApiKey::Heartbeat
             | ApiKey::LeaveGroup
+            | ApiKey::ShareAcknowledge
+            | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::ShareGroupHeartbeat
             | ApiKey::SaslHandshake,
         ) => RequestKind::Essential,
         _ => RequestKind::Other,

@@ -1,5 +1,6 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
+mod kafka;
 mod subscriptions;
 mod sqlite_examples;
 

@@ -82,7 +82,7 @@ fn produce_and_consume(producer: &Client, reader: &Client, topic: &str, brokers:
 }
 
 /// Moves leaders while `action` runs. Returns the number of moves.
-fn while_leaders_move(zones: &TestCluster, topics: &[String], action: impl FnOnce()) -> usize {
+pub fn while_leaders_move(zones: &TestCluster, topics: &[String], action: impl FnOnce()) -> usize {
     let should_stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let mover = scope.spawn(|| move_leaders(zones, topics, &should_stop));

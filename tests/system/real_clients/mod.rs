@@ -7,6 +7,9 @@ mod leader_changes;
 mod interoperability;
 mod groups;
 mod cluster;
+mod setup;
+mod consumer_protocol;
+mod share_groups;
 
 use std::thread;
 use std::time::Instant;

@@ -24,7 +24,7 @@ macro_rules! message {
         message
     }};
 }
-pub(super) use message;
+pub(crate) use message;
 
 pub(super) fn fetch_request(topic: &str, offset: i64, wait_ms: i32) -> FetchRequest {
     let partition = message!(FetchPartition {

@@ -1,7 +1,7 @@
 //! Tests of TLS, authentication, authorization, tenants and quotas, and their shared fixture.
 
 mod access_matrix;
-mod authorization;
+pub mod authorization;
 mod authentication;
 mod procedures;
 mod tokens;

@@ -7,6 +7,7 @@ mod fetch;
 mod groups;
 mod produce;
 mod replicas;
+mod share;
 mod topics;
 
 use bytes::Bytes;

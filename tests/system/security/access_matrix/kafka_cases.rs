@@ -22,10 +22,52 @@ fn send<R: Request<Response: std::fmt::Debug> + 'static>(
     }
 }
 
+/// A share group without members.
+const SHARE_GROUP: &str = "queue";
+
+const READER: Needs = Acls(&[("group", "read"), ("topic", "read")]);
+
+/// Subscribes [`SHARE_GROUP`] to `orders` from its start.
+pub(super) fn share_reset() -> AlterShareGroupOffsetsRequest {
+    let topic = message!(AlterShareOffsetsTopic {
+        topic_name: "orders",
+        partitions: [AlterShareOffsetsPartition::default()]
+    });
+    message!(AlterShareGroupOffsetsRequest {
+        group_id: SHARE_GROUP,
+        topics: [topic]
+    })
+}
+
+fn share_topics(target: &Target) -> Vec<ShareRequestTopic> {
+    let id = u128::from_str_radix(&target.topic_id, 16).unwrap();
+    vec![message!(ShareRequestTopic {
+        topic_id: Uuid(id.to_be_bytes()),
+        partitions: [ShareRequestPartition::default()]
+    })]
+}
+
+/// Like [`send`], for a share request that contains the id of `orders`, which the response may repeat.
+fn send_with_topic_id<R: Request<Response: std::fmt::Debug> + 'static>(
+    target: &Target,
+    request: R,
+) -> Case {
+    let id = target.topic_id.clone();
+    let call: KafkaCall = Box::new(move |connection| {
+        Ok(format!("{:?}", connection.request(&request, 2)?).replace(&id, ""))
+    });
+    Case {
+        name: R::API.name(),
+        needs: READER,
+        call: Call::Kafka(R::API, call),
+    }
+}
+
 /// The match is exhaustive, so a new API does not compile without a case.
 pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
     let (member_id, generation) = (target.member_id.as_str(), target.generation);
     let (member, describe) = (Acls(&[("group", "read")]), Acls(&[("topic", "describe")]));
+    let subscriber = Acls(&[("group", "read"), ("topic", "describe")]);
     let principal = || Some(WireString::from("User:target"));
     let mut cases = Vec::new();
     let case = match api {
@@ -253,15 +295,104 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 ListGroupsRequest::default(),
             )
         }
-        ApiKey::ConsumerGroupHeartbeat
-        | ApiKey::ConsumerGroupDescribe
-        | ApiKey::ShareGroupHeartbeat
-        | ApiKey::ShareGroupDescribe
-        | ApiKey::ShareFetch
-        | ApiKey::ShareAcknowledge
-        | ApiKey::DescribeShareGroupOffsets
-        | ApiKey::AlterShareGroupOffsets
-        | ApiKey::DeleteShareGroupOffsets => return cases,
+        ApiKey::ConsumerGroupHeartbeat => send(
+            subscriber,
+            1,
+            message!(ConsumerGroupHeartbeatRequest {
+                group_id: "consumers",
+                member_id: "probe",
+                rebalance_timeout_ms: 9_000,
+                subscribed_topic_names: vec![WireString::from("orders")],
+                topic_partitions: Vec::<TopicIdPartitions>::new()
+            }),
+        ),
+        ApiKey::ShareGroupHeartbeat => send(
+            subscriber,
+            1,
+            message!(ShareGroupHeartbeatRequest {
+                group_id: "share-consumers",
+                member_id: "probe",
+                subscribed_topic_names: vec![WireString::from("orders")]
+            }),
+        ),
+        ApiKey::ConsumerGroupDescribe => send(
+            Acls(&[("group", "describe")]),
+            1,
+            message!(ConsumerGroupDescribeRequest {
+                group_ids: [WireString::from("members")]
+            }),
+        ),
+        ApiKey::ShareGroupDescribe => send(
+            Acls(&[("group", "describe")]),
+            1,
+            message!(ShareGroupDescribeRequest {
+                group_ids: [WireString::from(SHARE_GROUP)]
+            }),
+        ),
+        ApiKey::ShareFetch => {
+            let request = message!(ShareFetchRequest {
+                group_id: SHARE_GROUP,
+                member_id: "probe",
+                max_records: 1,
+                topics: share_topics(target)
+            });
+            cases.push(send_with_topic_id(
+                target,
+                ShareFetchRequest {
+                    probe: true,
+                    ..request.clone()
+                },
+            ));
+            cases.push(send_with_topic_id(
+                target,
+                ShareFetchRequest {
+                    use_receipts: true,
+                    ..request.clone()
+                },
+            ));
+            send_with_topic_id(target, request)
+        }
+        ApiKey::ShareAcknowledge => send_with_topic_id(
+            target,
+            message!(ShareAcknowledgeRequest {
+                group_id: SHARE_GROUP,
+                use_receipts: true,
+                topics: share_topics(target)
+            }),
+        ),
+        ApiKey::DescribeShareGroupOffsets => {
+            let request = |topics| {
+                let group = DescribeShareOffsetsGroup {
+                    group_id: SHARE_GROUP.into(),
+                    topics,
+                };
+                message!(DescribeShareGroupOffsetsRequest { groups: [group] })
+            };
+            cases.push(send(Acls(&[("group", "describe")]), 1, request(None)));
+            let topic = message!(DescribeShareOffsetsTopic {
+                topic_name: "orders",
+                partitions: [0]
+            });
+            send(
+                Acls(&[("group", "describe"), ("topic", "describe")]),
+                1,
+                request(Some(vec![topic])),
+            )
+        }
+        ApiKey::AlterShareGroupOffsets => send(READER, 0, share_reset()),
+        ApiKey::DeleteShareGroupOffsets => {
+            let topic = message!(DeleteShareOffsetsTopic {
+                topic_name: "orders"
+            });
+            send(
+                Acls(&[("group", "delete"), ("topic", "read")]),
+                0,
+                message!(DeleteShareGroupOffsetsRequest {
+                    group_id: SHARE_GROUP,
+                    topics: [topic]
+                }),
+            )
+        }
         ApiKey::DeleteGroups => send(
             Acls(&[("group", "delete")]),
             2,

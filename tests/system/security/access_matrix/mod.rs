@@ -70,7 +70,17 @@ impl Case {
     /// Whether the request refers to a topic, tenant or user that only `shop` can find.
     fn must_fail_in_other_tenants(&self) -> bool {
         match (&self.call, self.needs) {
-            (Call::Kafka(ApiKey::InitProducerId | ApiKey::OffsetFetch, _), _) => false,
+            (
+                Call::Kafka(
+                    ApiKey::InitProducerId
+                    | ApiKey::OffsetFetch
+                    | ApiKey::DescribeShareGroupOffsets
+                    | ApiKey::ConsumerGroupHeartbeat
+                    | ApiKey::ShareGroupHeartbeat,
+                    _,
+                ),
+                _,
+            ) => false,
             (Call::Http(_, path, _), _) if path == "/v1/producers" => false,
             (Call::Http(_, path, _), _) if path.contains("/shop") || path.contains("/target") => {
                 true
@@ -200,6 +210,18 @@ impl Target {
         }
         let join = json!({ "topics": ["hidden-topic"], "instance_id": "hidden", "session_timeout_ms": 900_000 });
         let member = post("/v1/groups/members/members:join", join);
+        wait::until("the share group is subscribed", || {
+            (0..3).any(|broker| {
+                let response = secured
+                    .kafka(broker, &secured.user(OWNER))
+                    .request(&kafka_cases::share_reset(), 0)
+                    .unwrap();
+                response
+                    .responses
+                    .iter()
+                    .any(|topic| topic.partitions[0].error_code.is_none())
+            })
+        });
         let find = FindCoordinatorRequest {
             key: "billing".into(),
             ..Default::default()
@@ -265,6 +287,7 @@ fn state(secured: &Secured) -> Value {
         "topics/orders",
         "groups",
         "groups/billing",
+        "groups/queue",
         "groups/billing/settings",
         "groups/members",
     ];

@@ -1,0 +1,129 @@
+//! Heartbeats and descriptions of consumer groups (KIP-848) and share groups (KIP-932).
+
+use corelog_engine::group::{GroupType, MemberHeartbeat, MemberStatus};
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::operation::DescribeGroup;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::share::SubscriptionKind;
+use corelog_engine::tenant::TopicAccess;
+use corelog_net::kafka::group_heartbeats::{
+    consumer_heartbeat, consumer_response, described_group, described_share_group, share_heartbeat,
+    share_response,
+};
+use corelog_net::kafka::unique_by;
+use corelog_runtime::tenants::collect_yielding;
+use corelog_wire::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
+    DescribedConsumerGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
+    ShareGroupHeartbeatRequest, WireString,
+};
+
+use super::call::{Call, Pending};
+use super::groups::new_member_id;
+
+fn send(
+    call: &Call,
+    group: &str,
+    client_id: &str,
+    mut heartbeat: MemberHeartbeat,
+) -> impl Future<Output = Result<MemberStatus, Rejection>> + use<> {
+    heartbeat.client_id = client_id.to_owned();
+    heartbeat.client_host = format!("/{}", call.peer.ip());
+    call.service.call_group(group, heartbeat)
+}
+
+/// ConsumerGroupHeartbeat.
+pub(super) fn consumer(
+    call: Call,
+    client_id: &str,
+    mut request: ConsumerGroupHeartbeatRequest,
+) -> Pending {
+    if call.version == 0
+        && request.member_id.is_empty()
+        && request.member_epoch == MemberHeartbeat::JOIN
+    {
+        request.member_id = new_member_id(client_id).into();
+    }
+    let sent = send(
+        &call,
+        &request.group_id,
+        client_id,
+        consumer_heartbeat(&request),
+    );
+    call.deferred(
+        async move { consumer_response(request.member_id, sent.await.map_err(Into::into)) },
+    )
+}
+
+/// ShareGroupHeartbeat. The group subscribes to a topic before a member receives its partitions, so a
+/// group that starts at the latest offset gets every record that is published after the assignment.
+pub(super) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatRequest) -> Pending {
+    let (group, member_id) = (request.group_id.clone(), request.member_id.clone());
+    let sent = send(&call, &group, client_id, share_heartbeat(request));
+    let service = call.service.clone();
+    let result = async move {
+        let status = sent.await?;
+        for assigned in status.assignment.iter().flatten() {
+            // As in Kafka, ShareFetch reports a topic that the member may not read.
+            if service.permits_topic(TopicAccess::Read, assigned.topic) {
+                service
+                    .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
+                    .await?;
+            }
+        }
+        Ok::<_, DetailedRejection>(status)
+    };
+    call.deferred(async move { share_response(member_id, result.await) })
+}
+
+/// ConsumerGroupDescribe.
+pub(super) async fn describe_consumer(
+    call: &Call,
+    request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
+    let groups = describe(
+        call,
+        &request.group_ids,
+        GroupType::Consumer,
+        request.include_authorized_operations,
+    )
+    .await;
+    ConsumerGroupDescribeResponse {
+        groups,
+        ..Default::default()
+    }
+}
+
+/// ShareGroupDescribe.
+pub(super) async fn describe_share(
+    call: &Call,
+    request: ShareGroupDescribeRequest,
+) -> ShareGroupDescribeResponse {
+    let groups = describe(
+        call,
+        &request.group_ids,
+        GroupType::Share,
+        request.include_authorized_operations,
+    )
+    .await;
+    ShareGroupDescribeResponse {
+        groups: groups.into_iter().map(described_share_group).collect(),
+        ..Default::default()
+    }
+}
+
+async fn describe(
+    call: &Call,
+    names: &[WireString],
+    expected: GroupType,
+    with_operations: bool,
+) -> Vec<DescribedConsumerGroup> {
+    let names: Vec<&WireString> = unique_by(names, Clone::clone).collect();
+    let queries = names.iter().map(|name| (name.as_str(), DescribeGroup));
+    let results = call.service.call_groups(queries).await;
+    let groups = names.into_iter().zip(results).map(|(name, result)| {
+        let operations = with_operations.then(|| call.service.group_operations(name));
+        described_group(name.clone(), expected, result, operations)
+    });
+    collect_yielding(groups).await
+}

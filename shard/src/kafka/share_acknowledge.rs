@@ -1,0 +1,213 @@
+//! ShareAcknowledge, and the acknowledgments in a ShareFetch (KIP-932).
+//!
+//! Acknowledgments are accepted even if this broker no longer leads the source partition, because leases
+//! survive a leader change.
+
+use std::rc::Rc;
+
+use corelog_engine::ids::{Offset, PartitionId};
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::share::{Outcome, Settle, Settled};
+use corelog_engine::tenant::{GroupAccess, TopicAccess};
+use corelog_net::kafka::error_code;
+use corelog_net::kafka::share_fetch::{
+    Acknowledged, PartitionKey, acknowledged_ranges, receipt_settlement, requested_partitions,
+};
+use corelog_net::kafka::share_session::{ShareSession, Unacknowledged};
+use corelog_runtime::spawn_local;
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_wire::{
+    SHARE_SESSION_OPEN, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareRequestTopic,
+};
+
+use super::call::{Call, Pending};
+use super::connection::Connection;
+use super::share_sessions::{ShareSessions, session_error};
+use crate::counters::AdmissionRejection;
+
+/// The offset in a receipt that covers all messages of its lease.
+pub(super) const WHOLE_LEASE: Offset = Offset(i64::MAX as u64);
+
+/// A request with receipts for at most this many partitions starts without waiting for earlier responses.
+/// This bounds the fan-out of a connection.
+const PIPELINED_PARTITIONS_MAX: usize = 16;
+
+/// ShareAcknowledge.
+pub(super) fn acknowledge(
+    connection: &Connection,
+    call: Call,
+    request: ShareAcknowledgeRequest,
+) -> Pending {
+    let sessions = Rc::clone(&connection.share_sessions);
+    let is_pipelined = request.use_receipts
+        && requested_partitions(&request.topics).count() <= PIPELINED_PARTITIONS_MAX;
+    let response = async move {
+        call.service.assign_task();
+        let result = respond(&call, &sessions, &request).await;
+        call.respond(&result.unwrap_or_else(|error| ShareAcknowledgeResponse {
+            error_code: error_code(error.rejection),
+            error_message: Some(error.detail.into()),
+            ..Default::default()
+        }))
+    };
+    match is_pipelined {
+        true => Pending::deferred(spawn_local(response)),
+        false => Pending::deferred(response),
+    }
+}
+
+async fn respond(
+    call: &Call,
+    sessions: &ShareSessions,
+    request: &ShareAcknowledgeRequest,
+) -> Result<ShareAcknowledgeResponse, DetailedRejection> {
+    let (group, epoch) = (request.group_id.as_str(), request.share_session_epoch);
+    call.service.require_group(GroupAccess::Read, group)?;
+    let lease_ms = call.service.lease_ms(group);
+    if request.use_receipts {
+        return Ok(settle_receipts(call, request, lease_ms)
+            .await
+            .finish(lease_ms));
+    }
+    if epoch == SHARE_SESSION_OPEN {
+        return Err(session_error(call, Rejection::InvalidShareSessionEpoch));
+    }
+    let mut session = sessions.begin(call, group, &request.member_id, epoch)?;
+    let renewal_ms = request.is_renew_ack.then_some(lease_ms);
+    let plan = SettlementPlan::new(call, &mut session.state, &request.topics, renewal_ms).await;
+    let acknowledged = plan.settle(call, &mut session.state).await;
+    sessions.finish(session, epoch).await;
+    Ok(acknowledged.finish(lease_ms))
+}
+
+/// The acknowledgments of a request, matched with the deliveries of its session.
+#[derive(Default)]
+pub(super) struct SettlementPlan {
+    results: Acknowledged,
+    deliveries: Vec<(PartitionKey, Unacknowledged, Outcome)>,
+}
+
+impl SettlementPlan {
+    /// Takes the acknowledged deliveries out of the session. `renewal_ms` is the lease duration if the
+    /// request may renew.
+    pub async fn new(
+        call: &Call,
+        session: &mut ShareSession,
+        topics: &[ShareRequestTopic],
+        renewal_ms: Option<u32>,
+    ) -> Self {
+        let mut plan = Self::default();
+        for (key, batches) in requested_partitions(topics) {
+            consume_budget().await;
+            let mut take = || -> Result<(), DetailedRejection> {
+                call.service
+                    .partition_for(TopicAccess::Read, key.0, key.1)?;
+                let mut result = Ok(());
+                for (offsets, outcome) in acknowledged_ranges(batches, renewal_ms)? {
+                    let mut missing = offsets.end - offsets.start;
+                    for delivery in session.take(key, offsets) {
+                        missing -= u64::from(delivery.count());
+                        plan.deliveries.push((key, delivery, outcome.clone()));
+                    }
+                    if missing > 0 {
+                        result = Err(Rejection::StaleReceipt);
+                    }
+                }
+                result.map_err(|it| DetailedRejection::new(it, "a record was already acknowledged, or was not acquired in this share session"))
+            };
+            let error = if batches.is_empty() {
+                None
+            } else {
+                take().err()
+            };
+            plan.results
+                .add(key, error.inspect(|_| count_invalid(call)));
+        }
+        plan
+    }
+
+    /// Settles the deliveries, and returns those that remain unacknowledged to the session.
+    pub async fn settle(mut self, call: &Call, session: &mut ShareSession) -> Acknowledged {
+        let operations = self
+            .deliveries
+            .chunk_by(|a, b| a.1.log == b.1.log)
+            .map(|run| {
+                let settlements = run
+                    .iter()
+                    .map(|(_, it, outcome)| it.settlement(outcome.clone()));
+                (run[0].1.log, Settle(settlements.collect()))
+            });
+        let results = settle_all(call, operations.collect()).await;
+        let now = call.shard.now().monotonic;
+        for ((key, delivery, outcome), result) in self.deliveries.into_iter().zip(results) {
+            let renewed_ms = match outcome {
+                Outcome::Extend(lease_ms) => Some(lease_ms),
+                _ => None,
+            };
+            session.on_settled(key, delivery, renewed_ms, result, now);
+            self.results.add(key, result.err());
+        }
+        self.results
+    }
+}
+
+async fn settle_receipts(
+    call: &Call,
+    request: &ShareAcknowledgeRequest,
+    lease_ms: u32,
+) -> Acknowledged {
+    let (service, group) = (&call.service, request.group_id.as_str());
+    let (mut acknowledged, mut checks, mut operations) =
+        (Acknowledged::default(), Vec::new(), Vec::new());
+    for (key, batches) in requested_partitions(&request.topics) {
+        consume_budget().await;
+        let source = service.partition_for(TopicAccess::Read, key.0, key.1);
+        acknowledged.add(key, source.err());
+        let Ok(source) = source else { continue };
+        let log = service.retry_log(group, source);
+        let converted = collect_yielding(batches.iter().map(|batch| {
+            let receipt = service.verify_receipt(group, &batch.receipt)?;
+            let settlement = match Some(receipt.log) == log && receipt.offset == WHOLE_LEASE {
+                true => receipt_settlement(batch, receipt.lease, lease_ms),
+                false => Err(Rejection::InvalidReceipt),
+            };
+            settlement.inspect_err(|_| count_invalid(call))
+        }))
+        .await;
+        checks.extend(converted.iter().map(|it| (key, it.as_ref().err().copied())));
+        let settlements = Vec::from_iter(converted.into_iter().flatten());
+        operations.extend(
+            log.filter(|_| !settlements.is_empty())
+                .zip(Some(Settle(settlements))),
+        );
+    }
+    let mut results = settle_all(call, operations).await.into_iter();
+    for (key, error) in checks {
+        acknowledged.add_batch(key, error.or_else(|| results.next()?.err()));
+    }
+    acknowledged
+}
+
+/// Returns exactly one result for each settlement, in order.
+async fn settle_all(
+    call: &Call,
+    operations: Vec<(PartitionId, Settle)>,
+) -> Vec<Result<Settled, Rejection>> {
+    let counts = Vec::from_iter(operations.iter().map(|(_, it)| it.0.len()));
+    let responses = call.service.call_shares(operations).await;
+    let results = responses
+        .into_iter()
+        .zip(counts)
+        .flat_map(|(response, count)| match response {
+            Ok(results) if results.len() == count => results,
+            other => vec![other.and(Err(Rejection::NotLeader)); count],
+        });
+    results.collect()
+}
+
+fn count_invalid(call: &Call) {
+    call.shard
+        .counters
+        .record_rejection(AdmissionRejection::ShareAcknowledgment);
+}

@@ -1,0 +1,279 @@
+//! The start offsets of share groups: DescribeShareGroupOffsets, AlterShareGroupOffsets and
+//! DeleteShareGroupOffsets (KIP-932).
+
+use std::collections::BTreeMap;
+
+use corelog_engine::group::GroupType;
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::operation::{DescribeGroup, DescribePartition};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::GroupState;
+use corelog_engine::share::{DescribeShare, ResetShare};
+use corelog_engine::tenant::{GroupAccess, TopicAccess};
+use corelog_net::http::offsets::check_within_log;
+use corelog_net::kafka::group_heartbeats::{coordinator_error, require_type};
+use corelog_net::kafka::{error_code_and_message, unique_by};
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_wire::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareOffsetsTopic,
+    AlteredShareOffsetsPartition, AlteredShareOffsetsTopic, DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsResponse, DeletedShareOffsetsTopic, DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse, DescribeShareOffsetsGroup, DescribeShareOffsetsTopic,
+    DescribedShareOffsetsGroup, DescribedShareOffsetsPartition, DescribedShareOffsetsTopic, Uuid,
+};
+
+use super::call::Call;
+use crate::service::{Routing, Service};
+
+/// DescribeShareGroupOffsets.
+pub(super) async fn describe(
+    call: &Call,
+    request: DescribeShareGroupOffsetsRequest,
+) -> DescribeShareGroupOffsetsResponse {
+    let service = call.service.with_routing(Routing::Cluster);
+    let mut response = DescribeShareGroupOffsetsResponse::default();
+    for group in unique_by(&request.groups, |it| it.group_id.clone()) {
+        consume_budget().await;
+        let mut entry = DescribedShareOffsetsGroup {
+            group_id: group.group_id.clone(),
+            ..Default::default()
+        };
+        match requested_topics(&service, group) {
+            Ok(topics) => {
+                for topic in topics {
+                    consume_budget().await;
+                    entry
+                        .topics
+                        .push(describe_topic(&service, &group.group_id, topic).await);
+                }
+            }
+            Err(rejection) => {
+                (entry.error_code, entry.error_message) = coordinator_error(rejection.into())
+            }
+        }
+        response.groups.push(entry);
+    }
+    response
+}
+
+fn requested_topics(
+    service: &Service,
+    group: &DescribeShareOffsetsGroup,
+) -> Result<Vec<DescribeShareOffsetsTopic>, Rejection> {
+    let logs = service.retry_logs(&group.group_id)?;
+    let subscribed = logs
+        .chunk_by(|a, b| a.0.topic == b.0.topic)
+        .filter_map(|run| {
+            Some(DescribeShareOffsetsTopic {
+                topic_name: service.catalog(|catalog| {
+                    Some(catalog.topic(run[0].0.topic).ok()?.name.as_str().into())
+                })?,
+                partitions: run
+                    .iter()
+                    .map(|(source, _)| source.partition.get().cast_signed())
+                    .collect(),
+            })
+        });
+    Ok(group.topics.clone().unwrap_or_else(|| subscribed.collect()))
+}
+
+async fn describe_topic(
+    service: &Service,
+    group: &str,
+    topic: DescribeShareOffsetsTopic,
+) -> DescribedShareOffsetsTopic {
+    let lookups =
+        topic
+            .partitions
+            .iter()
+            .map(|index| match service.partition(&topic.topic_name, *index) {
+                Ok(source) => Ok(service.retry_log(group, source).map(|log| (source, log))),
+                // As in Kafka, an unknown partition has no offset and no error.
+                Err(Rejection::UnknownTopicOrPartition) => Ok(None),
+                Err(rejection) => Err(rejection),
+            });
+    let lookups = collect_yielding(lookups).await;
+    let logs: BTreeMap<PartitionId, PartitionId> =
+        lookups.iter().flatten().flatten().copied().collect();
+    let statuses = service
+        .call_shares(logs.values().map(|log| (*log, DescribeShare)))
+        .await;
+    let sources = service.describe_partitions(logs.keys()).await;
+    let states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
+    let partitions = topic
+        .partitions
+        .iter()
+        .zip(lookups)
+        .map(|(&partition_index, lookup)| {
+            let mut entry = DescribedShareOffsetsPartition {
+                partition_index,
+                ..Default::default()
+            };
+            match lookup.map(|found| states.get(&found?.0)) {
+                Ok(None) => {}
+                Ok(Some((Ok(status), source))) => {
+                    entry.start_offset = status.start_offset.to_wire();
+                    if let Ok(source) = source {
+                        entry.leader_epoch = source.leader_epoch.to_wire();
+                        entry.lag = i64::try_from(status.lag(source)).unwrap_or(i64::MAX);
+                    }
+                }
+                Ok(Some(&(Err(rejection), _))) | Err(rejection) => {
+                    (entry.error_code, entry.error_message) = coordinator_error(rejection.into())
+                }
+            }
+            entry
+        });
+    DescribedShareOffsetsTopic {
+        partitions: collect_yielding(partitions).await,
+        topic_id: topic_id(service, &topic.topic_name),
+        topic_name: topic.topic_name,
+    }
+}
+
+/// AlterShareGroupOffsets. Creates the group and its subscriptions if necessary.
+pub(super) async fn alter(
+    call: &Call,
+    request: AlterShareGroupOffsetsRequest,
+) -> AlterShareGroupOffsetsResponse {
+    let mut response = AlterShareGroupOffsetsResponse::default();
+    if let Err(error) = require_empty(&call.service, GroupAccess::Read, &request.group_id).await {
+        (response.error_code, response.error_message) = coordinator_error(error);
+        return response;
+    }
+    let service = call.service.with_routing(Routing::Cluster);
+    for topic in request.topics {
+        consume_budget().await;
+        let results = alter_topic(&service, &request.group_id, &topic).await;
+        let partitions = topic.partitions.iter().zip(results).map(|(it, result)| {
+            let (error_code, error_message) = error_code_and_message(&result);
+            AlteredShareOffsetsPartition {
+                partition_index: it.partition_index,
+                error_code,
+                error_message,
+            }
+        });
+        response.responses.push(AlteredShareOffsetsTopic {
+            partitions: partitions.collect(),
+            topic_id: topic_id(&service, &topic.topic_name),
+            topic_name: topic.topic_name,
+        });
+    }
+    response
+}
+
+async fn alter_topic(
+    service: &Service,
+    group: &str,
+    topic: &AlterShareOffsetsTopic,
+) -> Vec<Result<(), DetailedRejection>> {
+    let lookups = topic
+        .partitions
+        .iter()
+        .map(|it| service.partition_for(TopicAccess::Read, &topic.topic_name, it.partition_index));
+    let sources = collect_yielding(lookups).await;
+    let logs = service
+        .call_each(sources.iter().map(|it| it.map(DescribePartition)))
+        .await;
+    let checked = topic
+        .partitions
+        .iter()
+        .zip(&sources)
+        .zip(logs)
+        .map(|((it, source), log)| {
+            let (source, log) = ((*source)?, log?);
+            let offset =
+                Offset::from_wire(it.start_offset).ok_or(Rejection::OffsetOutOfRange(None))?;
+            check_within_log(offset, log.high_watermark)?;
+            Ok((source.partition, offset.max(log.log_start_offset)))
+        });
+    let checked: Vec<Result<(PartitionIndex, Offset), Rejection>> = checked.collect();
+    let offsets: BTreeMap<PartitionIndex, Offset> = checked.iter().flatten().copied().collect();
+    let mut errors: BTreeMap<PartitionIndex, DetailedRejection> = BTreeMap::new();
+    if let Some(source) = sources
+        .iter()
+        .flatten()
+        .next()
+        .filter(|_| !offsets.is_empty())
+    {
+        match service.subscribe_at(group, source.topic, &offsets).await {
+            Ok(topic) => {
+                let resets = offsets.iter().map(|(&partition, offset)| {
+                    (PartitionId { topic, partition }, ResetShare(*offset))
+                });
+                let results = offsets.keys().zip(service.call_shares(resets).await);
+                errors.extend(
+                    results.filter_map(|(index, result)| Some((*index, result.err()?.into()))),
+                );
+            }
+            Err(error) => errors.extend(offsets.keys().map(|index| (*index, error.clone()))),
+        }
+    }
+    checked
+        .into_iter()
+        .map(|it| errors.get(&it?.0).cloned().map_or(Ok(()), Err))
+        .collect()
+}
+
+/// DeleteShareGroupOffsets. Deletes subscriptions, including their parked messages.
+pub(super) async fn delete(
+    call: &Call,
+    request: DeleteShareGroupOffsetsRequest,
+) -> DeleteShareGroupOffsetsResponse {
+    let (service, group) = (&call.service, request.group_id.as_str());
+    let mut response = DeleteShareGroupOffsetsResponse::default();
+    if let Err(error) = require_empty(service, GroupAccess::Delete, group).await {
+        (response.error_code, response.error_message) = coordinator_error(error);
+        return response;
+    }
+    for name in request.topics.iter().map(|it| &it.topic_name) {
+        consume_budget().await;
+        let deletion = async {
+            let source = service.topic_for(TopicAccess::Read, name, |topic| topic.id)?;
+            if service.retry_topic(group, source).is_none() {
+                let detail = format!("the group has no offsets for topic {name}");
+                return Err(DetailedRejection::new(
+                    Rejection::UnknownTopicOrPartition,
+                    detail,
+                ));
+            }
+            service.unsubscribe(group, source).await
+        };
+        let (error_code, error_message) = error_code_and_message(&deletion.await);
+        response.responses.push(DeletedShareOffsetsTopic {
+            topic_name: name.clone(),
+            topic_id: topic_id(service, name),
+            error_code,
+            error_message,
+        });
+    }
+    response
+}
+
+/// Checks that a group is a share group without members. Only a deletion requires it to exist.
+async fn require_empty(
+    service: &Service,
+    access: GroupAccess,
+    group: &str,
+) -> Result<(), DetailedRejection> {
+    service.require_group(access, group)?;
+    let described = service.call_group(group, DescribeGroup).await?;
+    if described.state != GroupState::Dead || access == GroupAccess::Delete {
+        require_type(&described, GroupType::Share)?;
+    }
+    match described.members.is_empty() {
+        true => Ok(()),
+        false => Err(Rejection::NonEmptyGroup.into()),
+    }
+}
+
+/// The id of a topic that the principal may describe, or zero.
+fn topic_id(service: &Service, name: &str) -> Uuid {
+    service.catalog(|catalog| {
+        catalog
+            .unaudited()
+            .topic(name)
+            .map_or(Uuid::ZERO, |it| Uuid(it.id.0))
+    })
+}

@@ -1,0 +1,214 @@
+//! Share groups on the Kafka wire, as specified in `docs/kafka.md`.
+
+mod conformance;
+mod sessions;
+
+use corelog_tests::{kafka, wait};
+use corelog_wire::*;
+
+use crate::security::authorization::message;
+use crate::security::batch;
+
+const ACCEPT: i8 = AcknowledgementBatch::ACCEPT;
+const RELEASE: i8 = AcknowledgementBatch::RELEASE;
+
+/// A member of the share group `name`, which reads partition 0 of the topic `name`.
+struct Member {
+    connection: kafka::Connection,
+    name: &'static str,
+    topic_id: Uuid,
+    /// The epoch of the next request in the session.
+    epoch: i32,
+}
+
+/// All members use this id, so that only their connections distinguish them.
+const MEMBER_ID: &str = "bWVtYmVyLW9mLXRoZS10ZQ";
+
+fn range(first: i64, last: i64, types: &[i8]) -> AcknowledgementBatch {
+    message!(AcknowledgementBatch {
+        first_offset: first,
+        last_offset: last,
+        acknowledge_types: types
+    })
+}
+
+fn partition(mut response: ShareFetchResponse) -> ShareFetchPartitionData {
+    assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
+    response
+        .responses
+        .pop()
+        .and_then(|mut it| it.partitions.pop())
+        .unwrap_or_default()
+}
+
+/// The offset and the delivery count of each acquired record.
+fn acquired(data: &ShareFetchPartitionData) -> Vec<(i64, i16)> {
+    let ranges = data.acquired_records.iter();
+    ranges
+        .flat_map(|it| (it.first_offset..=it.last_offset).map(|offset| (offset, it.delivery_count)))
+        .collect()
+}
+
+impl Member {
+    fn new(mut connection: kafka::Connection, name: &'static str) -> Self {
+        let topic = message!(MetadataRequestTopic {
+            name: WireString::from(name)
+        });
+        let request = message!(MetadataRequest {
+            topics: vec![topic],
+            allow_auto_topic_creation: false
+        });
+        let topic_id = wait::for_value("the topic exists", || {
+            Some(connection.request(&request, 12).unwrap().topics[0].topic_id)
+                .filter(|id| *id != Uuid::ZERO)
+        });
+        Self {
+            connection,
+            name,
+            topic_id,
+            epoch: 0,
+        }
+    }
+
+    fn call<R: Request>(&mut self, request: &R) -> R::Response {
+        self.connection
+            .request(request, R::API.versions().max)
+            .unwrap()
+    }
+
+    fn publish(&mut self, records: usize) {
+        wait::until("the records are stored", || {
+            self.connection
+                .produce(self.name, 0, batch(records, 1_000))
+                .unwrap()
+                .error_code
+                .is_none()
+        });
+    }
+
+    fn topics(&self, batches: &[AcknowledgementBatch]) -> Vec<ShareRequestTopic> {
+        let partition = message!(ShareRequestPartition {
+            acknowledgement_batches: batches
+        });
+        vec![message!(ShareRequestTopic {
+            topic_id: self.topic_id,
+            partitions: [partition]
+        })]
+    }
+
+    fn fetch_request(&self, records: i32, batches: &[AcknowledgementBatch]) -> ShareFetchRequest {
+        ShareFetchRequest {
+            group_id: self.name.into(),
+            member_id: MEMBER_ID.into(),
+            share_session_epoch: self.epoch,
+            max_wait_ms: 200,
+            min_bytes: 1,
+            max_records: records,
+            batch_size: records,
+            share_acquire_mode: 1,
+            topics: self.topics(batches),
+            start_timestamp: -2,
+            ..Default::default()
+        }
+    }
+
+    fn fetch(&mut self, records: i32, batches: &[AcknowledgementBatch]) -> ShareFetchResponse {
+        let response = self.call(&self.fetch_request(records, batches));
+        self.epoch += i32::from(response.error_code.is_none());
+        response
+    }
+
+    /// Fetches until `count` records are acquired.
+    fn acquire(&mut self, count: usize) -> Vec<(i64, i16)> {
+        let mut records = Vec::new();
+        wait::until("the records are acquired", || {
+            records.extend(acquired(&partition(
+                self.fetch((count - records.len()) as i32, &[]),
+            )));
+            records.len() >= count
+        });
+        records.sort_unstable();
+        records
+    }
+
+    /// Returns the error of the request, or else of the partition.
+    fn acknowledge(&mut self, batches: &[AcknowledgementBatch]) -> ErrorCode {
+        let response = self.call(&ShareAcknowledgeRequest {
+            group_id: self.name.into(),
+            member_id: MEMBER_ID.into(),
+            share_session_epoch: self.epoch,
+            is_renew_ack: batches
+                .iter()
+                .any(|it| it.acknowledge_types == [AcknowledgementBatch::RENEW]),
+            topics: self.topics(batches),
+            ..Default::default()
+        });
+        if !response.error_code.is_none() {
+            return response.error_code;
+        }
+        self.epoch += 1;
+        response.responses[0].partitions[0].error_code
+    }
+
+    /// Sets the start offset, and returns the error of the group or else of the partition.
+    fn reset(&mut self, offset: i64) -> ErrorCode {
+        let partition = message!(AlterShareOffsetsPartition {
+            start_offset: offset
+        });
+        let topic = message!(AlterShareOffsetsTopic {
+            topic_name: self.name,
+            partitions: [partition]
+        });
+        let response = self.call(&message!(AlterShareGroupOffsetsRequest {
+            group_id: self.name,
+            topics: [topic]
+        }));
+        match response.error_code {
+            ErrorCode::NONE => response.responses[0].partitions[0].error_code,
+            error => error,
+        }
+    }
+
+    /// The start offset and the lag, if the group has any.
+    fn position(&mut self) -> Option<(i64, i64)> {
+        let group = message!(DescribeShareOffsetsGroup {
+            group_id: self.name
+        });
+        let response = self.call(&message!(DescribeShareGroupOffsetsRequest {
+            groups: [group]
+        }));
+        let partition = response.groups[0].topics.first()?.partitions.first()?;
+        Some((partition.start_offset, partition.lag))
+    }
+
+    /// Sends a heartbeat, and retries it while the coordinator is unavailable.
+    fn heartbeat(&mut self, epoch: i32) -> ShareGroupHeartbeatResponse {
+        let request = message!(ShareGroupHeartbeatRequest {
+            group_id: self.name,
+            member_id: MEMBER_ID,
+            member_epoch: epoch,
+            subscribed_topic_names: vec![WireString::from(self.name)]
+        });
+        wait::for_value("the coordinator responds", || {
+            self.call(&message!(FindCoordinatorRequest {
+                coordinator_keys: [request.group_id.clone()]
+            }));
+            Some(self.call(&request)).filter(|it| !it.error_code.is_retriable())
+        })
+    }
+
+    /// Joins the group and waits for the partition.
+    fn join(&mut self) {
+        let mut epoch = 0;
+        wait::until("the partition is assigned", || {
+            let response = self.heartbeat(epoch);
+            assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
+            epoch = response.member_epoch;
+            response.assignment.is_some_and(|it| {
+                it.topic_partitions
+                    .iter()
+                    .any(|topic| topic.partitions == [0])
+            })
+        });
+    }
+}
