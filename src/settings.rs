@@ -229,6 +229,8 @@ settings! {
     groups_per_core_max: usize = 100_000, "CORELOG_GROUPS_PER_CORE_MAX", "start";
     /// Maximum members of one consumer group.
     members_per_group_max: usize = 10_000, "CORELOG_MEMBERS_PER_GROUP_MAX", "start";
+    /// How long a KIP-848 consumer or share consumer stays in its group without a heartbeat, in milliseconds.
+    group_session_timeout_ms: u32 = 45_000, "CORELOG_GROUP_SESSION_TIMEOUT_MS", "start";
     /// Maximum partitions for which one group stores committed offsets.
     offsets_per_group_max: usize = 100_000, "CORELOG_OFFSETS_PER_GROUP_MAX", "start";
     /// Maximum fetches that wait for data on one core. Several tenants together get a quarter more.
@@ -347,6 +349,7 @@ impl Settings {
             },
             groups_per_core: self.groups_per_core_max,
             members_per_group: self.members_per_group_max,
+            group_session_timeout_ms: self.group_session_timeout_ms,
             offsets_per_group: self.offsets_per_group_max,
             fetches_waiting_per_core: self.fetches_waiting_per_core_max,
             fetch_sessions_per_connection: self.fetch_sessions_per_connection_max,
@@ -415,6 +418,11 @@ impl Settings {
     fn check_ranges(&self) -> Result<(), Failure> {
         let io_limits = self.io_limits();
         let bounds = [
+            (
+                "group_session_timeout_ms",
+                self.group_session_timeout_ms as usize,
+                500..=1_800_000,
+            ),
             (
                 "partitions_per_topic_max",
                 self.partitions_per_topic_max as usize,

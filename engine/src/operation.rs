@@ -87,6 +87,10 @@ partition_operations! {
         |it| (it.0, Request::DeleteRecords(it.0, it.1));
 }
 
+/// See [`GroupAction::JoinIncrementally`].
+#[derive(Debug)]
+pub struct JoinIncrementally(pub Join);
+
 /// Renews a member's session.
 #[derive(Debug)]
 pub struct Heartbeat(pub MemberFence);
@@ -164,6 +168,8 @@ group_operations! {
     Join => JoinOutcome, |it| GroupAction::Join(it),
         GroupResponse::Joined(joined) => JoinOutcome::Joined(joined),
         GroupResponse::MemberIdRequired(id) => JoinOutcome::MemberIdRequired(id);
+    JoinIncrementally => Joined, |it| GroupAction::JoinIncrementally(it.0),
+        GroupResponse::Joined(joined) => joined;
     Sync => Synced, |it| GroupAction::Sync(it),
         GroupResponse::Synced { assignment, protocol_type, protocol } =>
             Synced { assignment, protocol_type, protocol };

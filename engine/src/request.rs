@@ -442,6 +442,19 @@ pub enum GroupAction {
     /// Create a share group, unless it exists.
     #[n(13)]
     ClaimShareGroup,
+    /// Like [`Self::Join`], for an HTTP member. Converts a classic group to a consumer group if possible.
+    #[n(14)]
+    JoinIncrementally(#[n(0)] Join),
+}
+
+impl GroupAction {
+    /// Whether the action requires [`crate::metadata::FeatureLevel::DELIVERY`].
+    pub fn is_incremental(&self) -> bool {
+        matches!(
+            self,
+            Self::MemberHeartbeat(_) | Self::ClaimShareGroup | Self::JoinIncrementally(_)
+        )
+    }
 }
 
 /// A JoinGroup request.

@@ -236,6 +236,8 @@ pub struct Capacity {
     pub groups_per_core: usize,
     /// Members of one group.
     pub members_per_group: usize,
+    /// The session timeout of KIP-848 consumers and share consumers.
+    pub group_session_timeout_ms: u32,
     /// Committed offsets of one group.
     pub offsets_per_group: usize,
     /// Fetches that wait for data on one core.
@@ -251,6 +253,7 @@ impl Default for Capacity {
             topics: TopicLimits::default(),
             groups_per_core: group.groups_max,
             members_per_group: group.members_max,
+            group_session_timeout_ms: group.member_session_timeout_ms,
             offsets_per_group: group.offsets_max,
             fetches_waiting_per_core: FETCHES_WAITING_PER_CORE_MAX,
             fetch_sessions_per_connection: 4,
@@ -270,6 +273,7 @@ impl Resources {
         core.share.memory_bytes = self.share_bytes;
         core.group.groups_max = capacity.groups_per_core;
         core.group.members_max = capacity.members_per_group;
+        core.group.member_session_timeout_ms = capacity.group_session_timeout_ms;
         core.group.offsets_max = capacity.offsets_per_group;
         core
     }

@@ -30,6 +30,12 @@ pub struct Counters {
     pub producers_evicted: u64,
     /// Publishes that timed out with an unknown outcome.
     pub publish_timeouts: u64,
+    /// Group rebalances started.
+    pub rebalances_started: u64,
+    /// Group rebalances completed.
+    pub rebalances_completed: u64,
+    /// Group members removed after a session timeout or rebalance timeout.
+    pub members_evicted: u64,
     /// Logs stopped by an error.
     pub log_failures: u64,
     /// Failed logs that were reopened.
@@ -75,6 +81,9 @@ impl Default for Counters {
             unknown_producers: 0,
             producers_evicted: 0,
             publish_timeouts: 0,
+            rebalances_started: 0,
+            rebalances_completed: 0,
+            members_evicted: 0,
             log_failures: 0,
             logs_reopened: 0,
             batches_repaired: 0,

@@ -17,11 +17,13 @@ use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
 use crate::effect::{Effect, Report};
-use crate::group::{AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupRecord};
+use crate::group::{
+    AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupMetadata, GroupRecord,
+};
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
-use crate::metadata::OFFSETS_TOPIC;
+use crate::metadata::{Applied, FeatureLevel, OFFSETS_TOPIC};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::rejection::Rejection;
 use crate::request::{GroupRequest, RequestId, Response};
@@ -34,6 +36,8 @@ pub(super) struct Coordinators {
     states: BTreeMap<PartitionId, CoordinatorState>,
     /// The number of groups of each tenant on the other cores of the cluster.
     remote_groups: BTreeMap<TenantId, u64>,
+    /// See [`GroupMetadata::version`].
+    metadata_version: u64,
 }
 
 /// A group coordinator and its loading progress.
@@ -72,6 +76,10 @@ impl Coordinators {
         if state.has_failed() || role.check_lease(env).is_err() {
             return Err(Rejection::CoordinatorUnavailable);
         }
+        // The sender has checked the feature level, so this core's metadata is behind.
+        if request.action.is_incremental() && env.image.feature_level() < FeatureLevel::DELIVERY {
+            return Err(Rejection::CoordinatorLoading);
+        }
         let tenant = env.image.registry().tenant(request.tenant());
         if let Some(&limit) = tenant.and_then(|it| it.quotas.get(&Quota::Groups))
             && state.coordinator.creates_group(&request)
@@ -90,9 +98,13 @@ impl Coordinators {
             .values()
             .map(|it| it.coordinator.foreign_load(request.tenant()))
             .sum();
+        let metadata = GroupMetadata {
+            image: &env.image,
+            version: self.metadata_version,
+        };
         self.run(partition, partitions, cx, |coordinator, effects| {
             coordinator.set_foreign_load(foreign);
-            coordinator.handle(id, request, env.now, effects);
+            coordinator.handle(id, request, metadata, env.now, effects);
         });
         Ok(())
     }
@@ -145,6 +157,28 @@ impl Coordinators {
         if states.any(|state| state.coordinator.cancel(id, cx.env.now)) {
             let response = Err(Rejection::RequestTimedOut);
             cx.emit(Effect::Reply { id, response });
+        }
+    }
+
+    /// Makes groups resolve their subscriptions again with their next request, if the change may affect them.
+    pub fn on_metadata(&mut self, applied: &Applied, env: &Environment) {
+        if let Applied::Tenant(id) = applied
+            && env.image.registry().tenant(*id).is_none()
+        {
+            for state in self.states.values_mut() {
+                state
+                    .coordinator
+                    .release_deleted_tenants(|it| it == *id, env.now);
+            }
+        }
+        if matches!(
+            applied,
+            Applied::TopicCreated(_)
+                | Applied::TopicDeleted(_)
+                | Applied::PartitionsAdded(_)
+                | Applied::Tenant(_)
+        ) {
+            self.metadata_version += 1;
         }
     }
 
@@ -201,7 +235,14 @@ impl Coordinators {
                             );
                         }
                     }
-                    GroupEffect::Rebalance(event) => cx.report(Report::Rebalance(event)),
+                    GroupEffect::Rebalance(event) => {
+                        match event.reason {
+                            Some(_) => cx.counters.rebalances_started += 1,
+                            None => cx.counters.rebalances_completed += 1,
+                        }
+                        cx.report(Report::Rebalance(event));
+                    }
+                    GroupEffect::MemberEvicted => cx.counters.members_evicted += 1,
                     GroupEffect::AdvanceLogStart(offset) => {
                         if let Some(replica) = &mut replica {
                             // Only committed records may be deleted.
@@ -248,6 +289,10 @@ impl Coordinators {
                 state.status = Status::Active;
                 return self.run(id, partitions, cx, |coordinator, effects| {
                     coordinator.finish_loading(env.now, effects);
+                    coordinator.release_deleted_tenants(
+                        |id| env.image.registry().tenant(id).is_none(),
+                        env.now,
+                    );
                     // Topics may have been deleted while no coordinator was loaded.
                     for topic in coordinator.topics() {
                         if env.image.topic(topic).is_none() {

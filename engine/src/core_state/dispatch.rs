@@ -156,6 +156,7 @@ impl Subsystems {
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
         for part in applied.parts() {
+            self.coordinators.on_metadata(part, cx.env);
             if let Applied::TopicDeleted(topic) = part {
                 self.coordinators
                     .purge_topic(topic.id, &mut self.partitions, cx);

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::GroupEffect;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::state::Group;
@@ -118,7 +119,7 @@ impl Group {
             return self.reject_syncs(rejection, ctx);
         }
         self.phase = Phase::Stable;
-        self.report_rebalance(None, ctx);
+        self.report_rebalance(None, self.members.len(), ctx);
         for (member_id, assignment) in assignments {
             self.update_member(&member_id, |member| member.assignment = assignment);
         }
@@ -164,6 +165,7 @@ impl Group {
         }
         for member_id in missing {
             self.remove_member(&member_id, ctx);
+            ctx.out.push(GroupEffect::MemberEvicted);
         }
         self.members_changed("a member did not send SyncGroup in time", ctx);
     }

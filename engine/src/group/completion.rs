@@ -64,6 +64,7 @@ impl Group {
             Change::StaticReplacements(replacements) => {
                 self.complete_static_replacements(replacements, result, ctx)
             }
+            Change::Incremental => self.complete_incremental_write(result, ctx),
             Change::GenerationsReserved(up_to) => self.complete_reservation(up_to, result, ctx),
             Change::Deletion(id) => self.deletion_failed(id, result, ctx),
             Change::TopicPurged(_)
@@ -88,16 +89,28 @@ impl Group {
     }
 
     /// Starts the sessions of the members restored from the log.
-    pub(super) fn finish_loading(&mut self, ctx: &Context<'_>) {
+    pub(super) fn finish_loading(&mut self, ctx: &mut Context<'_>) {
+        if let Some(group) = &mut self.incremental {
+            group.finish_loading(ctx.now.monotonic);
+        }
         for member in self.members.values_mut() {
             let timeout_ms = u64::from(member.session_timeout_ms);
             member.session_deadline = ctx.now.monotonic.plus_ms(timeout_ms);
+        }
+        if self.leader.is_none() && !self.members.is_empty() {
+            self.members_changed("the consumer group became a classic group", ctx);
         }
         self.update_next_wake(ctx);
     }
 
     /// Drops a canceled join or sync and restarts the member's session timer.
     pub(super) fn cancel_request(&mut self, id: RequestId, now: Now) {
+        if let Some(group) = &mut self.incremental {
+            group.cancel_request(id, now.monotonic);
+            if let Some(at) = group.next_wake() {
+                self.wake_by(at);
+            }
+        }
         let waiting = self
             .members
             .iter()

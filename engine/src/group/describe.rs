@@ -28,12 +28,21 @@ impl Group {
             group: String::from(&*self.id.name),
             protocol_type: self.protocol_type.clone(),
             state: self.state(),
-            group_type: GroupType::Classic,
+            group_type: self
+                .incremental
+                .as_ref()
+                .map_or(GroupType::Classic, |it| it.group_type()),
         }
     }
 
     /// Describes the group, with each member's metadata for the chosen protocol.
     pub(super) fn describe(&self) -> GroupDescription {
+        if let Some(group) = &self.incremental {
+            return GroupDescription {
+                state: self.state(),
+                ..group.describe()
+            };
+        }
         let members = self.members.iter().map(|(id, member)| MemberDescription {
             member_id: id.clone(),
             instance_id: member.instance_id.clone(),

@@ -51,6 +51,8 @@ pub enum GroupEffect {
     AdvanceLogStart(Offset),
     /// Log the progress of a rebalance.
     Rebalance(RebalanceEvent),
+    /// Count a member that was removed after its session timeout or rebalance timeout.
+    MemberEvicted,
 }
 
 /// The start or the completion of a rebalance.

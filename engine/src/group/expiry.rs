@@ -9,6 +9,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::GroupEffect;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::Key;
@@ -61,6 +62,10 @@ impl Group {
     /// Processes all expired deadlines. Runs before any request for the group is handled, so that
     /// no decision depends on a timer firing on time.
     pub(super) fn wake(&mut self, ctx: &mut Context<'_>) {
+        if let Some(group) = &mut self.incremental {
+            group.wake(ctx);
+            self.settle(ctx);
+        }
         self.expire_members(ctx);
         self.expire_pending_members(ctx);
         self.end_join_phase_if_due(ctx);
@@ -86,6 +91,7 @@ impl Group {
         }
         for id in &expired {
             self.remove_member(id, ctx);
+            ctx.out.push(GroupEffect::MemberEvicted);
         }
         self.members_changed("a member's session timed out", ctx);
     }
@@ -109,6 +115,7 @@ impl Group {
     /// Removes the expired offsets of an empty group, and the group itself when no offsets remain.
     fn expire_offsets(&mut self, ctx: &mut Context<'_>) {
         if self.phase != Phase::Empty
+            || self.incremental.as_ref().is_some_and(|it| !it.may_expire())
             || self.is_busy()
             || !self.pending_members.is_empty()
             || ctx.clock.grace_remaining_ms(ctx) > 0
@@ -186,7 +193,11 @@ impl Group {
         let mut next: Option<Monotonic> =
             sessions.chain(self.pending_members.values().copied()).min();
         let mut consider = |at: Monotonic| next = Some(next.map_or(at, |next| next.min(at)));
+        if let Some(at) = self.incremental.as_ref().and_then(|it| it.next_wake()) {
+            consider(at);
+        }
         match self.phase {
+            Phase::Empty if self.incremental.as_ref().is_some_and(|it| !it.may_expire()) => {}
             Phase::Empty => consider(now.plus_ms(self.next_expiry_ms(ctx))),
             Phase::PreparingRebalance { deadline, .. } => consider(deadline),
             Phase::CompletingRebalance | Phase::Stable => {}

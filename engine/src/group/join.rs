@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::Settings;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
-use super::record::RecordedGroup;
+use super::record::{INCREMENTAL_HEADER, RecordedGroup};
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
 use super::state::{Group, Member};
 use crate::limits::MEMBER_BLOB_BYTES_MAX;
@@ -278,7 +278,12 @@ impl Group {
     /// Decodes the group's last committed record. Returns `None` if there is none or it has no
     /// members.
     fn recorded_group(&self) -> Option<RecordedGroup> {
-        let group = RecordedGroup::decode(self.recorded.as_ref()?);
+        // A classic group may still have the record of the empty consumer group that it replaced.
+        let recorded = self
+            .recorded
+            .as_ref()
+            .filter(|it| !it.starts_with(&INCREMENTAL_HEADER))?;
+        let group = RecordedGroup::decode(recorded);
         // `recorded` only holds values that this coordinator has encoded or replayed.
         assert!(group.is_ok(), "failed to decode the stored group record");
         group.ok().filter(|group| !group.members.is_empty())

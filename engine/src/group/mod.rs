@@ -1,5 +1,6 @@
 //! The consumer group coordinator for one partition of the internal offsets topic. It implements
-//! Kafka's classic group protocol (join, sync, heartbeat, leave) and stores committed offsets.
+//! Kafka's classic group protocol (join, sync, heartbeat, leave) and stores committed offsets. The
+//! `incremental` module adds consumer groups (KIP-848) and the membership of share groups (KIP-932).
 //!
 //! For an offset commit, [`Coordinator::handle`] validates the member id, instance id, generation
 //! and each offset, and requests an append with one record per offset. Once the append is
@@ -25,6 +26,7 @@ mod describe;
 mod effect;
 mod expiry;
 mod id;
+mod incremental;
 mod join;
 mod load;
 mod offsets;
@@ -47,10 +49,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
+pub use incremental::GroupMetadata;
 pub use load::GroupLoad;
 pub use protocol::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
-pub use settings::Settings;
+pub use settings::{HTTP_USER_DATA_PREFIX, Settings};
 
 use self::expiry::ExpiryClock;
 use self::id::GroupId;
@@ -171,6 +174,7 @@ impl Coordinator {
         &mut self,
         id: RequestId,
         request: GroupRequest,
+        metadata: GroupMetadata<'_>,
         now: Now,
         out: &mut GroupEffects,
     ) {
@@ -196,12 +200,12 @@ impl Coordinator {
                         .or_default()
                         .add_group(group.bytes);
                     self.groups.insert(name.clone(), group);
-                    return self.dispatch(id, &name, request.action, now, out);
+                    return self.dispatch(id, &name, request.action, metadata, now, out);
                 }
             };
             return self.context(now, out).reply(id, response);
         }
-        self.dispatch(id, &name, request.action, now, out);
+        self.dispatch(id, &name, request.action, metadata, now, out);
     }
 
     /// Reports the result of an append: the offset of its first record if it was committed, or an
@@ -318,6 +322,29 @@ impl Coordinator {
         }
     }
 
+    /// Lets the share groups of deleted tenants expire.
+    pub fn release_deleted_tenants(&mut self, is_deleted: impl Fn(TenantId) -> bool, now: Now) {
+        let tenants = self
+            .tenant_loads
+            .keys()
+            .filter(|tenant| is_deleted(**tenant));
+        let groups = tenants.flat_map(|tenant| {
+            let ids = self
+                .groups
+                .range(GroupId::new(*tenant, "")..)
+                .map(|(id, _)| id.clone());
+            ids.take_while(move |id| id.tenant == *tenant)
+        });
+        for name in groups.collect::<Vec<_>>() {
+            self.with_group(&name, now, &mut Vec::new(), |group, _| {
+                if let Some(incremental) = &mut group.incremental {
+                    incremental.is_tenant_deleted = true;
+                    group.wake_by(now.monotonic);
+                }
+            });
+        }
+    }
+
     /// The topics with committed offsets in any group. Used after loading to find deleted topics
     /// for [`Coordinator::purge_topic`].
     pub fn topics(&self) -> BTreeSet<TopicId> {
@@ -353,10 +380,7 @@ impl Coordinator {
     /// Whether handling `request` would create a group.
     pub fn creates_group(&self, request: &GroupRequest) -> bool {
         self.is_serving()
-            && matches!(
-                request.action,
-                GroupAction::Join(_) | GroupAction::Commit(_)
-            )
+            && !matches!(request.action, GroupAction::List | GroupAction::ListAll)
             && self.missing_group_response(&request.action).is_none()
             && !self
                 .groups
@@ -395,7 +419,10 @@ impl Coordinator {
             return Err(Rejection::CoordinatorUnavailable);
         }
         match &request.action {
-            GroupAction::Join(join) => join::validate_join(join, &self.settings),
+            GroupAction::Join(join) | GroupAction::JoinIncrementally(join) => {
+                join::validate_join(join, &self.settings)
+            }
+            GroupAction::MemberHeartbeat(heartbeat) => incremental::validate_heartbeat(heartbeat),
             _ => Ok(()),
         }
     }
@@ -424,13 +451,21 @@ impl Coordinator {
         action: &GroupAction,
     ) -> Option<Result<GroupResponse, Rejection>> {
         Some(match action {
-            GroupAction::Join(join) if join.member_id.is_empty() => return None,
-            GroupAction::Commit(commit) if commit.fence.is_none() => return None,
-            GroupAction::Join(_) | GroupAction::Sync(_) | GroupAction::Heartbeat(_) => {
-                Err(Rejection::UnknownMember)
+            GroupAction::ClaimShareGroup => return None,
+            GroupAction::MemberHeartbeat(it) if it.member_epoch == MemberHeartbeat::JOIN => {
+                return None;
             }
-            GroupAction::ClaimShareGroup => Ok(GroupResponse::Claimed),
-            GroupAction::MemberHeartbeat(_) => Err(Rejection::UnsupportedVersion),
+            GroupAction::Join(join) | GroupAction::JoinIncrementally(join)
+                if join.member_id.is_empty() =>
+            {
+                return None;
+            }
+            GroupAction::Commit(commit) if commit.fence.is_none() => return None,
+            GroupAction::Join(_)
+            | GroupAction::JoinIncrementally(_)
+            | GroupAction::MemberHeartbeat(_)
+            | GroupAction::Sync(_)
+            | GroupAction::Heartbeat(_) => Err(Rejection::UnknownMember),
             GroupAction::Commit(_) => Err(Rejection::IllegalGeneration(None)),
             GroupAction::Leave(leaving) => {
                 Ok(GroupResponse::Left(vec![
@@ -453,11 +488,28 @@ impl Coordinator {
         id: RequestId,
         name: &GroupId,
         action: GroupAction,
+        metadata: GroupMetadata<'_>,
         now: Now,
         out: &mut GroupEffects,
     ) {
-        self.with_group(name, now, out, |group, ctx| match action {
-            GroupAction::Join(join) => group.join(id, join, ctx),
+        self.with_group(name, now, out, |group, ctx| {
+            if let Some(action) = group.dispatch_incremental(id, action, metadata, ctx) {
+                Self::dispatch_common(id, action, group, ctx);
+            }
+        });
+    }
+
+    /// Handles offsets and administration for all groups, and membership for classic groups.
+    fn dispatch_common(
+        id: RequestId,
+        action: GroupAction,
+        group: &mut Group,
+        ctx: &mut Context<'_>,
+    ) {
+        match action {
+            GroupAction::Join(join) | GroupAction::JoinIncrementally(join) => {
+                group.join(id, join, ctx)
+            }
             GroupAction::Sync(sync) => group.sync(id, sync, ctx),
             GroupAction::Heartbeat(fence) => {
                 let result = group
@@ -485,7 +537,7 @@ impl Coordinator {
             GroupAction::DeleteUnsubscribedOffsets(generation, partitions) => {
                 group.delete_offsets(id, Some(generation), partitions, ctx);
             }
-        });
+        }
     }
 
     /// Applies the result of an append to its group.

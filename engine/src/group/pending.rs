@@ -40,6 +40,8 @@ pub(super) enum Change {
     },
     /// Records that the group became empty in this generation.
     Emptied(Generation),
+    /// Stores a consumer or share group.
+    Incremental,
     /// Transfers instance ids to restarted static members.
     StaticReplacements(Vec<(RequestId, Join)>),
     /// Reserves the generations up to and including this one.

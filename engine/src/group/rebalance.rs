@@ -105,18 +105,23 @@ impl Group {
     }
 
     /// Reports the start of a rebalance with its `reason`, or its completion.
-    pub(super) fn report_rebalance(&self, reason: Option<&'static str>, ctx: &mut Context<'_>) {
+    pub(super) fn report_rebalance(
+        &self,
+        reason: Option<&'static str>,
+        members: usize,
+        ctx: &mut Context<'_>,
+    ) {
         ctx.out.push(GroupEffect::Rebalance(RebalanceEvent {
             tenant: self.id.tenant,
             group: String::from(&*self.id.name),
             generation: self.generation,
-            members: self.members.len(),
+            members,
             reason,
         }));
     }
 
     fn begin_join_phase(&mut self, reason: &'static str, ctx: &mut Context<'_>) {
-        self.report_rebalance(Some(reason), ctx);
+        self.report_rebalance(Some(reason), self.members.len(), ctx);
         let now = ctx.now.monotonic;
         let timeout_ms = self.rebalance_timeout_ms();
         let delay_ms = ctx.settings.initial_rebalance_delay_ms.min(timeout_ms);
@@ -290,6 +295,7 @@ impl Group {
             .collect();
         for id in missing {
             self.remove_member(&id, ctx);
+            ctx.out.push(GroupEffect::MemberEvicted);
         }
         if self.members.is_empty() {
             return self.become_empty(ctx);
@@ -411,7 +417,7 @@ impl Group {
         self.empty_since_ms = Some(ctx.clock.timestamp_ms(ctx.now));
         self.empty_unrecorded = true;
         self.empty_record_in_flight = false;
-        self.report_rebalance(None, ctx);
+        self.report_rebalance(None, 0, ctx);
         self.record_empty(ctx);
         self.update_next_wake(ctx);
     }

@@ -31,6 +31,9 @@ const VERSION: u8 = 1;
 const SNAPSHOT_FLAG: u8 = 0x80;
 const TENANT_FLAG: u8 = 0x40;
 
+/// The magic byte and version of the record of a consumer or share group, whose fields are CBOR.
+pub(super) const INCREMENTAL_HEADER: [u8; 2] = [VALUE_MAGIC, 2];
+
 /// Minimum encoded size of a member, in bytes. Bounds the member count that a record can declare.
 const MEMBER_BYTES_MIN: usize = 8;
 

@@ -6,7 +6,7 @@ use core::fmt;
 use bytes::Bytes;
 
 use super::id::GroupId;
-use super::record::{Key, RecordedGroup, StoredOffset, decode_generation};
+use super::record::{INCREMENTAL_HEADER, Key, RecordedGroup, StoredOffset, decode_generation};
 use super::snapshot::SnapshotSchedule;
 use super::state::Group;
 use crate::ids::TopicId;
@@ -145,6 +145,9 @@ pub(super) fn apply(
         Key::Group(_) => {
             // Copy the value so that it does not keep the entire batch in memory.
             let value = Bytes::copy_from_slice(value);
+            if value.starts_with(&INCREMENTAL_HEADER) {
+                return group.restore_incremental(value);
+            }
             let recorded = RecordedGroup::decode(&value)?;
             group.restore(value, recorded);
         }

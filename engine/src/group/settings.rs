@@ -30,6 +30,24 @@ pub const WAKES_PER_TICK_MAX: usize = 256;
 /// Maximum number of expired offsets removed by one append.
 pub const REMOVALS_PER_APPEND_MAX: usize = 4_096;
 
+/// Maximum number of partitions that a consumer or share group subscribes to.
+pub const GROUP_PARTITIONS_MAX: usize = 200_000;
+
+/// The heartbeat interval in consumer and share groups, in milliseconds.
+pub const HEARTBEAT_INTERVAL_MS: u32 = 3_000;
+
+/// The heartbeat interval of a member that has not reached its target assignment, in milliseconds.
+pub const RECONCILING_INTERVAL_MS: u32 = 250;
+
+/// After a run, a group's assignor pauses for 1 ms per this number of partitions and subscriptions.
+pub const ASSIGNMENT_ITEMS_PER_MS: usize = 100;
+
+/// Limits the rate at which one consumer or share group writes its record.
+pub const RECORD_BYTES_PER_MS: usize = 4_096;
+
+/// Marks the user data that an HTTP member adds to its assignment as the leader of a classic group.
+pub const HTTP_USER_DATA_PREFIX: &[u8] = b"http";
+
 /// Group coordinator settings and limits. Changing them requires a restart.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -46,6 +64,9 @@ pub struct Settings {
     pub expiry_grace_ms: u64,
     /// Accepted session timeouts, in milliseconds.
     pub session_timeout_ms: RangeInclusive<u32>,
+    /// The session timeout of KIP-848 consumers and share consumers, in milliseconds (Kafka:
+    /// `group.consumer.session.timeout.ms`).
+    pub member_session_timeout_ms: u32,
     /// Maximum number of groups per core.
     pub groups_max: usize,
     /// Maximum number of members per group, including pending members.
@@ -79,6 +100,7 @@ impl Default for Settings {
             empty_group_retention_ms: 600_000,
             expiry_grace_ms: 600_000,
             session_timeout_ms: limits::SESSION_TIMEOUT_MS,
+            member_session_timeout_ms: 45_000,
             groups_max: limits::GROUPS_PER_CORE_MAX,
             members_max: limits::GROUP_MEMBERS_MAX,
             offsets_max: limits::BROKER_PARTITIONS_MAX as usize,

@@ -8,6 +8,7 @@
 //!    recomputed values.
 //! 4. `recorded` is the value of the latest group record in the log.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,6 +16,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::id::GroupId;
+use super::incremental::IncrementalGroup;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
@@ -55,6 +57,8 @@ pub(super) struct Member {
 #[derive(Debug)]
 pub(super) struct Group {
     pub id: GroupId,
+    /// Set for a consumer or share group. `members` is then empty, and `phase` is `Empty` or `Stable`.
+    pub incremental: Option<Box<IncrementalGroup>>,
     pub phase: Phase,
     pub generation: Generation,
     /// The highest generation that may have been used, including before a restart.
@@ -188,7 +192,7 @@ impl Member {
 }
 
 /// Truncates an informational string to at most [`NAME_BYTES_MAX`] bytes.
-fn truncate_name(mut text: String) -> String {
+pub(super) fn truncate_name(mut text: String) -> String {
     if text.len() > NAME_BYTES_MAX {
         text.truncate(text.floor_char_boundary(NAME_BYTES_MAX));
     }
@@ -208,6 +212,7 @@ impl Group {
         let bytes = GROUP_BYTES + id.name.len();
         Self {
             id,
+            incremental: None,
             phase: Phase::Empty,
             generation: Generation::ZERO,
             max_used_generation: Generation::ZERO,
@@ -248,7 +253,10 @@ impl Group {
             Phase::Empty => GroupState::Empty,
             Phase::PreparingRebalance { .. } => GroupState::PreparingRebalance,
             Phase::CompletingRebalance => GroupState::CompletingRebalance,
-            Phase::Stable => GroupState::Stable,
+            Phase::Stable => self
+                .incremental
+                .as_ref()
+                .map_or(GroupState::Stable, |it| it.state()),
         }
     }
 
@@ -269,6 +277,7 @@ impl Group {
             && self.pending_members.is_empty()
             && !self.is_busy()
             && !self.has_persisted_metadata()
+            && self.incremental.is_none()
             && !self.empty_unrecorded
     }
 
@@ -317,6 +326,9 @@ impl Group {
 
     /// Rejects a caller that is not a member of the current generation.
     pub(super) fn check_fence(&self, fence: &MemberFence) -> Result<(), Rejection> {
+        if let Some(group) = &self.incremental {
+            return group.check_fence(fence);
+        }
         self.check_member(&fence.member_id, fence.instance_id.as_deref())?;
         let member_generation = self
             .members
@@ -334,6 +346,9 @@ impl Group {
 
     /// Restarts a member's session timeout.
     pub(super) fn renew_session(&mut self, member_id: &str, now: Monotonic) {
+        if let Some(group) = &mut self.incremental {
+            group.renew_session(member_id, now);
+        }
         if let Some(member) = self.members.get_mut(member_id) {
             member.session_deadline = now.plus_ms(u64::from(member.session_timeout_ms));
             let deadline = member.session_deadline;
@@ -493,6 +508,7 @@ impl Group {
             + offsets
             + recorded
             + pending
+            + self.incremental.as_ref().map_or(0, |it| it.bytes())
             + self.replacement_bytes
     }
 
@@ -525,6 +541,7 @@ impl Group {
 
     /// Restores the group from a replayed group record.
     pub(super) fn restore(&mut self, value: Bytes, recorded: RecordedGroup) {
+        self.clear_incremental();
         for id in self.members.keys().cloned().collect::<Vec<_>>() {
             self.take_member(&id);
         }

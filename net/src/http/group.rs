@@ -1,10 +1,10 @@
 //! Consumer group operations: join, heartbeat, leave, describe and list.
 //!
-//! An HTTP member is an ordinary member under Kafka's classic group protocol, with protocol type
-//! `consumer`, protocols `range` and `roundrobin`, and a subscription as its metadata.
-//! `members:join` combines JoinGroup and SyncGroup: the shard sends the join request from
-//! [`JoinBody::validate`], then a sync request, which carries the result of [`assign_as_leader`] if
-//! this member was elected leader. It waits for the other members for up to the rebalance timeout.
+//! `members:join` combines JoinGroup and SyncGroup, with protocol type `consumer`, protocols `range`
+//! and `roundrobin`, and a subscription as the metadata. The coordinator normally assigns the
+//! partitions and rebalances incrementally. During a rolling upgrade, or with Kafka members that use a
+//! custom assignor, the group stays a classic group, and an HTTP member that is elected leader sends
+//! the result of [`assign_as_leader`].
 //!
 //! A member's lease is its session timeout. Heartbeats and fetches renew it. When it expires, the
 //! member is removed and its partitions are reassigned. If a heartbeat returns
@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use corelog_engine::group::HTTP_USER_DATA_PREFIX;
 use corelog_engine::ids::Offset;
 use corelog_engine::lag::catch_up_ms;
 use corelog_engine::limits::{MEMBER_BLOB_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX};
@@ -38,10 +39,6 @@ use super::response::HttpResponse;
 
 /// The protocol type of consumer groups.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
-
-/// Prefix that distinguishes the user data in an HTTP leader's assignment from the user data of
-/// other clients.
-const COUNTS_MAGIC: &[u8] = b"http";
 
 /// The body of `members:join`.
 #[derive(Debug, Deserialize)]
@@ -144,7 +141,7 @@ pub fn assign_as_leader(
     let topics = members.iter().flat_map(|member| &member.topics);
     let count = |topic: &String| (topic.clone(), vec![partition_count(topic).unwrap_or(0)]);
     let counts = encode_assignment(&topics.map(count).collect(), None).map_err(|_| inconsistent)?;
-    let counts = [COUNTS_MAGIC, &counts].concat();
+    let counts = [HTTP_USER_DATA_PREFIX, &counts].concat();
     let assignments = assignor.assign(&members, partition_count);
     let mut encoded = Vec::with_capacity(members.len());
     for (member, assignment) in members.into_iter().zip(&assignments) {
@@ -171,8 +168,8 @@ pub fn assign_as_leader(
 /// when a topic gains partitions.
 pub fn decode_partition_counts(assignment: &Bytes) -> BTreeMap<String, u32> {
     decode_user_data(assignment)
-        .filter(|data| data.starts_with(COUNTS_MAGIC))
-        .and_then(|data| decode_assignment(&data.slice(COUNTS_MAGIC.len()..)).ok())
+        .filter(|data| data.starts_with(HTTP_USER_DATA_PREFIX))
+        .and_then(|data| decode_assignment(&data.slice(HTTP_USER_DATA_PREFIX.len()..)).ok())
         .into_iter()
         .flatten()
         .filter_map(|(topic, count)| Some((topic, *count.first()?)))

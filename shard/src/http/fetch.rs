@@ -63,7 +63,15 @@ pub(super) async fn fetch(
     };
     let committed = committed_offsets(context, group, &request, &readable).await?;
     let rotation = next_request_number() as usize;
-    let mut planned = plan_fetch(&request, &readable, &committed, rotation)?;
+    let planned = plan_fetch(&request, &readable, &committed, rotation);
+    if let (Err(_), Some(fence)) = (&planned, &request.fence) {
+        // A position in a partition that is being revoked is not a mistake of the client.
+        context
+            .service
+            .call_group(group, Heartbeat(fence.clone()))
+            .await?;
+    }
+    let mut planned = planned?;
     let mut starts = Vec::new();
     let read = loop {
         starts.extend(resolve_starts(context, &planned[starts.len()..]).await);
@@ -72,12 +80,12 @@ pub(super) async fn fetch(
                 sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
             }
             let read = read_from(context, &request, &planned, &starts, wait_until).await;
-            Ok::<_, Rejection>(Some(read))
+            Ok::<_, Problem>(Some(read))
         };
         let watch_future = async {
             while !has_new_partitions(context, &counts) {
                 sleep(WATCH_INTERVAL).await;
-                renew_lease(context, group, &request).await?;
+                renew_lease(context, group, &request, &readable).await?;
             }
             Ok(None)
         };
@@ -101,21 +109,24 @@ pub(super) async fn fetch(
         );
     };
     // The partitions may have moved to another member since the last renewal.
-    renew_lease(context, group, &request).await?;
+    renew_lease(context, group, &request, &readable).await?;
     context.response_reservation = Some(read.reservation);
     let encode = move || fetch_response(&read.messages, &read.partitions);
     Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)
 }
 
-/// Sends a heartbeat if the request is from a group member. Fails if the member must join again.
+/// Renews the lease if the request is from a group member. Fails if its generation is stale, or if the
+/// partitions that it may read have changed.
 async fn renew_lease(
     context: &RequestContext,
     group: &str,
     request: &FetchRequest,
-) -> Result<(), Rejection> {
-    if let Some(fence) = &request.fence {
-        let heartbeat = Heartbeat(fence.clone());
-        context.service.call_group(group, heartbeat).await?;
+    readable: &BTreeSet<TopicPartition>,
+) -> Result<(), Problem> {
+    if let Some(fence) = &request.fence
+        && assigned_partitions(context, group, fence).await?.0 != *readable
+    {
+        return Err(Rejection::RebalanceInProgress.into());
     }
     Ok(())
 }
@@ -207,8 +218,7 @@ async fn assigned_partitions(
         assignments: Vec::new(),
     };
     let assignment = context.service.call_group(group, sync).await?.assignment;
-    // Partitions added since the assignment require a rebalance, which starts when the group leader
-    // rejoins.
+    // In a classic group, added partitions are assigned only after the group leader rejoins.
     let counts = decode_partition_counts(&assignment);
     if has_new_partitions(context, &counts) {
         return Err(Rejection::RebalanceInProgress.into());

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{DescribeGroup, Heartbeat, JoinOutcome, Leave};
+use corelog_engine::operation::{DescribeGroup, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{
-    GroupListing, GroupState, Join, Joined, LeavingMember, MemberFence, Sync,
-};
+use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
     join_response, list_groups_response,
@@ -41,7 +39,7 @@ pub(super) async fn join(
     let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);
     let is_new_member = join.member_id.is_empty() && join.instance_id.is_none();
     let rejection = loop {
-        let joined = match join_once(context, group, &join).await {
+        let joined = match context.service.join_incrementally(group, &join).await {
             Ok(joined) => joined,
             Err(rejection) => break rejection,
         };
@@ -70,17 +68,6 @@ pub(super) async fn join(
 fn client_id(context: &RequestContext) -> String {
     let agent = String::from_utf8_lossy(context.header(USER_AGENT).unwrap_or_default());
     agent.chars().take(CLIENT_ID_LENGTH_MAX).collect()
-}
-
-async fn join_once(
-    context: &RequestContext,
-    group: &str,
-    join: &Join,
-) -> Result<Joined, Rejection> {
-    match context.service.call_group(group, join.clone()).await? {
-        JoinOutcome::Joined(joined) => Ok(joined),
-        JoinOutcome::MemberIdRequired(_) => Err(Rejection::MemberIdRequired),
-    }
 }
 
 /// Returns the member's assignment. If the member is the group leader, first computes and submits

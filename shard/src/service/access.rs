@@ -139,10 +139,14 @@ impl Service {
             GroupAction::Join(_)
             | GroupAction::Sync(_)
             | GroupAction::Heartbeat(_)
+            | GroupAction::JoinIncrementally(_)
             | GroupAction::ClaimShareGroup
             | GroupAction::Leave(_) => group(GroupAccess::Read),
             GroupAction::MemberHeartbeat(heartbeat) => {
                 group(GroupAccess::Read)?;
+                if heartbeat.principal.as_ref() != Some(self.principal()) {
+                    return Err(Rejection::GroupAuthorizationFailed);
+                }
                 let mut topics = heartbeat.topics.iter().flatten();
                 topics
                     .try_for_each(|name| self.authorize(Action::Topic(TopicAccess::Describe, name)))

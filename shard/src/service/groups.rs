@@ -4,15 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{GroupOperation, PartitionResults};
+use corelog_engine::metadata::{FeatureLevel, Topic};
+use corelog_engine::operation::{GroupOperation, JoinIncrementally, JoinOutcome, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Commit, GroupAction, GroupListing, GroupRequest, GroupResponse, OffsetFetch, Request, Response,
+    Commit, GroupAction, GroupListing, GroupRequest, GroupResponse, Join, Joined, OffsetFetch,
+    Request, Response,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
 use corelog_runtime::tenants::collect_yielding;
+use corelog_wire::consumer_protocol::decode_subscription;
 use futures_lite::future::zip;
 
 use super::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
@@ -41,7 +43,10 @@ impl Service {
         group: &str,
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
-        let action = operation.into_action();
+        let mut action = operation.into_action();
+        if let GroupAction::MemberHeartbeat(heartbeat) = &mut action {
+            heartbeat.principal = Some(self.principal().clone());
+        }
         let audited_as = match action {
             GroupAction::Delete => Some("delete_group"),
             GroupAction::DeleteOffsets(_) | GroupAction::DeleteUnsubscribedOffsets(..) => {
@@ -51,6 +56,30 @@ impl Service {
         };
         let sent = self.send_to_group(self.principal.tenant_id, group, action, audited_as);
         async move { O::response(sent.await?).ok_or(Rejection::CoordinatorUnavailable) }
+    }
+
+    /// Joins a group as an HTTP member. The coordinator assigns the partitions, except during a rolling
+    /// upgrade and in a classic group that cannot be converted.
+    pub async fn join_incrementally(&self, group: &str, join: &Join) -> Result<Joined, Rejection> {
+        self.require_group(GroupAccess::Read, group)?;
+        let topics = join
+            .protocols
+            .first()
+            .and_then(|it| decode_subscription(&it.1).ok());
+        for topic in topics.ok_or(Rejection::InconsistentGroupProtocol)? {
+            self.authorize(Action::Topic(TopicAccess::Describe, &topic))?;
+        }
+        match self
+            .call_group(group, JoinIncrementally(join.clone()))
+            .await
+        {
+            Err(Rejection::UnsupportedVersion) => match self.call_group(group, join.clone()).await?
+            {
+                JoinOutcome::Joined(joined) => Ok(joined),
+                JoinOutcome::MemberIdRequired(_) => Err(Rejection::MemberIdRequired),
+            },
+            result => result,
+        }
     }
 
     /// Commits offsets as an administrative action.
@@ -75,8 +104,11 @@ impl Service {
         action: GroupAction,
         audited_as: Option<&'static str>,
     ) -> impl Future<Output = Result<GroupResponse, Rejection>> + use<> {
-        let rebalancing =
-            matches!(action, GroupAction::Join(_) | GroupAction::Sync(_)).then(|| group.to_owned());
+        let rebalancing = matches!(
+            action,
+            GroupAction::Join(_) | GroupAction::JoinIncrementally(_) | GroupAction::Sync(_)
+        )
+        .then(|| group.to_owned());
         let sent = self.coordinator(group).and_then(|coordinator| match group {
             "" => Err(Rejection::InvalidGroupId),
             _ => self.send_to_coordinator(coordinator, tenant, group, action),
@@ -103,6 +135,17 @@ impl Service {
                     .map_err(|_| Rejection::CoordinatorUnavailable)?;
                 offsets
                     .retain(|it| service.permits_topic(TopicAccess::Describe, it.partition.topic));
+            }
+            if let Ok(GroupResponse::Described(group)) = &mut response {
+                for details in group
+                    .members
+                    .iter_mut()
+                    .filter_map(|it| it.details.as_mut())
+                {
+                    for topics in [&mut details.assignment, &mut details.target] {
+                        topics.retain(|it| service.permits_topic(TopicAccess::Describe, it.topic));
+                    }
+                }
             }
             response
         }
@@ -284,6 +327,10 @@ impl Service {
         action: GroupAction,
     ) -> Result<impl Future<Output = Result<GroupResponse, Rejection>> + use<>, Rejection> {
         let is_offset_fetch = matches!(action, GroupAction::FetchOffsets(_));
+        let is_unsupported = action.is_incremental()
+            && self
+                .shard
+                .image(|image| image.feature_level() < FeatureLevel::DELIVERY);
         let request = Request::Group(GroupRequest {
             coordinator,
             group: group.to_owned(),
@@ -291,6 +338,9 @@ impl Service {
             tenant: (tenant != TenantId::ZERO).then_some(tenant),
         });
         self.authorize_request(&request)?;
+        if is_unsupported {
+            return Err(Rejection::UnsupportedVersion);
+        }
         let sent = self.send_with_retries(coordinator, request);
         let meter = self.meter.clone();
         Ok(async move {

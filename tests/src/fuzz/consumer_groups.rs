@@ -1,12 +1,23 @@
-//! Fuzz target for the group coordinator's replay of the offsets topic.
+//! Fuzz target for the group coordinator's replay of the offsets topic, and for requests to the replayed groups.
 
 use bytes::Bytes;
-use corelog_engine::group::{Coordinator, GroupEffect, GroupEffects, GroupRecord, Settings};
-use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::controller::{
+    BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
+};
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::group::{
+    Coordinator, GroupEffect, GroupEffects, GroupMetadata, GroupRecord, GroupType, MemberHeartbeat,
+    Settings,
+};
+use corelog_engine::ids::{
+    BrokerId, IncarnationId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId,
+};
+use corelog_engine::metadata::Image;
 use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetToCommit, RequestId,
     Sync,
 };
+use corelog_engine::tenant::{DEFAULT_TENANT, Principal};
 use corelog_engine::time::{Monotonic, Now, Wall};
 
 use super::{MemoryLimits, Target, record_coverage, record_result};
@@ -14,11 +25,15 @@ use super::{MemoryLimits, Target, record_coverage, record_result};
 /// Number of coordinator ticks (snapshots, expiry) to run after the replay.
 const STEPS_MAX: usize = 64;
 
+/// A subscription to the topic `t`, and an assignment of its partition 1.
+const SUBSCRIPTION: &[u8] = b"\0\x01\0\0\0\x01\0\x01t\0\0\0\0\0\0\0\0";
+const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x01\0\0\0\0";
+
 pub(super) const TARGETS: &[Target] = &[Target {
     name: "group_replay",
     run: replay,
     samples,
-    dictionary: &[&[0xc7, 1], &[0xc8, 1], &[0x81], &[0xff, 0xff]],
+    dictionary: &[&[0xc7, 1], &[0xc8, 1], &[0xc8, 2], &[0x81], &[0xff, 0xff]],
     repair: Some(repair),
     memory_limits: MemoryLimits {
         allocation_per_input_byte: 64,
@@ -137,6 +152,9 @@ fn replay(bytes: &[u8]) {
         harness.coordinator.size(),
         "the snapshot round trip lost state"
     );
+    // Converts the replayed classic members, and evaluates the replayed patterns and assignments.
+    heartbeats(&mut harness, &["members", "consumers"]);
+    join(&mut harness, "consumers");
     let mut seconds = 1;
     for _ in 0..STEPS_MAX {
         seconds += 600_000;
@@ -149,6 +167,8 @@ fn replay(bytes: &[u8]) {
 /// A coordinator whose log commits immediately.
 struct Harness {
     coordinator: Coordinator,
+    image: Image,
+    requests: u64,
     log: Vec<GroupRecord>,
     log_start_offset: usize,
     responses: Vec<Option<GroupResponse>>,
@@ -160,6 +180,8 @@ impl Harness {
         coordinator.finish_loading(now(0), &mut effects);
         let mut harness = Self {
             coordinator,
+            image: image().expect("failed to create the topic"),
+            requests: 0,
             log: Vec::new(),
             log_start_offset: 0,
             responses: Vec::new(),
@@ -187,7 +209,7 @@ impl Harness {
                         .complete_append(token, Ok(offset), now, &mut new_effects);
                     queue.extend(new_effects);
                 }
-                GroupEffect::Rebalance(_) => {}
+                GroupEffect::Rebalance(_) | GroupEffect::MemberEvicted => {}
                 GroupEffect::AdvanceLogStart(offset) => {
                     self.log_start_offset = offset.get() as usize
                 }
@@ -196,7 +218,8 @@ impl Harness {
     }
 
     fn request(&mut self, group: &str, action: GroupAction) -> Option<GroupResponse> {
-        let id = RequestId(self.responses.len() as u64 + 1);
+        self.requests += 1;
+        let id = RequestId(self.requests);
         let request = GroupRequest {
             tenant: None,
             coordinator: partition(0),
@@ -204,7 +227,12 @@ impl Harness {
             action,
         };
         let mut effects = Vec::new();
-        self.coordinator.handle(id, request, now(0), &mut effects);
+        let metadata = GroupMetadata {
+            image: &self.image,
+            version: 0,
+        };
+        self.coordinator
+            .handle(id, request, metadata, now(0), &mut effects);
         self.apply_effects(effects, now(0));
         let mut effects = Vec::new();
         self.coordinator.tick(now(0), &mut effects);
@@ -229,7 +257,7 @@ fn join(harness: &mut Harness, group: &str) -> Option<MemberFence> {
         session_timeout_ms: 10_000,
         rebalance_timeout_ms: 10_000,
         protocol_type: "consumer".to_owned(),
-        protocols: vec![("range".to_owned(), Bytes::from_static(b"metadata"))],
+        protocols: vec![("range".to_owned(), Bytes::from_static(SUBSCRIPTION))],
         client_id: "client".to_owned(),
         client_host: "host".to_owned(),
     };
@@ -254,6 +282,70 @@ fn commit(harness: &mut Harness, group: &str, fence: Option<MemberFence>, offset
     harness.request(group, GroupAction::Commit(Commit { fence, offsets }));
 }
 
+/// Metadata with the topic `t`.
+fn image() -> Option<Image> {
+    let mut image = Image::new();
+    let start = BrokerStart {
+        broker: BrokerId(1),
+        incarnation: IncarnationId([1; 16]),
+        zone: "a".into(),
+        cores: 1,
+        addresses: Vec::new(),
+    };
+    for record in start_broker(&image, &start).ok()? {
+        image.apply(&record).ok()?;
+    }
+    let request = TopicRequest {
+        tenant: DEFAULT_TENANT.into(),
+        name: "t".into(),
+        partitions: 3,
+        replication_factor: 1,
+        ..TopicRequest::default()
+    };
+    let mut count = 0;
+    let mut ids = || {
+        count += 1;
+        [count; 16]
+    };
+    let plan = create_topic(
+        &image,
+        &request,
+        &TopicDefaults::default(),
+        DiskLevel::Normal,
+        &mut ids,
+    );
+    for record in plan.ok()?.records {
+        image.apply(&record).ok()?;
+    }
+    Some(image)
+}
+
+/// Starts a rebalance between two members in each consumer group and in a share group.
+fn heartbeats(harness: &mut Harness, groups: &[&str]) {
+    let groups = groups.iter().map(|group| (*group, GroupType::Consumer));
+    for (group, group_type) in groups.chain([("workers", GroupType::Share)]) {
+        for (member, member_epoch) in [("x", 1), ("x", 0), ("y", 0), ("x", 1)] {
+            let heartbeat = MemberHeartbeat {
+                group_type,
+                member_id: member.into(),
+                member_epoch,
+                rebalance_timeout_ms: Some(10_000),
+                topics: Some(["t".into()].into()),
+                pattern: (member == "x" && member_epoch == 0 && group == "consumers")
+                    .then(|| "t.*".into()),
+                principal: Some(Principal::anonymous()),
+                ..MemberHeartbeat::default()
+            };
+            record_coverage(
+                harness
+                    .request(group, GroupAction::MemberHeartbeat(heartbeat.into()))
+                    .is_some(),
+            );
+        }
+        harness.request(group, GroupAction::Describe);
+    }
+}
+
 fn samples() -> Vec<Vec<u8>> {
     let mut harness = Harness::loaded(Coordinator::new(settings(), now(0)));
     if let Some(fence) = join(&mut harness, "members") {
@@ -261,11 +353,13 @@ fn samples() -> Vec<Vec<u8>> {
             fence: fence.clone(),
             protocol_type: None,
             protocol: None,
-            assignments: vec![("a".to_owned(), Bytes::from_static(b"assignment"))],
+            assignments: vec![("a".to_owned(), Bytes::from_static(ASSIGNMENT))],
         };
         harness.request("members", GroupAction::Sync(sync));
         commit(&mut harness, "members", Some(fence), 8);
     }
+    heartbeats(&mut harness, &["consumers"]);
+    join(&mut harness, "consumers");
     commit(&mut harness, "alone", None, 5);
     commit(&mut harness, "deleted", None, 5);
     harness.request("deleted", GroupAction::Delete);
@@ -300,8 +394,8 @@ mod tests {
         let before_snapshot = &samples[samples.len() - 3];
         assert!(
             before_snapshot
-                .windows(10)
-                .any(|bytes| bytes == b"assignment")
+                .windows(ASSIGNMENT.len())
+                .any(|bytes| bytes == ASSIGNMENT)
         );
     }
 }

@@ -9,10 +9,12 @@
 //! 4. A member whose static ID was taken over by another member cannot commit.
 //! 5. A commit that was acknowledged or observed is visible to all later requests until it is
 //!    overwritten.
+//! 6. In a consumer group (KIP-848), to which 1 and 2 do not apply, a partition has one owner per epoch.
+//!    Once it has a new owner, earlier owners cannot commit with the epochs in which they had it.
 
 use std::collections::BTreeMap;
 
-use corelog_engine::ids::PartitionId;
+use corelog_engine::ids::{PartitionId, TopicId};
 
 use super::violation::{CheckResult, ensure};
 
@@ -36,6 +38,8 @@ struct Group {
     /// The newest generation in which a member received its assignment.
     assigned_generation: u32,
     commits: BTreeMap<PartitionId, Commits>,
+    /// The member that received each partition in each epoch.
+    owners: BTreeMap<PartitionId, BTreeMap<u32, String>>,
 }
 
 /// The reason why a commit must be rejected.
@@ -113,6 +117,46 @@ impl GroupLedger {
     pub fn record_assignment(&mut self, name: &str, generation: u32) {
         let group = self.groups.entry(name.to_string()).or_default();
         group.assigned_generation = group.assigned_generation.max(generation);
+    }
+
+    /// Records that a member of a consumer group received a partition.
+    ///
+    /// # Errors
+    /// If another member received it in the same epoch.
+    pub fn record_owner(
+        &mut self,
+        name: &str,
+        partition: PartitionId,
+        member: &str,
+        epoch: u32,
+    ) -> CheckResult {
+        let group = self.groups.entry(name.to_string()).or_default();
+        let owners = group.owners.entry(partition).or_default();
+        let owner = owners.entry(epoch).or_insert_with(|| member.to_string());
+        ensure(
+            owner == member,
+            "a partition has one owner per epoch",
+            || format!("{name}: {owner} and {member} own {partition} in epoch {epoch}"),
+        )
+    }
+
+    /// Whether a member received a partition of `topic` in `epoch` or earlier.
+    pub fn is_assigned_by(&self, name: &str, topic: TopicId, epoch: u32) -> bool {
+        let mut partitions = self.groups.get(name).into_iter().flat_map(|it| &it.owners);
+        partitions.any(|(id, owners)| id.topic == topic && owners.range(..=epoch).next().is_some())
+    }
+
+    /// Whether another member has since received a partition that `member` had in `epoch`.
+    pub fn has_lost_partition(&self, name: &str, member: &str, epoch: u32) -> bool {
+        let mut partitions = self
+            .groups
+            .get(name)
+            .into_iter()
+            .flat_map(|it| it.owners.values());
+        partitions.any(|owners| {
+            owners.get(&epoch).is_some_and(|it| it == member)
+                && owners.range(epoch..).any(|(_, it)| it != member)
+        })
     }
 
     /// Records a successful commit for one partition.

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 use super::{Fixture, payloads};
 
-const JOIN: &str = "/v1/groups/g/members:join";
+pub(super) const JOIN: &str = "/v1/groups/g/members:join";
 
 /// Starts a broker with the topic `t` and one group member. Returns the member's id and generation.
 fn start_with_member(lease_ms: u64) -> (Fixture, Value) {
     let mut fixture = Fixture::start();
-    fixture.post("/v1/topics", json!({ "name": "t" }));
+    fixture.post("/v1/topics", json!({ "name": "t", "partitions": 2 }));
     let joined = fixture.post(
         JOIN,
         json!({ "topics": ["t"], "session_timeout_ms": lease_ms }),
@@ -22,7 +22,11 @@ fn start_with_member(lease_ms: u64) -> (Fixture, Value) {
     (fixture, member)
 }
 
-fn post_in_background(fixture: &Fixture, path: &'static str, body: Value) -> JoinHandle<Value> {
+pub(super) fn post_in_background(
+    fixture: &Fixture,
+    path: &'static str,
+    body: Value,
+) -> JoinHandle<Value> {
     let mut http = Connection::open(&fixture.broker.http_address()).unwrap();
     spawn(move || {
         let response = http.request("POST", path, body.to_string().as_bytes());
@@ -30,7 +34,7 @@ fn post_in_background(fixture: &Fixture, path: &'static str, body: Value) -> Joi
     })
 }
 
-fn long_poll(fixture: &Fixture, mut body: Value) -> JoinHandle<Value> {
+pub(super) fn long_poll(fixture: &Fixture, mut body: Value) -> JoinHandle<Value> {
     body["max_wait_ms"] = json!(300_000);
     let poll = post_in_background(fixture, "/v1/groups/g/messages:fetch", body);
     // Lets the fetch start waiting. The expected responses are the same if it starts later.
@@ -80,9 +84,9 @@ fn long_poll_notices_added_partitions() {
     let (mut fixture, member) = start_with_member(60_000);
     let as_member = long_poll(&fixture, member);
     let standalone = long_poll(&fixture, json!({ "topic": "t" }));
-    let altered = fixture.send("PATCH", "/v1/topics/t", &json!({ "partitions": 2 }));
+    let altered = fixture.send("PATCH", "/v1/topics/t", &json!({ "partitions": 3 }));
     assert_eq!(altered.status, 200);
-    fixture.publish("t", json!([{ "partition": 1, "payload": "a" }]));
+    fixture.publish("t", json!([{ "partition": 2, "payload": "a" }]));
     assert_eq!(as_member.join().unwrap()["type"], "rebalance_in_progress");
     assert_eq!(payloads(&standalone.join().unwrap()), ["a"]);
 }

@@ -3,6 +3,7 @@
 
 mod long_polls;
 mod errors;
+mod rebalances;
 mod topics;
 
 use std::io::{Read, Write};

@@ -289,3 +289,51 @@ async fn topic_recreated_between_two_fetches_is_read_from_its_beginning<R: Runti
         admin.delete_topic(TOPIC).await.unwrap();
     }
 }
+
+on_both_runtimes!(
+    classic_member_consumes_while_its_group_is_converted_and_back(
+        crate::native_client::start_broker()
+    )
+);
+async fn classic_member_consumes_while_its_group_is_converted_and_back<R: Runtime>(broker: Broker) {
+    let (mut native, _) = active_and_joining_members::<R>(&broker).await;
+    let open = || corelog_tests::http::Connection::open(&broker.http_address()).unwrap();
+    let (mut http, mut joiner) = (open(), open());
+    let join = serde_json::json!({ "topics": [TOPIC], "session_timeout_ms": 600_000, "instance_id": "http" });
+    let joining = std::thread::spawn(move || {
+        joiner
+            .post("/v1/groups/billing/members:join", &join)
+            .unwrap()
+    });
+    let (all, started_at) = (PARTITIONS as usize, Instant::now());
+    for (group_type, partitions) in [("consumer", all.div_ceil(2)), ("classic", all)] {
+        loop {
+            native.next(50).await.unwrap();
+            let group = http
+                .request("GET", "/v1/groups/billing", b"")
+                .unwrap()
+                .json()
+                .unwrap();
+            assert!(started_at.elapsed() < TIMEOUT, "{group}");
+            if group["type"] == group_type
+                && group["state"] == "Stable"
+                && native.positions().count() == partitions
+                && joining.is_finished()
+            {
+                break;
+            }
+        }
+        let producer = Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
+        publish(&producer, 0..100).await;
+        results(&mut native, 1).await;
+        native.commit().await.unwrap();
+        http.request(
+            "POST",
+            "/v1/groups/billing/members:leave",
+            br#"{"instance_id": "http"}"#,
+        )
+        .unwrap();
+    }
+    let assigned = &joining.join().unwrap()["assignment"][0]["partitions"];
+    assert_eq!(assigned.as_array().unwrap().len(), all / 2);
+}

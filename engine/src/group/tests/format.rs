@@ -69,17 +69,17 @@ fn newer_version_error_names_record_kind_and_version() {
     harness.coordinator = Coordinator::new(harness.settings.clone(), harness.now);
     let key = Key::Group(GroupId::new(TenantId::ZERO, "g")).encode(false);
     let mut value = sample().encode().to_vec();
-    value[1] = 2;
+    value[1] = 3;
     let error = harness
         .coordinator
         .replay(&key, Some(&value.into()))
         .unwrap_err();
     let newer = ReplayError::NewerVersion {
         kind: "group record",
-        version: 2,
+        version: 3,
     };
     assert_eq!(error, newer);
-    assert!(error.to_string().contains("group record version 2"));
+    assert!(error.to_string().contains("group record version 3"));
     let mut key = key.to_vec();
     key[1] = 7;
     let error = harness.coordinator.replay(&key.into(), None).unwrap_err();

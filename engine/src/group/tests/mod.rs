@@ -5,6 +5,8 @@ mod durability;
 mod expiry;
 mod fencing;
 mod format;
+mod incremental;
+mod ownership;
 mod membership;
 mod properties;
 mod snapshots;
@@ -21,6 +23,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
+use crate::metadata::Image;
 use crate::request::{
     Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
     OffsetToCommit, Sync,
@@ -32,6 +35,8 @@ type GroupResult = Result<GroupResponse, Rejection>;
 /// A coordinator with its log.
 struct Harness {
     coordinator: Coordinator,
+    image: Image,
+    metadata_version: u64,
     settings: Settings,
     now: Now,
     /// Committed batches. Each batch occupies one offset.
@@ -66,6 +71,8 @@ impl Harness {
             coordinator: Coordinator::new(settings.clone(), now),
             settings,
             now,
+            image: Image::new(),
+            metadata_version: 0,
             log: Vec::new(),
             log_start_offset: 0,
             pending_appends: VecDeque::new(),
@@ -117,7 +124,7 @@ impl Harness {
                     assert!(!records.is_empty());
                     self.pending_appends.push_back((token, records));
                 }
-                GroupEffect::Rebalance(_) => {}
+                GroupEffect::Rebalance(_) | GroupEffect::MemberEvicted => {}
                 GroupEffect::AdvanceLogStart(offset) => {
                     let start = usize::try_from(offset.0).unwrap();
                     assert!(start >= self.log_start_offset && start < self.log.len());
@@ -171,7 +178,12 @@ impl Harness {
             action,
         };
         let mut out = Vec::new();
-        self.coordinator.handle(id, request, self.now, &mut out);
+        let metadata = GroupMetadata {
+            image: &self.image,
+            version: self.metadata_version,
+        };
+        self.coordinator
+            .handle(id, request, metadata, self.now, &mut out);
         self.apply_effects(out);
         id
     }

@@ -8,7 +8,7 @@ mod encoding;
 mod generators;
 mod golden;
 mod subscriptions;
-mod tenants;
+pub(crate) mod tenants;
 mod topic_settings;
 mod recovery;
 

@@ -23,7 +23,7 @@ use crate::tenant::{
 use crate::time::{Monotonic, Wall};
 
 const DEFAULT: TenantId = TenantId::ZERO;
-pub(super) const SHOP: TenantId = TenantId(1);
+pub(crate) const SHOP: TenantId = TenantId(1);
 const DENIED: Result<(), Rejection> = Err(Rejection::ClusterAuthorizationFailed(None));
 
 pub(super) fn credential() -> ScramCredential {
@@ -36,7 +36,7 @@ pub(super) fn credential() -> ScramCredential {
     }
 }
 
-pub(super) fn acl(user: &str, resource: &str) -> Acl {
+pub(crate) fn acl(user: &str, resource: &str) -> Acl {
     Acl {
         user: user.into(),
         resource_type: ResourceType::Topic,
@@ -48,7 +48,7 @@ pub(super) fn acl(user: &str, resource: &str) -> Acl {
     }
 }
 
-pub(super) fn create_tenant(name: &str) -> Change {
+pub(crate) fn create_tenant(name: &str) -> Change {
     Change::CreateTenant {
         name: name.into(),
         settings: TenantPatch::default(),
@@ -63,7 +63,7 @@ pub(super) fn set_quota(tenant: TenantId, quota: Quota, limit: Option<u64>) -> C
     Change::AlterTenant { tenant, patch }
 }
 
-pub(super) fn create_user(tenant: TenantId, name: &str, role: Role) -> Change {
+pub(crate) fn create_user(tenant: TenantId, name: &str, role: Role) -> Change {
     Change::CreateUser {
         name: name.into(),
         tenant,
@@ -107,7 +107,7 @@ pub(super) fn delete_user(tenant: TenantId, name: &str) -> Change {
     }
 }
 
-pub(super) fn create_acls(tenant: TenantId, acls: Vec<Acl>) -> Change {
+pub(crate) fn create_acls(tenant: TenantId, acls: Vec<Acl>) -> Change {
     Change::CreateAcls { tenant, acls }
 }
 

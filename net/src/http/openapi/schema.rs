@@ -70,7 +70,8 @@ named_schemas! {
     };
     GroupState = {
         use request::GroupState::*;
-        choice(&[Empty, PreparingRebalance, CompletingRebalance, Stable].map(|state| state.name()))
+        let states = [Empty, PreparingRebalance, CompletingRebalance, Assigning, Reconciling, Stable];
+        choice(&states.map(|state| state.name()))
     };
     ReplicaRole = choice(&["leader", "voter", "learner", "lost"]);
     Retry = choice(&["never", "after_refresh", "later"]);

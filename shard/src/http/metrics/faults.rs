@@ -59,7 +59,22 @@ impl Snapshot {
             "Requests rejected by the core, by the error label returned to clients",
             summed,
         )?;
-        let counters: [CounterDefinition; 10] = [
+        let counters: [CounterDefinition; 13] = [
+            (
+                "corelog_group_rebalances_started",
+                "Group rebalances started",
+                |core| core.rebalances_started,
+            ),
+            (
+                "corelog_group_rebalances_completed",
+                "Group rebalances completed",
+                |core| core.rebalances_completed,
+            ),
+            (
+                "corelog_group_members_evicted",
+                "Group members removed after a session timeout or rebalance timeout",
+                |core| core.members_evicted,
+            ),
             (
                 "corelog_log_failures",
                 "Logs stopped by a disk error or by corruption",

@@ -5,14 +5,19 @@
 //! commits and generations with delivered assignments, so join responses, session expiry and the
 //! replacement of static members are checked only on a standalone broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_engine::ids::{Generation, Offset, PartitionId};
+use corelog_engine::group::{GroupType, MemberHeartbeat, TopicAssignment};
+use corelog_engine::ids::{Generation, Offset, PartitionId, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, LeavingMember, MemberFence,
     OffsetFetch, OffsetToCommit, Request, RequestId, Response, Sync,
+};
+use corelog_engine::tenant::Principal;
+use corelog_wire::consumer_protocol::{
+    assigned_partitions, decode_assignment, encode_subscription,
 };
 
 use super::requests::{Outcome, PendingRequest, RequestKind};
@@ -27,6 +32,10 @@ pub(super) const DYNAMIC_GROUP: &str = "billing";
 pub(super) const STATIC_GROUP: &str = "static";
 /// The group of simple consumers, which commit without joining.
 pub(super) const SIMPLE_GROUP: &str = "simple";
+/// A consumer group (KIP-848). Every third member joins like an HTTP member.
+pub(super) const INCREMENTAL_GROUP: &str = "search";
+/// The session timeout in [`INCREMENTAL_GROUP`].
+pub(super) const INCREMENTAL_SESSION_MS: u32 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MemberState {
@@ -55,6 +64,8 @@ pub(super) struct Member {
     stale_fence: Option<MemberFence>,
     /// The members to assign partitions to. Empty unless this member is the leader.
     member_ids: Vec<String>,
+    /// The assignment from ConsumerGroupHeartbeat.
+    owned: BTreeSet<PartitionId>,
     /// The pending join or sync. Other requests are pipelined.
     in_flight: Option<RequestId>,
     /// The last time at which the coordinator may have renewed the session.
@@ -71,8 +82,10 @@ pub enum PendingGroupRequest {
     Commit(PartitionId, u64, RejectReason),
     /// An offset fetch, with the newest commit per partition that clients had observed.
     OffsetFetch(BTreeMap<PartitionId, u64>),
-    /// A sync in this generation.
-    Sync(Generation),
+    /// A sync of this member.
+    Sync(MemberFence),
+    /// A ConsumerGroupHeartbeat with this member ID.
+    MemberHeartbeat(String),
     /// A join or sync whose client has disconnected.
     Abandoned,
     /// A join, heartbeat or leave request, or a request in transit.
@@ -86,7 +99,10 @@ impl Member {
             number,
             requires_member_id: rng.one_in(2),
             rejoins_eagerly: rng.one_in(2),
-            session_ms: rng.pick(&[500, 2_000, 10_000]),
+            session_ms: match group {
+                INCREMENTAL_GROUP => INCREMENTAL_SESSION_MS,
+                _ => rng.pick(&[500, 2_000, 10_000]),
+            },
             rebalance_ms: rng.pick(&[1_000, 3_000]),
             join_count: 0,
             state: match group {
@@ -100,6 +116,7 @@ impl Member {
             },
             stale_fence: None,
             member_ids: Vec::new(),
+            owned: BTreeSet::new(),
             in_flight: None,
             last_contact_us: 0,
             sleeps_until_us: 0,
@@ -107,9 +124,40 @@ impl Member {
         }
     }
 
-    fn join(&mut self) -> GroupAction {
+    fn uses_member_heartbeats(&self) -> bool {
+        self.group == INCREMENTAL_GROUP && self.number % 3 != 1
+    }
+
+    fn member_heartbeat(&mut self) -> GroupAction {
+        if self.fence.member_id.is_empty() {
+            self.join_count += 1;
+            self.fence.member_id = format!("member-{}-{}", self.number, self.join_count);
+        }
+        let mut member_epoch = self.fence.generation.0.cast_signed();
+        if self.state == MemberState::Unjoined {
+            member_epoch = MemberHeartbeat::JOIN;
+            self.owned.clear();
+        }
+        GroupAction::MemberHeartbeat(Box::new(MemberHeartbeat {
+            group_type: GroupType::Consumer,
+            member_id: self.fence.member_id.clone(),
+            member_epoch,
+            rebalance_timeout_ms: Some(self.rebalance_ms),
+            pattern: Some(".*".into()),
+            owned: Some(self.owned.clone()),
+            principal: Some(Principal::anonymous()),
+            ..MemberHeartbeat::default()
+        }))
+    }
+
+    fn join(&mut self, topics: &[&str]) -> GroupAction {
         self.join_count += 1;
-        GroupAction::Join(Join {
+        let subscription = encode_subscription(topics.iter().copied()).unwrap_or_default();
+        let action = match self.group {
+            INCREMENTAL_GROUP => GroupAction::JoinIncrementally,
+            _ => GroupAction::Join,
+        };
+        action(Join {
             member_id: self.fence.member_id.clone(),
             new_member_id: format!("member-{}-{}", self.number, self.join_count),
             instance_id: self.fence.instance_id.clone(),
@@ -117,7 +165,7 @@ impl Member {
             session_timeout_ms: self.session_ms,
             rebalance_timeout_ms: self.rebalance_ms,
             protocol_type: String::from("consumer"),
-            protocols: vec![(String::from("range"), Bytes::from_static(b"all"))],
+            protocols: vec![(String::from("range"), subscription)],
             client_id: String::from("simulated"),
             client_host: String::from("nowhere"),
         })
@@ -147,12 +195,23 @@ impl Member {
         match rejection {
             _ if self.group == SIMPLE_GROUP => return,
             Rejection::UnknownMember | Rejection::FencedInstanceId => self.fence.member_id.clear(),
-            Rejection::IllegalGeneration(_) | Rejection::RebalanceInProgress => {}
+            Rejection::IllegalGeneration(_)
+            | Rejection::RebalanceInProgress
+            | Rejection::FencedMemberEpoch => {}
             _ if self.rejoins_eagerly => {}
             _ => return,
         }
         self.state = MemberState::Unjoined;
     }
+}
+
+fn partitions_of(topics: &[TopicAssignment]) -> impl Iterator<Item = PartitionId> {
+    topics.iter().flat_map(|it| {
+        it.partitions.iter().map(|index| PartitionId {
+            topic: it.topic,
+            partition: PartitionIndex(*index),
+        })
+    })
 }
 
 /// Builds a commit. Its offset is set to the commit's number on arrival at the coordinator.
@@ -192,7 +251,13 @@ impl World {
         let is_read_only = self.in_liveness_phase || partitions.is_empty();
         let choice = self.rng.below(if is_read_only { 9 } else { 20 });
         let action = match (member.state, choice) {
-            (MemberState::Unjoined, _) => member.join(),
+            (MemberState::Unjoined, _) | (_, 3..9) if member.uses_member_heartbeats() => {
+                member.member_heartbeat()
+            }
+            (MemberState::Unjoined, _) => {
+                let topics = self.consensus.image.topics().filter(|it| !it.internal);
+                member.join(&topics.map(|it| it.name.as_str()).collect::<Vec<_>>())
+            }
             (MemberState::Joined, _) => member.sync(),
             (_, 0..3) => GroupAction::FetchOffsets(OffsetFetch {
                 fence: None,
@@ -216,7 +281,13 @@ impl World {
             _ => commit(Some(member.fence.clone()), self.rng.pick(&partitions)),
         };
         let group = member.group;
-        let must_wait = matches!(action, GroupAction::Join(_) | GroupAction::Sync(_));
+        let must_wait = matches!(
+            action,
+            GroupAction::Join(_)
+                | GroupAction::JoinIncrementally(_)
+                | GroupAction::Sync(_)
+                | GroupAction::MemberHeartbeat(_)
+        );
         let id = self.send_group_request(client, group, action);
         if must_wait && let Some(member) = self.clients.member(client) {
             member.in_flight = id;
@@ -262,7 +333,10 @@ impl World {
                 (offset.offset, offset.metadata) = (Offset(number), number.to_string());
                 PendingGroupRequest::Commit(offset.partition, number, reason)
             }
-            GroupAction::Sync(sync) => PendingGroupRequest::Sync(sync.fence.generation),
+            GroupAction::Sync(sync) => PendingGroupRequest::Sync(sync.fence.clone()),
+            GroupAction::MemberHeartbeat(it) => {
+                PendingGroupRequest::MemberHeartbeat(it.member_id.clone())
+            }
             _ => PendingGroupRequest::Other,
         };
         if let Some(member) = self.clients.member(pending.client) {
@@ -285,7 +359,11 @@ impl World {
         // After a broker restart, every member gets a full session timeout once the log is loaded.
         let session_us = u64::from(member.session_ms) * 1_000;
         let expiry_us = ready_us.map(|ready_us| ready_us.max(member.last_contact_us) + session_us);
-        if self.groups.generation(member.group) > fence.generation.0 {
+        if self.groups.generation(member.group) > fence.generation.0
+            || self
+                .groups
+                .has_lost_partition(member.group, &fence.member_id, fence.generation.0)
+        {
             RejectReason::StaleGeneration
         } else if !self.plan.is_standalone() {
             RejectReason::NotRequired
@@ -346,12 +424,41 @@ impl World {
                 self.groups
                     .check_offsets(group, floors, &seen.collect(), is_deleted)
             }
-            (Sync(generation), Ok(GroupResponse::Synced { .. })) => {
-                self.groups.record_assignment(group, generation.0);
+            (PendingGroupRequest::MemberHeartbeat(id), Ok(GroupResponse::MemberStatus(status))) => {
+                let epoch = status.member_epoch.cast_unsigned();
+                partitions_of(status.assignment.as_deref().unwrap_or_default())
+                    .filter(|_| is_intact)
+                    .try_for_each(|it| self.groups.record_owner(group, it, id, epoch))
+            }
+            (Sync(fence), Ok(GroupResponse::Synced { assignment, .. }))
+                if group == INCREMENTAL_GROUP =>
+            {
+                let assignment = decode_assignment(assignment);
+                ensure(assignment.is_ok(), "an assignment is well-formed", details)?;
+                // The name may refer to a deleted topic, unless the group already knew the current one.
+                for (topic, index) in assignment.iter().flat_map(assigned_partitions) {
+                    if let Some(id) = self.partition_named(topic, index.cast_unsigned())
+                        && is_intact
+                        && self
+                            .groups
+                            .is_assigned_by(group, id.topic, fence.generation.0)
+                    {
+                        self.groups.record_owner(
+                            group,
+                            id,
+                            &fence.member_id,
+                            fence.generation.0,
+                        )?;
+                    }
+                }
+                Ok(())
+            }
+            (Sync(fence), Ok(GroupResponse::Synced { .. })) => {
+                self.groups.record_assignment(group, fence.generation.0);
                 Ok(())
             }
             (Other, Ok(GroupResponse::Joined(joined)))
-                if is_intact && self.plan.is_standalone() =>
+                if is_intact && self.plan.is_standalone() && group != INCREMENTAL_GROUP =>
             {
                 self.groups.record_join(
                     group,
@@ -385,6 +492,9 @@ impl World {
             Rejection::RebalanceInProgress
             | Rejection::IllegalGeneration(_)
             | Rejection::UnknownMember => true,
+            Rejection::FencedMemberEpoch | Rejection::StaleMemberEpoch => {
+                group == INCREMENTAL_GROUP
+            }
             Rejection::FencedInstanceId => group == STATIC_GROUP,
             Rejection::UnknownTopicOrPartition => {
                 matches!(expected, PendingGroupRequest::Commit(..))
@@ -447,6 +557,17 @@ impl World {
                 member.fence.member_id = joined.member_id;
                 member.fence.generation = joined.generation;
                 member.state = MemberState::Joined;
+            }
+            GroupResponse::MemberStatus(status)
+                if is_awaited && !member.fence.member_id.is_empty() =>
+            {
+                let epoch = Generation(status.member_epoch.cast_unsigned());
+                if epoch != member.fence.generation {
+                    member.stale_fence = Some(member.fence.clone());
+                }
+                member.fence.generation = epoch;
+                member.owned = partitions_of(&status.assignment.unwrap_or_default()).collect();
+                member.state = MemberState::Stable;
             }
             GroupResponse::MemberIdRequired(id) if is_awaited => member.fence.member_id = id,
             GroupResponse::Synced { .. } => member.state = MemberState::Stable,

@@ -8,7 +8,9 @@ use corelog_engine::metadata::{OFFSETS_TOPIC, TimestampType, TopicSettings};
 use corelog_engine::request::Durability;
 
 use super::faults::Fault;
-use super::groups::{DYNAMIC_GROUP, SIMPLE_GROUP, STATIC_GROUP};
+use super::groups::{
+    DYNAMIC_GROUP, INCREMENTAL_GROUP, INCREMENTAL_SESSION_MS, SIMPLE_GROUP, STATIC_GROUP,
+};
 use super::network::NetworkConditions;
 use crate::sim::batches::BatchSizes;
 use crate::sim::mutants::Mutant;
@@ -238,7 +240,7 @@ impl Plan {
                 rng.pick(&[0, 2, 4]),
             ),
             readers: rng.between(1, 3),
-            groups: &[DYNAMIC_GROUP, "search", STATIC_GROUP, SIMPLE_GROUP],
+            groups: &[DYNAMIC_GROUP, INCREMENTAL_GROUP, STATIC_GROUP, SIMPLE_GROUP],
             batches_per_publish: &[1, 1, 2, 3, 8],
             ..Self::fault_free()
         }
@@ -258,7 +260,10 @@ impl Plan {
         let mut core = random_core_settings(rng);
         let expires_groups = faults.contains(&Fault::ClockStep) && rng.one_in(2);
         if expires_groups {
-            core.group = group::Settings::default();
+            core.group = group::Settings {
+                member_session_timeout_ms: INCREMENTAL_SESSION_MS,
+                ..group::Settings::default()
+            };
         }
         let members = rng.pick(&[0, 0, 2, 3]);
         Self {
@@ -314,6 +319,7 @@ impl Plan {
                 &[DYNAMIC_GROUP][..],
                 &[DYNAMIC_GROUP, SIMPLE_GROUP],
                 &[STATIC_GROUP],
+                &[INCREMENTAL_GROUP],
             ]),
             expires_groups,
             ..defaults
@@ -387,6 +393,7 @@ fn core_settings() -> CoreSettings {
     // Producer state and offsets must not expire after a clock step or during minutes of retries.
     core.group.offsets_retention_ms = 100 * 365 * 24 * 3_600_000;
     core.group.empty_group_retention_ms = core.group.offsets_retention_ms;
+    core.group.member_session_timeout_ms = INCREMENTAL_SESSION_MS;
     core.producer_expiry_ms = u64::MAX;
     core.log.extend_bytes = (4 << 10, 16 << 10);
     core.log.reserve_bytes = core.log.extend_bytes;
@@ -418,6 +425,7 @@ fn standalone_core_settings(rng: &mut Rng) -> CoreSettings {
         snapshot_interval_bytes: rng.pick(&[1 << 10, 8 << 10, 16 << 20]),
         snapshot_part_bytes: rng.pick(&[200, 4 << 10]),
         initial_rebalance_delay_ms: rng.pick(&[0, 100]),
+        member_session_timeout_ms: INCREMENTAL_SESSION_MS,
         ..group::Settings::default()
     };
     core

@@ -1,0 +1,98 @@
+//! The subscriptions and assignments that classic consumers embed in JoinGroup and SyncGroup. The
+//! coordinator needs them to act as the leader of such members, and the engine cannot depend on
+//! `corelog-wire`. Lists grow as they are decoded, so a declared length reserves no memory.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::group::TopicAssignment;
+
+/// Partition indexes by topic name.
+pub(super) type NamedPartitions = Vec<(String, Vec<u32>)>;
+
+/// Returns the subscribed topics and the owned partitions (KIP-429), or `None` for malformed input.
+pub(super) fn decode_subscription(mut bytes: &[u8]) -> Option<(BTreeSet<String>, NamedPartitions)> {
+    let input = &mut bytes;
+    let version = input.try_get_i16().ok()?;
+    let topics = list(input, string)?;
+    let mut owned = Vec::new();
+    if version > 0 {
+        user_data(input)?;
+        // Some clients declare version 1 but omit its field.
+        if !input.is_empty() {
+            owned = partitions(input)?;
+        }
+    }
+    Some((topics.into_iter().collect(), owned))
+}
+
+/// Returns the partitions and the user data, or `None` for malformed input.
+pub(in crate::group) fn decode_assignment(mut bytes: &[u8]) -> Option<(NamedPartitions, &[u8])> {
+    if bytes.is_empty() {
+        return Some((Vec::new(), bytes));
+    }
+    let _version = bytes.try_get_i16().ok()?;
+    Some((partitions(&mut bytes)?, user_data(&mut bytes)?))
+}
+
+pub(super) fn encode_subscription(topics: &[&String]) -> Bytes {
+    encode(topics, |out, name| put_string(out, name))
+}
+
+pub(in crate::group) fn encode_assignment(topics: &[TopicAssignment]) -> Bytes {
+    encode(topics, |out, topic| {
+        put_string(out, &topic.name);
+        out.put_u32(topic.partitions.len() as u32);
+        topic
+            .partitions
+            .iter()
+            .for_each(|index| out.put_u32(*index));
+    })
+}
+
+/// Encodes version 0 of either message: a list, followed by empty user data.
+fn encode<T>(items: &[T], put: impl Fn(&mut Vec<u8>, &T)) -> Bytes {
+    let mut out = Vec::new();
+    out.put_i16(0);
+    out.put_u32(items.len() as u32);
+    items.iter().for_each(|item| put(&mut out, item));
+    out.put_i32(0);
+    out.into()
+}
+
+fn put_string(out: &mut Vec<u8>, text: &str) {
+    out.put_u16(text.len() as u16);
+    out.put_slice(text.as_bytes());
+}
+
+fn list<T>(input: &mut &[u8], item: impl Fn(&mut &[u8]) -> Option<T>) -> Option<Vec<T>> {
+    (0..input.try_get_i32().ok()?)
+        .map(|_| item(input))
+        .collect()
+}
+
+fn string(input: &mut &[u8]) -> Option<String> {
+    let length = usize::try_from(input.try_get_i16().ok()?).ok()?;
+    Some(
+        core::str::from_utf8(input.split_off(..length)?)
+            .ok()?
+            .into(),
+    )
+}
+
+fn user_data<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(input.try_get_i32().ok()?).unwrap_or(0);
+    input.split_off(..length)
+}
+
+fn partitions(input: &mut &[u8]) -> Option<NamedPartitions> {
+    list(input, |input| {
+        Some((
+            string(input)?,
+            list(input, |input| input.try_get_u32().ok())?,
+        ))
+    })
+}

@@ -1,0 +1,90 @@
+//! Describes consumer and share groups.
+
+use alloc::vec::Vec;
+
+use super::consumer_protocol::{encode_assignment, encode_subscription};
+use super::member::{Member, Protocol, by_topic};
+use super::{IncrementalGroup, Partitions, partition_count};
+use crate::group::{MemberDetails, TopicAssignment};
+use crate::request::{GroupDescription, MemberDescription};
+
+/// Kafka's name for the assignor of share groups.
+const SHARE_ASSIGNOR: &str = "simple";
+
+/// Maximum number of partitions in the description of a share group, where every member may have all of
+/// them. Further members are listed without their partitions.
+const DESCRIBED_PARTITIONS_MAX: usize = 1_000_000;
+
+impl IncrementalGroup {
+    /// `partitions` by topic, without deleted topics. A share member has all partitions of its topics instead.
+    pub(super) fn assignment(
+        &self,
+        member: &Member,
+        partitions: &Partitions,
+    ) -> Vec<TopicAssignment> {
+        let mut topics = by_topic::group(partitions);
+        if self.is_share() {
+            let subscribed = self
+                .topics
+                .iter()
+                .filter(|(_, it)| member.profile.topics.contains(&it.name));
+            topics.extend(subscribed.map(|(id, it)| (*id, (0..it.partitions).collect())));
+        }
+        let named = topics.into_iter().filter_map(|(topic, partitions)| {
+            let name = self.topics.get(&topic)?.name.clone();
+            Some(TopicAssignment {
+                topic,
+                name,
+                partitions,
+            })
+        });
+        named.collect()
+    }
+
+    pub(in crate::group) fn describe(&self) -> GroupDescription {
+        let complete_members = DESCRIBED_PARTITIONS_MAX / partition_count(&self.topics).max(1);
+        let members = self
+            .members
+            .iter()
+            .enumerate()
+            .map(|(index, (id, member))| {
+                let profile = &member.profile;
+                let assignment = |partitions| match self.is_share() && index >= complete_members {
+                    true => Vec::new(),
+                    false => self.assignment(member, partitions),
+                };
+                let details = MemberDetails {
+                    epoch: member.epoch,
+                    rack_id: profile.rack_id.clone(),
+                    topics: profile.topics.iter().cloned().collect(),
+                    pattern: profile.pattern.clone(),
+                    assignment: assignment(&member.assigned),
+                    target: assignment(&member.target),
+                    is_classic: profile.protocol == Protocol::Classic,
+                };
+                MemberDescription {
+                    member_id: id.clone(),
+                    instance_id: profile.instance_id.clone(),
+                    client_id: profile.client_id.clone(),
+                    client_host: profile.client_host.clone(),
+                    metadata: encode_subscription(&profile.subscribed().collect::<Vec<_>>()),
+                    assignment: encode_assignment(&details.assignment),
+                    details: Some(details),
+                }
+            });
+        let assignor = if self.is_share() {
+            SHARE_ASSIGNOR
+        } else {
+            self.assignor().name()
+        };
+        GroupDescription {
+            state: self.state(),
+            generation: self.epoch,
+            protocol_type: self.group_type.name().into(),
+            protocol: assignor.into(),
+            members: members.collect(),
+            group_type: self.group_type,
+            assignment_epoch: Some(self.assignment_epoch),
+        }
+    }
+}
