@@ -119,3 +119,25 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, tenant: shop, quota: groups}
             exp_annotations: {summary: "tenant shop is at or near its quota groups"}
+
+  - name: a share group has brief failures, then lasting ones, and recovers
+    interval: 1m
+    input_series:
+      - {series: 'corelog_share_events_total{group="g", event="dead_lettered"}', values: "_x20 1x60"}
+      - {series: 'corelog_share_paused_keys{group="g"}', values: "0x4 1 0x13 1x20 0x40"}
+      - {series: 'corelog_share_stalled_partitions{instance="a", reason="state_limit"}', values: "0x4 1 0x13 1x20 0x40"}
+      - {series: 'corelog_share_messages{group="g", state="dead_letter_pending"}', values: "0x4 1 0x13 1x20 0x40"}
+      - {series: 'corelog_group_retention_used_percent{group="g"}', values: "70x19 80x20 0x40"}
+      - {series: 'corelog_share_events_total{group="g", event="expired"}', values: "0x19 4x60"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[19m])', eval_time: 19m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 33m
+        exp_samples:
+          - {labels: '{alertname="CorelogDeadLetters"}', value: 1}
+          - {labels: '{alertname="CorelogKeysPaused"}', value: 1}
+          - {labels: '{alertname="CorelogDeliveryStalled"}', value: 1}
+          - {labels: '{alertname="CorelogDeadLettersPending"}', value: 1}
+          - {labels: '{alertname="CorelogRetentionApproachesGroup"}', value: 1}
+          - {labels: '{alertname="CorelogMessagesExpired"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 60m, exp_samples: []}

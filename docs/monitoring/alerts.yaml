@@ -143,3 +143,50 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} reads {{ $labels.topic }} more slowly than it is written"
+
+      - alert: CorelogDeadLetters
+        # Unlike increase(), this detects a series that starts above zero, and ignores a change of coordinator.
+        expr: >
+          max by (tenant, group, topic) (corelog_share_events_total{event="dead_lettered"})
+          > (max by (tenant, group, topic) (last_over_time(corelog_share_events_total{event="dead_lettered"}[1h] offset 15m))
+          or 0 * max by (tenant, group, topic) (corelog_share_events_total{event="dead_lettered"}))
+        labels: {severity: ticket}
+        annotations:
+          summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} has new dead letters from {{ $labels.topic }}"
+
+      - alert: CorelogKeysPaused
+        expr: max by (tenant, group, topic) (corelog_share_paused_keys) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} has paused keys in {{ $labels.topic }}"
+
+      - alert: CorelogDeliveryStalled
+        expr: max by (instance, reason) (avg_over_time(corelog_share_stalled_partitions[5m])) > 0.5
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: a share group receives no new messages ({{ $labels.reason }})"
+
+      - alert: CorelogDeadLettersPending
+        expr: max by (tenant, group, topic) (corelog_share_messages{state="dead_letter_pending"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} cannot store its dead letters from {{ $labels.topic }}"
+
+      - alert: CorelogRetentionApproachesGroup
+        expr: max by (tenant, group, topic) (corelog_group_retention_used_percent) > 75
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "retention will soon delete messages of {{ $labels.topic }} that group {{ $labels.group }} of tenant {{ $labels.tenant }} has not read"
+
+      - alert: CorelogMessagesExpired
+        expr: >
+          max by (tenant, group, topic) (corelog_share_events_total{event="expired"})
+          > (max by (tenant, group, topic) (last_over_time(corelog_share_events_total{event="expired"}[1h] offset 15m))
+          or 0 * max by (tenant, group, topic) (corelog_share_events_total{event="expired"}))
+        labels: {severity: page}
+        annotations:
+          summary: "retention deleted messages of {{ $labels.topic }} before group {{ $labels.group }} of tenant {{ $labels.tenant }} processed them"

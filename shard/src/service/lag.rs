@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_batch::BatchHeader;
+use corelog_engine::fairness::Share;
 use corelog_engine::ids::{Offset, PartitionId, TenantId};
 use corelog_engine::lag::LagSeries;
+use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
 use corelog_engine::share::{DescribeShare, ShareStatus, SubscriptionKind};
@@ -14,6 +16,7 @@ use corelog_runtime::channel::reply;
 use corelog_runtime::timeout;
 
 use super::Service;
+use crate::forwarding::Origin;
 use crate::mesh::ToCore;
 
 /// Rates are unknown if the core that keeps the history does not respond within this time.
@@ -54,6 +57,12 @@ impl Service {
     /// because the records stay in the broker.
     pub async fn batch_timestamp_ms(&self, partition: PartitionId, offset: Offset) -> Option<u64> {
         self.authorize(Action::DescribeCluster).ok()?;
+        let origin = self.shard.image(|image| {
+            image.require_feature_level(FeatureLevel::DELIVERY).ok()?;
+            Some(Origin::Broker(
+                Share::of_topic(image, partition.topic).tenant,
+            ))
+        })?;
         let fetch = Request::Fetch(Fetch {
             partitions: vec![FetchPartition {
                 partition,
@@ -67,7 +76,11 @@ impl Service {
             wait_until: self.shard.now().monotonic,
             client_zone: None,
         });
-        let Ok(Response::Fetched(fetched)) = self.send(partition, fetch).await else {
+        let Ok(Response::Fetched(fetched)) = self
+            .shard
+            .send_from(origin, self.route(partition).ok()?, fetch)
+            .await
+        else {
             return None;
         };
         let header =

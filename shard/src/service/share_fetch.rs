@@ -30,7 +30,7 @@ use corelog_runtime::{sleep, spawn_local, timeout, yield_now};
 use futures_lite::future::or;
 
 use super::fetch::{RESERVE_TIMEOUT, THROTTLE_WAIT_MS_MIN};
-use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
+use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS};
 use super::{Delivery, Service};
 use crate::counters::Counter;
 use crate::forwarding::Owner;
@@ -294,8 +294,7 @@ impl Service {
                 count if count == logs.len() => wait_until.max(started.plus_ms(RETRY_TIMEOUT_MS)),
                 _ => wait_until.max(started.plus_ms(UNAVAILABLE_WAIT_MS_MIN)),
             };
-            let is_transient =
-                |it: &Rejection| is_retriable(*it) || *it == Rejection::RequestTimedOut;
+            let is_transient = |it: &Rejection| it.is_retriable() && *it != Rejection::Overloaded;
             if leases.has_messages()
                 || is_denied
                 || now() >= deadline

@@ -77,7 +77,7 @@ impl Shard {
         self.send_from(Origin::Client(principal), owner, request)
     }
 
-    pub(super) fn send_from(
+    pub(crate) fn send_from(
         self: &Rc<Self>,
         origin: Origin<'_>,
         owner: Owner,

@@ -1,6 +1,8 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
 mod kafka;
+mod http;
+mod tenants;
 mod subscriptions;
 mod sqlite_examples;
 

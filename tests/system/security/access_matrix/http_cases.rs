@@ -53,6 +53,17 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "commit_offsets" => (consumer, json!({ "topic": "orders", "offsets": offsets })),
         "reset_offsets" => (consumer, json!({ "topic": "orders", "to": "latest" })),
+        "ack" => (consumer, json!({ "receipts": [target.receipts[0]] })),
+        "nack" => (
+            consumer,
+            json!({ "receipts": [target.receipts[1]], "delay_ms": 900_000 }),
+        ),
+        "extend" => (
+            consumer,
+            json!({ "receipts": [target.receipts[2]], "lease_ms": 900_000 }),
+        ),
+        "list_paused_keys" => (Acls(&[("group", "describe"), ("topic", "read")]), Null),
+        "skip_key" => (consumer, json!({ "topic": "leased", "message_key": "d" })),
         "join_group" => (
             member,
             json!({ "topics": ["orders"], "instance_id": "one" }),
@@ -93,6 +104,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             ("{offset}", _) => "2",
             ("{group}", "join_group") => "joined-by-http",
             ("{group}", "heartbeat" | "leave_group") => "members",
+            ("{group}", "ack" | "nack" | "extend" | "list_paused_keys" | "skip_key") => "leased",
+            ("paused-keys", _) => "paused-keys?topic=leased",
             ("{group}", _) => "billing",
             ("{tenant}", "delete_tenant") => "spare",
             ("{tenant}", _) => "shop",

@@ -164,6 +164,8 @@ struct Target {
     /// The only member of the group `members`.
     member_id: String,
     generation: i32,
+    /// Receipts of the share group `leased`.
+    receipts: Vec<Value>,
     /// The data directory of the first broker.
     log_dir: String,
     /// A broker that neither leads `orders` nor coordinates `billing`.
@@ -239,6 +241,7 @@ impl Target {
                 .into(),
             member_id: member["member_id"].as_str().unwrap().into(),
             generation: member["generation"].as_i64().unwrap() as i32,
+            receipts: seed_leases(secured, is_missing("/v1/topics/leased")),
             log_dir: secured.broker(0).data_directory().display().to_string(),
             forwarder: (0..3)
                 .find(|index| *index != leader && *index as i32 + 1 != coordinator)
@@ -268,6 +271,39 @@ impl Target {
     }
 }
 
+/// Leases the keys `a` to `c` and blocks the key `d` in the group and topic `leased`.
+fn seed_leases(secured: &Secured, is_new: bool) -> Vec<Value> {
+    let post = |path: &str, body| secured.call(OWNER, "POST", &format!("/v1/{path}"), &body);
+    if is_new {
+        post(
+            "topics",
+            json!({ "name": "leased", "partitions": 1, "settings": { "corelog.on_failure": "pause-key" } }),
+        );
+        let messages =
+            ["a", "b", "c", "d"].map(|key| json!({ "message_key": key, "payload": "hidden" }));
+        post(
+            "topics/leased/messages:publish",
+            json!({ "messages": messages }),
+        );
+    } else {
+        post(
+            "groups/leased/offsets:reset",
+            json!({ "topic": "leased", "to": "earliest" }),
+        );
+    }
+    let fetched = post(
+        "groups/leased/messages:fetch",
+        json!({ "topic": "leased", "lease_ms": 900_000, "max_wait_ms": 20_000 }),
+    );
+    let mut receipts =
+        Vec::from_iter((0..4).map(|index| fetched["messages"][index]["receipt"].clone()));
+    post(
+        "groups/leased/messages:nack",
+        json!({ "receipts": [receipts.pop()], "error": "hidden", "delay_ms": 900_000 }),
+    );
+    receipts
+}
+
 /// The state that the cases would change, without values that change by themselves.
 fn state(secured: &Secured) -> Value {
     fn remove_volatile(value: &mut Value) {
@@ -275,7 +311,14 @@ fn state(secured: &Secured) -> Value {
             Value::Array(items) => items.iter_mut().for_each(remove_volatile),
             Value::Object(fields) => {
                 fields.retain(|name, _| {
-                    !["lag_ms", "replicas", "leader_epoch", "leader_count"].contains(&name.as_str())
+                    ![
+                        "lag_ms",
+                        "net_records_per_s",
+                        "replicas",
+                        "leader_epoch",
+                        "leader_count",
+                    ]
+                    .contains(&name.as_str())
                 });
                 fields.values_mut().for_each(remove_volatile);
             }
@@ -290,6 +333,7 @@ fn state(secured: &Secured) -> Value {
         "groups/queue",
         "groups/billing/settings",
         "groups/members",
+        "groups/leased",
     ];
     let registry = ["/v1/tenants", "/v1/users", ACLS];
     let mut state = json!([
@@ -515,6 +559,7 @@ fn every_api_and_route_enforces_its_permission() {
             "delete_group",
             "delete_offsets",
             "reset_offsets",
+            "skip_message",
             "reassign",
             "cordon",
             "create_tenant",
