@@ -48,6 +48,10 @@ pub type Producer = transport::Producer<Monoio>;
 pub type Delivery = transport::Delivery<Monoio>;
 /// [`transport::Consumer`] on monoio.
 pub type Consumer = transport::Consumer<Monoio>;
+/// [`transport::ShareConsumer`] on monoio.
+pub type ShareConsumer = transport::ShareConsumer<Monoio>;
+/// [`transport::Worker`] on monoio.
+pub type Worker = transport::Worker<Monoio>;
 /// [`transport::BrokerConnection`] on monoio.
 pub type BrokerConnection = transport::BrokerConnection<Monoio>;
 

@@ -27,6 +27,10 @@ pub type Producer = transport::Producer<Tokio>;
 pub type Delivery = transport::Delivery<Tokio>;
 /// [`transport::Consumer`] on tokio.
 pub type Consumer = transport::Consumer<Tokio>;
+/// [`transport::ShareConsumer`] on tokio.
+pub type ShareConsumer = transport::ShareConsumer<Tokio>;
+/// [`transport::Worker`] on tokio.
+pub type Worker = transport::Worker<Tokio>;
 /// [`transport::BrokerConnection`] on tokio.
 pub type BrokerConnection = transport::BrokerConnection<Tokio>;
 

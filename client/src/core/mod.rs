@@ -13,6 +13,8 @@ mod group;
 mod metadata;
 mod prepared_batch;
 mod producer;
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+pub(crate) mod share;
 mod versions;
 
 pub(crate) use backoff::{Rng, backoff_ms};
@@ -34,4 +36,6 @@ pub use producer::{
     ProducerCore, ProducerRecord, ProducerSettings, PublishError, PublishFailure, PublishId,
     Receipt, RecordOutcome, SendId,
 };
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+pub use share::{LossReason, LostLease, Message, MessageVersion, Nack, ShareCounts, ShareSettings};
 pub use versions::SupportedVersions;

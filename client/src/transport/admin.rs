@@ -7,7 +7,7 @@ use corelog_wire::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
     DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest, DescribeConfigsRequest,
     DescribeConfigsResource, DescribeConfigsResponse, DescribeGroupsRequest, DescribedGroup,
-    ErrorCode, FindCoordinatorRequest, IncrementalAlterConfigsRequest,
+    ErrorCode, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListGroupsRequest,
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
 };
@@ -23,6 +23,8 @@ const ADMIN_TIMEOUT_MS: i32 = 30_000;
 const RESOURCE_TOPIC: i8 = 2;
 /// Kafka's config resource type for brokers.
 const RESOURCE_BROKER: i8 = 4;
+/// Kafka's config resource type for groups.
+const RESOURCE_GROUP: i8 = 32;
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The DeleteRecords offset that denotes the high watermark.
@@ -258,6 +260,27 @@ impl<R: Runtime> Client<R> {
         name: &str,
         settings: &[(&str, Option<&str>)],
     ) -> Result<(), ClientError> {
+self.alter_settings(RESOURCE_TOPIC, "topic", name, settings).await
+}
+
+/// Returns a group's settings as name-value pairs.
+///
+/// # Errors
+/// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
+pub async fn group_settings(&mut self, group: &str) -> Result<Vec<(String, Option<String>)>, ClientError> {
+let response = self.call(&settings_request(RESOURCE_GROUP, group)).await?;
+settings(response, || format!("reading settings of group {group}"))
+}
+
+/// Like [`Client::alter_topic_settings`], for a group. The group need not exist yet.
+///
+/// # Errors
+/// [`ClientError::Rejected`] for an invalid setting, or a connection error.
+pub async fn alter_group_settings(&mut self, group: &str, settings: &[(&str, Option<&str>)]) -> Result<(), ClientError> {
+self.alter_settings(RESOURCE_GROUP, "group", group, settings).await
+}
+
+async fn alter_settings(&mut self, resource_type: i8, kind: &str, name: &str, settings: &[(&str, Option<&str>)]) -> Result<(), ClientError> {
         const SET: i8 = 0;
         const DELETE: i8 = 1;
         let configs = settings
@@ -269,7 +292,7 @@ impl<R: Runtime> Client<R> {
             });
         let request = IncrementalAlterConfigsRequest {
             resources: vec![IncrementalAlterConfigsResource {
-                resource_type: RESOURCE_TOPIC,
+                resource_type,
                 resource_name: name.into(),
                 configs: configs.collect(),
             }],
@@ -278,7 +301,7 @@ impl<R: Runtime> Client<R> {
         let response = self.call(&request).await?;
         let outcome = response.responses.first();
         ClientError::check_outcome(
-            || format!("changing settings of topic {name}"),
+            || format!("changing settings of {kind} {name}"),
             outcome.map(|result| (result.error_code, &result.error_message)),
         )
     }
@@ -346,22 +369,8 @@ impl<R: Runtime> Client<R> {
         &mut self,
         group: &str,
     ) -> Result<(DescribedGroup, Vec<GroupPosition>), ClientError> {
-        let find = FindCoordinatorRequest {
-            key: group.into(),
-            ..FindCoordinatorRequest::default()
-        };
-        let found = self.call(&find).await?;
-        ClientError::check(
-            || format!("finding the coordinator of group {group}"),
-            found.error_code,
-        )?;
-        let host = if found.host.contains(':') {
-            format!("[{}]:{}", found.host, found.port)
-        } else {
-            format!("{}:{}", found.host, found.port)
-        };
         let timeout_ms = self.settings.request_timeout_ms;
-        let mut coordinator = self.connect_address(&host).await?;
+        let mut coordinator = self.connect_to_coordinator(group).await?;
         let describe = DescribeGroupsRequest {
             groups: vec![group.into()],
             ..DescribeGroupsRequest::default()

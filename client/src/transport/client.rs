@@ -27,7 +27,7 @@ const CONNECT_STAGGER_MS: u64 = 250;
 /// Stale metadata reports within this interval count as consecutive.
 const STALE_METADATA_WINDOW_MS: u64 = 2_000;
 /// The client switches brokers after this many consecutive stale metadata reports.
-const STALE_METADATA_REPORTS_MAX: u32 = 5;
+pub(super) const STALE_METADATA_REPORTS_MAX: u32 = 5;
 /// Broker discovery restarts if it has not been polled for this long.
 const DISCOVERY_IDLE_MS_MAX: u64 = 10_000;
 
@@ -108,7 +108,7 @@ pub struct Client<R: Runtime> {
     pub(super) settings: ClientSettings,
     pub(super) clock: Clock,
     bootstrap: Vec<String>,
-    metadata: Metadata,
+    pub(super) metadata: Metadata,
     connection: Option<BrokerConnection<R>>,
     discovery: BrokerDiscovery<R>,
     /// The index of the address that discovery tries first.
@@ -415,7 +415,7 @@ impl<R: Runtime> Client<R> {
     }
 
     /// The addresses to try, in order.
-    fn addresses(&self) -> VecDeque<String> {
+    pub(super) fn addresses(&self) -> VecDeque<String> {
         let discovered = self.metadata.brokers().values();
         let discovered = discovered.map(|address| address.host_port());
         let discovered = discovered.filter(|address| !self.bootstrap.contains(address));

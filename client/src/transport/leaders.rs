@@ -95,6 +95,11 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
 
     /// Returns whether the broker can accept a request now. Starts connecting if necessary.
     pub fn is_ready(&mut self, client: &Client<R>, broker: i32) -> bool {
+self.is_ready_at(client, broker, || Some(client.metadata().broker(broker)?.host_port()))
+}
+
+/// Like [`Self::is_ready`], but connects to `address` instead of the address in the metadata.
+pub fn is_ready_at(&mut self, client: &Client<R>, broker: i32, address: impl FnOnce() -> Option<String>) -> bool {
         let now_ms = client.clock.now_ms();
         let leader = self
             .leaders
@@ -107,9 +112,9 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
         match &leader.state {
             ConnectionState::Open(connection) => connection.can_send(),
             ConnectionState::Closed { retry_at_ms } if *retry_at_ms <= now_ms => {
-                if let Some(address) = client.metadata().broker(broker) {
+                if let Some(address) = address() {
                     leader.state = ConnectionState::Connecting {
-                        future: R::open(address.host_port(), client.settings().clone()),
+                        future: R::open(address, client.settings().clone()),
                         since_ms: now_ms,
                     };
                 }
@@ -132,6 +137,11 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
         request: &Q,
         deadline_ms: u64,
     ) -> Result<(), ClientError> {
+self.try_send(broker, id, request, deadline_ms).map_err(|(_, error)| error)
+}
+
+/// Like [`Self::send`], but returns the id with the error.
+pub fn try_send<Q: Request>(&mut self, broker: i32, id: Id, request: &Q, deadline_ms: u64) -> Result<(), (Id, ClientError)> {
         let leader = self.leaders.get_mut(&broker);
         let Some(LeaderConnection {
             state: ConnectionState::Open(connection),
@@ -139,15 +149,26 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
             ..
         }) = leader
         else {
-            return Err(ClientError::Disconnected {
+            return Err((id, ClientError::Disconnected {
                 address: format!("broker {broker}"),
                 error: io::ErrorKind::NotConnected.into(),
-            });
+}));
         };
-        connection.send(request)?;
+        if let Err(error) = connection.send(request) { return Err((id, error)); }
         requests.push_back((id, deadline_ms.saturating_add(connection.throttle_ms())));
         Ok(())
     }
+
+/// The number of requests that await a broker's response.
+pub fn requests_in_flight(&self, broker: i32) -> usize {
+self.leaders.get(&broker).map_or(0, |leader| leader.requests.len())
+}
+
+/// Whether a broker's last throttle time is still running.
+pub fn is_throttled(&self, broker: i32) -> bool {
+let state = self.leaders.get(&broker).map(|leader| &leader.state);
+matches!(state, Some(ConnectionState::Open(connection)) if connection.throttle_ms() > 0)
+}
 
     /// Records the throttle time of a broker's response.
     pub fn on_throttle(&mut self, broker: i32, throttle_time_ms: i32) {
@@ -184,14 +205,17 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
 
     /// Closes one connection whose oldest request has timed out, if any.
     pub fn close_timed_out(&mut self, now_ms: u64) -> Option<ConnectionEvent<Id>> {
-        let is_overdue = |leader: &LeaderConnection<R, Id>| {
-            let oldest = leader.requests.front();
-            oldest.is_some_and(|(_, deadline_ms)| *deadline_ms <= now_ms)
-        };
-        let mut overdue = self.leaders.iter().filter(|(_, leader)| is_overdue(leader));
-        let broker = *overdue.next()?.0;
-        self.close(broker)
-    }
+let broker = self.overdue_at(now_ms).next()?;
+self.close(broker)
+}
+
+/// The brokers whose oldest request times out by `at_ms`.
+pub fn overdue_at(&self, at_ms: u64) -> impl Iterator<Item = i32> {
+self.leaders.iter().filter_map(move |(broker, leader)| {
+let (_, deadline_ms) = leader.requests.front()?;
+(*deadline_ms <= at_ms).then_some(*broker)
+})
+}
 
     /// The earliest request deadline.
     pub fn deadline_ms(&self) -> Option<u64> {

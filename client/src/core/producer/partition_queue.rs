@@ -14,6 +14,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use corelog_batch::headers::DELIVER_AT;
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BuildError, HeaderRef, decompress, record_refs,
 };
@@ -496,7 +497,9 @@ fn append_to(
     record: &ProducerRecord<'_>,
     id_header: Option<HeaderRef<'_>>,
 ) -> Result<(), BuildError> {
-    let headers = record.headers.iter().copied().chain(id_header);
+    let deliver_at = record.deliver_at_ms.map(|at_ms| at_ms.to_string());
+let deliver_at = deliver_at.as_ref().map(|text| HeaderRef { key: DELIVER_AT.as_bytes(), value: Some(text.as_bytes()) });
+let headers = record.headers.iter().copied().chain(deliver_at).chain(id_header);
     builder
         .append_with(record.timestamp_ms, record.key, record.value, headers)
         .map(|_| ())

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use corelog_batch::headers::DELIVER_AT;
 use corelog_batch::{HeaderRef, NO_TIMESTAMP};
 use corelog_wire::WireString;
 
@@ -44,6 +45,9 @@ pub struct ProducerRecord<'a> {
     /// Overrides the producer's delivery timeout, in milliseconds. Records share a batch only if
     /// their deadlines are close, so mixing timeouts within a partition reduces throughput.
     pub timeout_ms: Option<u64>,
+    /// Share groups receive the record no earlier than this time, in milliseconds since the Unix epoch
+    /// and at most 30 days ahead. Other consumers receive it immediately.
+    pub deliver_at_ms: Option<u64>,
 }
 
 impl<'a> ProducerRecord<'a> {
@@ -58,6 +62,7 @@ impl<'a> ProducerRecord<'a> {
             timestamp_ms: NO_TIMESTAMP,
             message_id: None,
             timeout_ms: None,
+deliver_at_ms: None,
         }
     }
 
@@ -67,13 +72,16 @@ impl<'a> ProducerRecord<'a> {
         const FIELDS_BYTES_MAX: usize = 40;
         /// The key length and the value length.
         const HEADER_FIELDS_BYTES_MAX: usize = 10;
+/// The decimal digits of a `u64`.
+const DIGITS_MAX: usize = 20;
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let headers: usize = self
             .headers
             .iter()
             .map(|header| header.key.len() + length(header.value) + HEADER_FIELDS_BYTES_MAX)
             .sum();
-        FIELDS_BYTES_MAX + length(self.key) + length(self.value) + headers
+        let deliver_at = self.deliver_at_ms.map_or(0, |_| DELIVER_AT.len() + DIGITS_MAX + HEADER_FIELDS_BYTES_MAX);
+FIELDS_BYTES_MAX + length(self.key) + length(self.value) + headers + deliver_at
     }
 }
 

@@ -3,7 +3,9 @@
 #![cfg(all(feature = "monoio", feature = "tokio"))]
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+#[path = "../runtimes/mod.rs"]
 mod runtimes;
+mod share;
 
 use std::future::{Future, poll_fn};
 use std::io::{self, Read, Write};
@@ -273,7 +275,7 @@ fn group_response(request: &AnyRequest, port: u16) -> AnyResponse {
         }),
         AnyRequest::OffsetCommit(_) => AnyResponse::OffsetCommit(OffsetCommitResponse::default()),
         AnyRequest::LeaveGroup(_) => AnyResponse::LeaveGroup(LeaveGroupResponse::default()),
-        other => panic!("unexpected request: {other:?}"),
+other => share::response(other),
     }
 }
 

@@ -1,0 +1,151 @@
+//! Leased messages and negative acknowledgments.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use corelog_batch::{RecordHeaders, headers};
+use corelog_wire::{AcknowledgementBatch, Uuid, WireString};
+
+/// The longest error text that a broker accepts.
+const ERROR_BYTES_MAX: usize = 1_024;
+
+/// Identifies one delivery of a message. Ids ascend in the order of arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DeliveryId(pub u64);
+
+/// A message that is leased to a share consumer.
+#[derive(Clone, Debug)]
+pub struct Message {
+    /// The topic.
+    pub topic: WireString,
+    /// The partition.
+    pub partition: i32,
+    /// The offset, which retries and redrives keep.
+    pub offset: i64,
+    /// The record timestamp, in milliseconds since the Unix epoch.
+    pub timestamp_ms: i64,
+    /// The key.
+    pub key: Option<Bytes>,
+    /// The value.
+    pub value: Option<Bytes>,
+    /// The headers, including those that the broker adds.
+    pub headers: RecordHeaders,
+    /// The delivery attempt, from 1. It continues to count after a redrive.
+    pub attempt: u32,
+    /// The time of the first delivery, in milliseconds since the Unix epoch.
+    pub first_seen_ms: i64,
+    /// Whether the previous lease expired, so that this message may have crashed its worker.
+    pub is_isolated: bool,
+    pub(super) topic_id: Uuid,
+    pub(crate) delivery: DeliveryId,
+}
+
+/// Orders the messages of one key. A sink can reject a write whose version is below the stored one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MessageVersion {
+    /// Increases when the key moves to another partition.
+    pub epoch: u32,
+    /// The offset of the message.
+    pub offset: u64,
+}
+
+impl Message {
+    /// The message id, which is the same for every attempt. If the producer set none, it is derived
+    /// from the topic id, partition and offset.
+    pub fn id(&self) -> Cow<'_, str> {
+        let derive = || {
+            let (partition, offset) = (self.partition.cast_unsigned(), self.offset.cast_unsigned());
+            headers::derived_message_id(&self.topic_id.0, partition, offset).into()
+        };
+        self.text_header(headers::MESSAGE_ID).map_or_else(derive, Cow::Borrowed)
+    }
+
+    /// The error text of the previous attempt.
+    pub fn last_error(&self) -> Option<&str> {
+        self.text_header(headers::LAST_ERROR).filter(|_| self.attempt > 1)
+    }
+
+    /// The version, if the topic has `corelog.on_failure=converge-by-version`.
+    pub fn version(&self) -> Option<MessageVersion> {
+        let (epoch, offset) = headers::parse_version(self.header(headers::VERSION)?)?;
+        Some(MessageVersion { epoch, offset })
+    }
+
+    /// The value of the last header with this name.
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        headers::last(self.headers.refs(), name)
+    }
+
+    fn text_header(&self, name: &str) -> Option<&str> {
+        str::from_utf8(self.header(name)?).ok()
+    }
+}
+
+/// A negative acknowledgment. Error texts are truncated to 1,024 bytes.
+///
+/// Every error type converts to a transient `Nack`, so a handler can use `?`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Nack {
+    class: NackClass,
+    error: WireString,
+    delay_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NackClass {
+    Transient,
+    Permanent,
+    Unprocessed,
+}
+
+impl Nack {
+    /// The message is retried after a backoff, or dead-lettered after its last attempt.
+    pub fn transient(error: impl AsRef<str>) -> Self {
+        Self::new(NackClass::Transient, error.as_ref())
+    }
+
+    /// The message is dead-lettered without a retry.
+    pub fn permanent(error: impl AsRef<str>) -> Self {
+        Self::new(NackClass::Permanent, error.as_ref())
+    }
+
+    /// The message is available again immediately, and the attempt does not count.
+    pub fn unprocessed() -> Self {
+        Self::new(NackClass::Unprocessed, "")
+    }
+
+    /// Replaces the backoff of a transient failure. The broker rejects more than 30 days.
+    #[must_use]
+    pub fn with_delay_ms(self, delay_ms: u64) -> Self {
+        Self { delay_ms: (self.class == NackClass::Transient).then_some(delay_ms), ..self }
+    }
+
+    fn new(class: NackClass, error: &str) -> Self {
+        let error = error[..error.floor_char_boundary(ERROR_BYTES_MAX)].into();
+        Self { class, error, delay_ms: None }
+    }
+
+    pub(super) fn is_failure(&self) -> bool {
+        self.class != NackClass::Unprocessed
+    }
+
+    /// Encodes the outcome, without offsets and receipt.
+    pub(super) fn to_batch(&self) -> AcknowledgementBatch {
+        AcknowledgementBatch {
+            acknowledge_types: vec![match self.class {
+                NackClass::Permanent => AcknowledgementBatch::REJECT,
+                NackClass::Transient | NackClass::Unprocessed => AcknowledgementBatch::RELEASE,
+            }],
+            error: self.error.clone(),
+            delay_ms: self.delay_ms.map_or(-1, |delay_ms| delay_ms.try_into().unwrap_or(i64::MAX)),
+            is_return: !self.is_failure(),
+            ..AcknowledgementBatch::default()
+        }
+    }
+}
+
+impl<E: std::error::Error> From<E> for Nack {
+    fn from(error: E) -> Self {
+        Self::transient(error.to_string())
+    }
+}

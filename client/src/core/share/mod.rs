@@ -1,0 +1,63 @@
+//! The state of a share consumer (KIP-932): fetch scheduling, leases and settlements.
+//!
+//! The requests use corelog's receipts instead of share sessions, so that a lease can be settled
+//! after a reconnect or a failover.
+
+mod fetcher;
+mod leases;
+mod message;
+#[cfg(test)]
+mod tests;
+
+use corelog_wire::{ShareRequestPartition, ShareRequestTopic, Uuid, WireString};
+
+pub(crate) use self::fetcher::{Fetcher, PROBE_WAIT_MS, PendingFetch};
+pub(crate) use self::leases::{Leases, PendingSettlements, Settlement};
+pub use self::leases::{LossReason, LostLease, ShareCounts};
+pub(crate) use self::message::DeliveryId;
+pub use self::message::{Message, MessageVersion, Nack};
+use super::StartAt;
+
+/// Settings of a share consumer. Retry limits and ordering are settings of the topic and the group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareSettings {
+    /// The group id.
+    pub group: WireString,
+    /// The topics to consume.
+    pub topics: Vec<WireString>,
+    /// Where the group starts in a topic that it has not read. `None` uses the group's
+    /// `share.auto.offset.reset`. [`StartAt::Offset`] is not supported.
+    pub start: Option<StartAt>,
+    /// The duration of a lease and of each extension, from 100 to 3,600,000 milliseconds. `None` uses
+    /// the group's `share.record.lock.duration.ms`.
+    pub lease_ms: Option<u32>,
+    /// Maximum bytes per fetch response. The first message is returned even if it is larger.
+    pub fetch_bytes_max: i32,
+    /// Maximum decompressed size of a batch, in bytes.
+    pub decompressed_bytes_max: usize,
+    /// How often the consumer checks for added partitions, in milliseconds.
+    pub metadata_max_age_ms: u64,
+}
+
+impl ShareSettings {
+    /// Creates the default settings for a group and its topics.
+    pub fn new(group: &str, topics: &[&str]) -> Self {
+        Self {
+            group: group.into(),
+            topics: topics.iter().map(|&topic| topic.into()).collect(),
+            start: None,
+            lease_ms: None,
+            fetch_bytes_max: 16 << 20,
+            decompressed_bytes_max: 64 << 20,
+            metadata_max_age_ms: 30_000,
+        }
+    }
+}
+
+/// Appends a partition to a request. The partitions of a topic must be appended consecutively.
+fn push_partition(topics: &mut Vec<ShareRequestTopic>, topic_id: Uuid, partition: ShareRequestPartition) {
+    match topics.last_mut() {
+        Some(last) if last.topic_id == topic_id => last.partitions.push(partition),
+        _ => topics.push(ShareRequestTopic { topic_id, partitions: vec![partition] }),
+    }
+}
