@@ -51,11 +51,14 @@ enum Command {
     /// Publish arguments, or the lines of a file or standard input, as records.
     #[command(visible_alias = "produce")]
     Publish(command::publish::PublishArguments),
-    /// Print records of a topic.
+    /// Print the records of a topic, or run a command for each.
     Consume(command::consume::ConsumeArguments),
-    /// List, describe, reset and delete consumer groups.
+    /// Inspect and manage consumer groups and share groups.
     #[command(subcommand)]
     Group(command::group::GroupCommand),
+    /// Inspect and redrive dead letters.
+    #[command(subcommand)]
+    Dlq(command::dlq::DlqCommand),
     /// Show cluster status and manage brokers, replicas and leaders.
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
@@ -136,6 +139,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Publish(arguments) => command::publish::run(&arguments, output),
         Command::Consume(arguments) => command::consume::run(&arguments, output),
         Command::Group(command) => command::group::run(&command, output),
+        Command::Dlq(command) => command::dlq::run(&command, output),
         Command::Cluster(command) => command::cluster::run(&command, output),
         Command::Tenant(command) => command::tenant::run(&command, output),
         Command::User(command) => command::user::run(&command, output),
@@ -234,6 +238,11 @@ mod tests {
             "corelog publish",
             "corelog publish t --key K --key-field 1",
             "corelog publish t --key-field 0",
+            "corelog consume t --share",
+            "corelog consume t -g g --share --concurrency 0",
+            "corelog consume t -g g --share --lease 2h",
+            "corelog group skip g -t t",
+            "corelog dlq list g -t t --since 5",
             "corelog consume t -t u",
             "corelog consume t -f %z",
             "corelog consume t --from 12:00:00",

@@ -1,4 +1,4 @@
-//! Suggests the equivalents of the security flags and commands of rpk, kcat and the Kafka tools.
+//! Suggests the equivalents of flags and commands of rpk, kcat and the Kafka tools.
 
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
@@ -36,6 +36,8 @@ fn equivalent(argument: &str) -> Option<&'static str> {
         "--deny-principal" | "--deny-host" => "use --deny with --user and --host",
         "--resource-pattern-type" => "names are literal unless you pass --prefixed",
         "security" | "user" | "quotas" => "see `corelog user`, `corelog acl` and `corelog quota`",
+        "--share-group" => "use --share with --group",
+        "redrive" | "dead-letters" => "see `corelog dlq`",
         _ => return None,
     })
 }

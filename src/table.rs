@@ -6,6 +6,8 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, presets};
 use serde_json::Value;
 
+use crate::units::format_time;
+
 /// Spaces between columns.
 const GAP: u16 = 2;
 /// The text of an empty cell.
@@ -112,7 +114,31 @@ impl Table {
     }
 }
 
-fn plain_text(value: &Value) -> String {
+/// Creates a cell from a JSON time in Unix milliseconds.
+pub fn time_cell(time_ms: &Value) -> Cell {
+    optional_cell(time_ms.as_u64().map(|time_ms| format_time(time_ms / 1_000)))
+}
+
+/// Creates a cell from up to 80 characters of the last line of an error text.
+pub fn error_cell(error: &Value) -> Cell {
+    optional_cell(
+        plain_text(error)
+            .lines()
+            .last()
+            .map(|line| format!("{line:.80}")),
+    )
+}
+
+/// Formats a field that the HTTP API returns as text, or as `{field}_base64` if it is not UTF-8.
+pub fn bytes_text(object: &Value, field: &str) -> String {
+    match object[format!("{field}_base64")].as_str() {
+        Some(encoded) => format!("{encoded} (base64)"),
+        None => plain_text(&object[field]),
+    }
+}
+
+/// Formats a JSON value without quotes. Null is empty.
+pub fn plain_text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),

@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use corelog_tuning::plan::quantity::parse_number;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
-use jiff::{Span, SpanRelativeTo, Timestamp};
+use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 
 /// The unit of an integer flag or setting. A plain number is in this unit, and a value such as `7d`
 /// or `1GiB` is converted to it.
@@ -102,6 +102,22 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
         .map_err(|_| "expected a duration such as 900s, 50ms, 15min, 24h or 7d".to_owned())
+}
+
+/// Like [`parse_duration`], in milliseconds.
+pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
+    Ok(parse_duration(text)?
+        .as_millis()
+        .try_into()
+        .unwrap_or(u64::MAX))
+}
+
+/// Formats milliseconds such as `250ms`, or in whole seconds such as `1h 5m 3s`.
+pub fn format_duration_ms(duration_ms: u64) -> String {
+    match duration_ms / 1_000 {
+        0 => format!("{duration_ms}ms"),
+        seconds => format!("{:#}", SignedDuration::from_secs(seconds.cast_signed())),
+    }
 }
 
 /// Parses a duration, or a number of seconds that may have a fraction.

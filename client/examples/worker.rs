@@ -7,7 +7,9 @@
 //! corelog dlq list accounting --topic invoices
 //! ```
 
-use corelog_client::core::{Message, Nack, ProducerRecord, ProducerSettings, ShareSettings, StartAt};
+use corelog_client::core::{
+    Message, Nack, ProducerRecord, ProducerSettings, ShareSettings, StartAt,
+};
 use corelog_client::tokio::{Client, Producer, ShareConsumer, Worker};
 use corelog_client::transport::{ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;

@@ -1,5 +1,8 @@
 //! `consume`: prints records, one per line.
 
+mod exec;
+mod share;
+
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
@@ -12,10 +15,11 @@ use corelog_client::core::{
 };
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::transport::{ClientError, wall_ms};
+use corelog_client::wire::ErrorCode;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::timeout;
 
-use super::record_format::{RecordFormat, unescape};
+use super::record_format::{RecordFormat, RecordView, unescape};
 use super::{Bootstrap, check_own_topic, check_partition};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
@@ -57,7 +61,7 @@ pub struct ConsumeArguments {
     /// Exit after this many records.
     #[arg(short = 'n', visible_short_alias = 'c', alias = "num", long)]
     max_records: Option<u64>,
-    /// Exit after reaching the end of all partitions.
+    /// Exit after reaching the end of all partitions. With --share, exit when no message is available.
     #[arg(short, long)]
     exit_at_end: bool,
     /// Print the key and a tab before each value.
@@ -81,6 +85,8 @@ pub struct ConsumeArguments {
         allow_negative_numbers = true
     )]
     partition: Vec<i32>,
+    #[command(flatten)]
+    share: share::ShareArguments,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
@@ -155,11 +161,18 @@ pub fn parse_start(text: &str) -> Result<StartAt, String> {
 
 /// Runs the command.
 pub fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
-    runtime()?.block_on(consume(arguments, output))
+    let runtime = runtime()?;
+    let consumed = runtime.block_on(consume(arguments, output));
+    // A write to standard output can block indefinitely and cannot be canceled.
+    runtime.shutdown_background();
+    consumed
 }
 
 async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
     check_own_topic(arguments.topic())?;
+    if arguments.share.share {
+        return share::consume(arguments, output).await;
+    }
     let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
     let metadata = client.topic(arguments.topic()).await?;
@@ -277,13 +290,21 @@ async fn start_hint(arguments: &ConsumeArguments, client: &mut Client) -> Option
 }
 
 /// Suggests `group reset` for an out-of-range offset, because `--from` does not override committed
-/// offsets.
-fn with_reset_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure {
+/// offsets, and `--share` for a group of another type.
+fn with_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure {
     match (&arguments.group, &error) {
         (Some(group), ClientError::Fetch(FetchError::OutOfRange { topic, .. })) => {
             Failure::new(format!(
                 "{error}; reset the offsets with `corelog group reset {group} --topic {topic} --to earliest`"
             ))
+        }
+        (Some(group), _)
+            if matches!(
+                error.code(),
+                Some(ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::INCONSISTENT_GROUP_PROTOCOL)
+            ) =>
+        {
+            Failure::new(format!("{error}; if {group} is a share group, add --share"))
         }
         _ => error.into(),
     }
@@ -302,7 +323,7 @@ async fn print_records(
     let mut flushed_at = Instant::now();
     while printer.remaining > 0 && !stop.is_requested() {
         let polled = consumer.next(POLL_TIMEOUT_MS).await;
-        let polled = polled.map_err(|error| with_reset_hint(arguments, error))?;
+        let polled = polled.map_err(|error| with_hint(arguments, error))?;
         if consumer.stall_reason().is_some() != is_stalled {
             is_stalled = !is_stalled;
             output.note(&match consumer.stall_reason() {
@@ -392,7 +413,8 @@ impl RecordPrinter<'_> {
             if self.remaining == 0 {
                 break;
             }
-            self.format.write(&mut self.out, batch, record)?;
+            self.format
+                .write(&mut self.out, &RecordView::new(batch, record))?;
             self.remaining -= 1;
             printed += 1;
         }

@@ -1,20 +1,21 @@
-//! `group list|describe|reset|delete`.
+//! `group`: commands for consumer groups and share groups.
 
-use std::collections::BTreeMap;
+mod delivery;
+mod describe;
 
 use clap::{Args, Subcommand};
 use corelog_client::core::StartAt;
-use corelog_tuning::plan::quantity::pluralize;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+pub use self::delivery::SubscriptionArguments;
 use super::Bootstrap;
 use super::consume::parse_start;
 use super::http_client::{HttpAddress, encode_path_segment};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
-use crate::table::{Severity, Table, cell, optional_cell};
+use crate::table::{Table, cell, optional_cell};
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
@@ -22,28 +23,26 @@ pub enum GroupCommand {
     /// List the groups.
     #[command(visible_alias = "ls")]
     List(ListArguments),
-    /// Show the members, committed offsets and lag of a group.
-    Describe(DescribeArguments),
-    /// Reset the committed offsets of a group that has no members.
+    /// Show the members, offsets, lag and catch-up time of a group.
+    Describe(GroupArguments),
+    /// Reset the offsets of a group that has no members. A share group loses its pending retries.
     #[command(visible_alias = "seek")]
     Reset(ResetArguments),
-    /// Delete a group that has no members, including its committed offsets.
+    /// Delete a group that has no members, including its offsets and pending retries.
     #[command(visible_alias = "rm")]
-    Delete(DeleteArguments),
+    Delete(GroupArguments),
+    /// List the keys or partitions of a share group that wait for a failed message.
+    Paused(SubscriptionArguments),
+    /// Give up the failed message of a paused key or partition, so that its successors are delivered.
+    Skip(delivery::SkipArguments),
+    /// Show or change the settings of a group.
+    #[command(visible_alias = "alter")]
+    Settings(delivery::SettingsArguments),
 }
 
 /// Arguments of `list`.
 #[derive(Args, Debug)]
 pub struct ListArguments {
-    #[command(flatten)]
-    bootstrap: Bootstrap,
-}
-
-/// Arguments of `describe`.
-#[derive(Args, Debug)]
-pub struct DescribeArguments {
-    /// Group id.
-    group: String,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
@@ -71,9 +70,9 @@ pub struct ResetArguments {
     address: HttpAddress,
 }
 
-/// Arguments of `delete`.
+/// Arguments of `describe` and `delete`.
 #[derive(Args, Debug)]
-pub struct DeleteArguments {
+pub struct GroupArguments {
     /// Group id.
     group: String,
     #[command(flatten)]
@@ -106,48 +105,30 @@ struct ResetPosition {
 #[derive(Serialize)]
 struct GroupListing {
     group: String,
+    #[serde(rename = "type")]
+    kind: String,
     state: String,
     protocol_type: String,
 }
 
-#[derive(Serialize)]
-struct GroupDescription {
-    group: String,
-    state: String,
-    members: Vec<MemberDescription>,
-    positions: Vec<PartitionPosition>,
-    lag_records: i64,
-}
-
-#[derive(Serialize)]
-struct MemberDescription {
-    member: String,
-    client: String,
-    host: String,
-}
-
-#[derive(Serialize)]
-struct PartitionPosition {
-    topic: String,
-    partition: i32,
-    /// The member to which the partition is assigned.
-    member: Option<String>,
-    /// The committed offset, if any.
-    offset: Option<i64>,
-    latest: Option<i64>,
-    lag_records: Option<i64>,
-}
-
 /// Runs the command.
 pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
-    runtime()?.block_on(async {
-        match command {
-            GroupCommand::List(arguments) => list(arguments, output).await,
-            GroupCommand::Describe(arguments) => describe(arguments, output).await,
-            GroupCommand::Reset(arguments) => reset(arguments, output).await,
-            GroupCommand::Delete(arguments) => delete(arguments, output).await,
+    match command {
+        GroupCommand::List(arguments) => runtime()?.block_on(list(arguments, output)),
+        GroupCommand::Describe(arguments) => {
+            runtime()?.block_on(describe::describe(arguments, output))
         }
-    })
+        GroupCommand::Reset(arguments) => runtime()?.block_on(reset(arguments, output)),
+        GroupCommand::Delete(arguments) => runtime()?.block_on(delete(arguments, output)),
+        GroupCommand::Paused(arguments) => delivery::paused(arguments, output),
+        GroupCommand::Skip(arguments) => delivery::skip(arguments, output),
+        GroupCommand::Settings(arguments) => delivery::settings(arguments, output),
+    }
+}
+
+/// The HTTP path of a group, followed by `suffix`.
+pub fn group_path(group: &str, suffix: &str) -> String {
+    format!("/v1/groups/{}{suffix}", encode_path_segment(group))
 }
 
 async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
@@ -155,14 +136,21 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
     let groups = client.groups().await?;
     let listings = groups.iter().map(|group| GroupListing {
         group: group.group_id.to_string(),
+        kind: group.group_type.as_str().to_lowercase(),
         state: group.group_state.to_string(),
         protocol_type: group.protocol_type.to_string(),
     });
     output.list(&listings.collect::<Vec<_>>(), |listings| {
         let rows = listings.iter();
         Table::new(
-            ["GROUP", "STATE"],
-            rows.map(|listing| [cell(&listing.group), cell(&listing.state)]),
+            ["GROUP", "TYPE", "STATE"],
+            rows.map(|listing| {
+                [
+                    cell(&listing.group),
+                    cell(&listing.kind),
+                    cell(&listing.state),
+                ]
+            }),
         )
     })
 }
@@ -174,10 +162,7 @@ async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failur
         body.insert("partitions".into(), json!(partitions));
     }
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    let path = format!(
-        "/v1/groups/{}/offsets:reset",
-        encode_path_segment(&arguments.group)
-    );
+    let path = group_path(&arguments.group, "/offsets:reset");
     let reset: ResetResponse = brokers.post_json(&path, &body)?;
     output.result(&reset, |reset| {
         let rows = reset.offsets.iter().map(|position| {
@@ -210,12 +195,9 @@ fn reset_target(to: StartAt) -> Result<Value, Failure> {
     })
 }
 
-async fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
+async fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    brokers.delete(&format!(
-        "/v1/groups/{}",
-        encode_path_segment(&arguments.group)
-    ))?;
+    brokers.delete(&group_path(&arguments.group, ""))?;
     let deleted = DeletedGroup {
         group: &arguments.group,
         status: "deleted",
@@ -223,104 +205,6 @@ async fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Fail
     output.result(&deleted, |deleted| {
         format!("deleted group {}", deleted.group)
     })
-}
-
-async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), Failure> {
-    let mut client = arguments.bootstrap.connect().await?;
-    let (group, group_offsets) = client.describe_group(&arguments.group).await?;
-    let mut positions: BTreeMap<(String, i32), PartitionPosition> = BTreeMap::new();
-    let mut topics: Vec<&String> = group_offsets.iter().map(|entry| &entry.topic).collect();
-    topics.dedup();
-    for topic in topics {
-        // If the topic was deleted, its committed offsets are still shown, without lag.
-        if let Ok(offsets) = client.partition_offsets(topic).await {
-            // For a partition without a committed offset, all records count as lag.
-            positions.extend(offsets.into_iter().map(|entry| {
-                let position = PartitionPosition {
-                    topic: topic.clone(),
-                    partition: entry.partition,
-                    member: None,
-                    offset: None,
-                    latest: Some(entry.latest),
-                    lag_records: Some(entry.latest - entry.earliest),
-                };
-                ((topic.clone(), entry.partition), position)
-            }));
-        }
-    }
-    let members = group.members.iter().map(|member| MemberDescription {
-        member: member.member_id.to_string(),
-        client: member.client_id.to_string(),
-        host: member.client_host.to_string(),
-    });
-    for entry in group_offsets {
-        let key = (entry.topic.clone(), entry.partition);
-        let position = positions.entry(key).or_insert(PartitionPosition {
-            topic: entry.topic,
-            partition: entry.partition,
-            member: None,
-            offset: None,
-            latest: None,
-            lag_records: None,
-        });
-        position.member = entry.member;
-        if let Some(offset) = entry.committed {
-            position.offset = Some(offset);
-            position.lag_records = position.latest.map(|latest| (latest - offset).max(0));
-        }
-    }
-    let positions: Vec<PartitionPosition> = positions.into_values().collect();
-    let description = GroupDescription {
-        group: arguments.group.clone(),
-        state: group.group_state.to_string(),
-        members: members.collect(),
-        lag_records: positions
-            .iter()
-            .filter_map(|position| position.lag_records)
-            .sum(),
-        positions,
-    };
-    output.result(&description, format_description)
-}
-
-fn format_description(description: &GroupDescription) -> String {
-    let lag = match description.positions.is_empty() {
-        true => "no committed offsets".to_owned(),
-        false => format!(
-            "{} behind",
-            pluralize(description.lag_records as u64, "record", "records")
-        ),
-    };
-    let mut text = format!("group {}: {}, {lag}", description.group, description.state);
-    if !description.members.is_empty() {
-        let members = description.members.iter();
-        let members =
-            members.map(|entry| [cell(&entry.member), cell(&entry.client), cell(&entry.host)]);
-        let table = Table::new(["MEMBER", "CLIENT", "HOST"], members);
-        text += &format!("\n\n{table}");
-    }
-    let positions = description.positions.iter().map(|entry| {
-        let severity = match entry.lag_records {
-            None | Some(0) => Severity::Plain,
-            Some(_) => Severity::Warning,
-        };
-        [
-            cell(&entry.topic),
-            cell(entry.partition),
-            optional_cell(entry.offset),
-            optional_cell(entry.latest),
-            optional_cell(entry.lag_records).with_severity(severity),
-            optional_cell(entry.member.as_ref()),
-        ]
-    });
-    if !description.positions.is_empty() {
-        let table = Table::new(
-            ["TOPIC", "PARTITION", "OFFSET", "LATEST", "LAG", "MEMBER"],
-            positions,
-        );
-        text += &format!("\n\n{table}");
-    }
-    text
 }
 
 #[cfg(test)]

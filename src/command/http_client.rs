@@ -19,6 +19,7 @@ use super::Bootstrap;
 use crate::failure::Failure;
 use crate::profile::{Profile, tls_remedy};
 use crate::signals::runtime;
+use crate::table::plain_text;
 
 /// Request timeout. Must exceed the time that a broker waits for the rest of the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,6 +37,8 @@ const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a request that a broker serves from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Allows for a dead letter of the largest size in which every byte is escaped.
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 /// Delay between retries.
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
@@ -176,6 +179,7 @@ impl Problem {
                     .to_owned();
             }
             "group_id_not_found" => "`corelog group list` shows the existing groups",
+            "not_paused" => "`corelog group paused` shows the paused keys",
             "non_empty_group" => "stop its consumers first",
             "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
             "unknown_user" => "`corelog user list` shows the existing users",
@@ -194,13 +198,43 @@ impl HttpBrokers {
 
     /// Fetches all pages of a collection, such as `users`.
     pub fn list(&self, collection: &str) -> Result<Vec<Value>, Failure> {
-        let (mut items, mut query) = (Vec::new(), String::new());
+        self.pages(
+            &format!("/v1/{collection}"),
+            Value::Null,
+            collection,
+            usize::MAX,
+        )
+    }
+
+    /// Collects the array `field` of each page, until there are more than `limit` items. The non-null
+    /// fields of `query` are the query parameters.
+    pub fn pages(
+        &self,
+        path: &str,
+        mut query: Value,
+        field: &str,
+        limit: usize,
+    ) -> Result<Vec<Value>, Failure> {
+        let mut items = Vec::new();
         loop {
-            let page: Value = self.get(&format!("/v1/{collection}{query}"))?;
-            items.extend(page[collection].as_array().into_iter().flatten().cloned());
+            let mut target = path.to_owned();
+            for (name, value) in query
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter(|(_, value)| !value.is_null())
+            {
+                let separator = if target == path { '?' } else { '&' };
+                target += &format!(
+                    "{separator}{name}={}",
+                    encode_path_segment(&plain_text(value))
+                );
+            }
+            let page: Value = self.get(&target)?;
+            items.extend(page[field].as_array().into_iter().flatten().cloned());
             match page["next_page_token"].as_str() {
-                Some(token) => query = format!("?page_token={}", encode_path_segment(token)),
-                None => return Ok(items),
+                Some(token) if items.len() <= limit => query["page_token"] = token.into(),
+                _ => return Ok(items),
             }
         }
     }
@@ -391,7 +425,11 @@ fn read_problem(address: &str, response: &mut Response<Body>) -> Result<Problem,
 }
 
 fn decode_response<T: DeserializeOwned>(mut response: Response<Body>) -> Result<T, Failure> {
-    let body = response.body_mut().read_json();
+    let body = response
+        .body_mut()
+        .with_config()
+        .limit(RESPONSE_BYTES_MAX)
+        .read_json();
     body.map_err(|error| Failure::new(format!("failed to read the broker's response: {error}")))
 }
 

@@ -6,6 +6,7 @@ pub mod broker;
 pub mod cluster;
 pub mod consume;
 mod dev_security;
+pub mod dlq;
 pub mod group;
 pub mod log;
 pub mod publish;

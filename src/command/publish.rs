@@ -9,6 +9,7 @@ use corelog_bench::StopRequest;
 use corelog_client::batch::{Codec, HeaderRef};
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer};
+use corelog_client::transport::wall_ms;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::fs::File;
@@ -20,7 +21,7 @@ use super::{Bootstrap, check_own_topic};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
-use crate::units::{BYTES, MILLISECONDS, counted};
+use crate::units::{BYTES, MILLISECONDS, counted, parse_duration_ms, parse_time_ms};
 
 const READ_BYTES: usize = 256 << 10;
 /// Interval between signal checks while waiting for acknowledgments.
@@ -31,6 +32,8 @@ const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum deliveries that are in flight or whose outcome has not been collected.
 const DELIVERIES_MAX: usize = 100_000;
+/// The longest delay that a broker accepts.
+const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// No topic accepts a longer line.
 const LINE_BYTES_MAX: usize = 32 << 20;
 
@@ -69,6 +72,12 @@ pub struct PublishArguments {
     /// any partition.
     #[arg(short, long, allow_negative_numbers = true)]
     partition: Option<i32>,
+    /// Deliver each record to share groups only after this delay, such as 10min. At most 30d.
+    #[arg(long, value_name = "DURATION", value_parser = parse_delay_ms)]
+    delay: Option<u64>,
+    /// Deliver the records to share groups only from this time on, such as 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", conflicts_with = "delay", value_parser = parse_delivery_time_ms)]
+    deliver_at: Option<u64>,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
     #[arg(short = 'z', long, default_value = "none", value_parser = parse_codec)]
     compression: Codec,
@@ -93,6 +102,23 @@ impl PublishArguments {
         let first = self.topic.iter().filter(|_| self.topic_flag.is_some());
         first.chain(&self.messages).collect()
     }
+}
+
+fn check_delay(delay_ms: u64) -> Result<u64, String> {
+    match delay_ms {
+        ..=DELAY_MS_MAX => Ok(delay_ms),
+        _ => Err("the delay must not exceed 30 days".into()),
+    }
+}
+
+fn parse_delay_ms(text: &str) -> Result<u64, String> {
+    check_delay(parse_duration_ms(text)?)
+}
+
+fn parse_delivery_time_ms(text: &str) -> Result<u64, String> {
+    let time_ms = parse_time_ms(text).and_then(|time_ms| u64::try_from(time_ms).ok());
+    let time_ms = time_ms.ok_or("expected a time such as 2026-01-31T12:00:00Z")?;
+    check_delay(time_ms.saturating_sub_signed(wall_ms())).map(|_| time_ms)
 }
 
 fn parse_codec(text: &str) -> Result<Codec, String> {
@@ -316,6 +342,10 @@ impl Publisher<'_> {
         let record = ProducerRecord {
             key,
             value: Some(value),
+            deliver_at_ms: arguments
+                .delay
+                .map(|delay_ms| delay_ms.saturating_add_signed(wall_ms()))
+                .or(arguments.deliver_at),
             ..self.template
         };
         let enqueued = self.producer.enqueue(&record).await;

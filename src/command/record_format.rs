@@ -5,9 +5,52 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use corelog_client::batch::Record;
-use corelog_client::core::ConsumedRecords;
-use serde_json::Value;
+use corelog_client::batch::{Record, RecordHeaders};
+use corelog_client::core::{ConsumedRecords, Message};
+use serde_json::{Value, json};
+
+/// The printable fields of a record or of a share group's message.
+pub struct RecordView<'a> {
+    topic: &'a str,
+    partition: i32,
+    offset: i64,
+    timestamp_ms: i64,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    headers: &'a RecordHeaders,
+    message: Option<&'a Message>,
+}
+
+impl<'a> RecordView<'a> {
+    /// Borrows a record of `batch`.
+    pub fn new(batch: &'a ConsumedRecords, record: &'a Record) -> Self {
+        Self {
+            topic: batch.topic.as_str(),
+            partition: batch.partition,
+            offset: record.offset(&batch.header),
+            timestamp_ms: record.timestamp_ms(&batch.header),
+            key: record.key.as_deref(),
+            value: record.value.as_deref(),
+            headers: &record.headers,
+            message: None,
+        }
+    }
+}
+
+impl<'a> From<&'a Message> for RecordView<'a> {
+    fn from(message: &'a Message) -> Self {
+        Self {
+            topic: message.topic.as_str(),
+            partition: message.partition,
+            offset: message.offset,
+            timestamp_ms: message.timestamp_ms,
+            key: message.key.as_deref(),
+            value: message.value.as_deref(),
+            headers: &message.headers,
+            message: Some(message),
+        }
+    }
+}
 
 /// The parts that are printed for each record.
 #[derive(Clone, Debug)]
@@ -60,24 +103,19 @@ impl RecordFormat {
     }
 
     /// Writes a record. A null key or value is empty and has the size -1.
-    pub fn write(
-        &self,
-        out: &mut impl Write,
-        batch: &ConsumedRecords,
-        record: &Record,
-    ) -> io::Result<()> {
+    pub fn write(&self, out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
         let size = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i64);
         for part in &self.0 {
             match part {
                 Part::Text(text) => out.write_all(text.as_bytes())?,
-                Part::Topic => out.write_all(batch.topic.as_str().as_bytes())?,
-                Part::Partition => write!(out, "{}", batch.partition)?,
-                Part::Offset => write!(out, "{}", record.offset(&batch.header))?,
-                Part::Timestamp => write!(out, "{}", record.timestamp_ms(&batch.header))?,
-                Part::Key(encoding) => encoding.write(out, record.key.as_deref())?,
-                Part::KeySize => write!(out, "{}", size(record.key.as_deref()))?,
-                Part::Value(encoding) => encoding.write(out, record.value.as_deref())?,
-                Part::ValueSize => write!(out, "{}", size(record.value.as_deref()))?,
+                Part::Topic => out.write_all(record.topic.as_bytes())?,
+                Part::Partition => write!(out, "{}", record.partition)?,
+                Part::Offset => write!(out, "{}", record.offset)?,
+                Part::Timestamp => write!(out, "{}", record.timestamp_ms)?,
+                Part::Key(encoding) => encoding.write(out, record.key)?,
+                Part::KeySize => write!(out, "{}", size(record.key))?,
+                Part::Value(encoding) => encoding.write(out, record.value)?,
+                Part::ValueSize => write!(out, "{}", size(record.value))?,
                 Part::Headers => {
                     let headers = record
                         .headers
@@ -85,7 +123,7 @@ impl RecordFormat {
                         .map(|header| [header.key, header.value.unwrap_or_default()].join(&b'='));
                     out.write_all(&headers.collect::<Vec<_>>().join(&b','))?;
                 }
-                Part::Json => out.write_all(json_line(batch, record).as_bytes())?,
+                Part::Json => out.write_all(json_line(record).as_bytes())?,
             }
         }
         Ok(())
@@ -168,15 +206,15 @@ pub fn unescape(text: &str) -> Result<String, String> {
 
 /// Escapes strings with `Value`'s `Display`, which is compiled in serde_json. A serializer would be
 /// compiled in this crate, without optimization.
-fn json_line(batch: &ConsumedRecords, record: &Record) -> String {
+fn json_line(record: &RecordView<'_>) -> String {
     let mut line = format!(
         r#"{{"topic":{},"partition":{},"offset":{},"timestamp_ms":{},{},{}"#,
-        Value::from(batch.topic.as_str()),
-        batch.partition,
-        record.offset(&batch.header),
-        record.timestamp_ms(&batch.header),
-        json_field("key", record.key.as_deref()),
-        json_field("value", record.value.as_deref()),
+        Value::from(record.topic),
+        record.partition,
+        record.offset,
+        record.timestamp_ms,
+        json_field("key", record.key),
+        json_field("value", record.value),
     );
     if !record.headers.is_empty() {
         let headers = record.headers.refs().map(|header| {
@@ -184,6 +222,19 @@ fn json_line(batch: &ConsumedRecords, record: &Record) -> String {
             format!("{{{name},{}}}", json_field("value", header.value))
         });
         line += &format!(r#","headers":[{}]"#, headers.collect::<Vec<_>>().join(","));
+    }
+    if let Some(message) = record.message {
+        let version = message
+            .version()
+            .map(|version| json!({ "epoch": version.epoch, "offset": version.offset }));
+        line += &format!(
+            r#","message_id":{},"attempt":{},"first_seen_ms":{},"last_error":{},"version":{}"#,
+            Value::from(message.id()),
+            message.attempt,
+            message.first_seen_ms,
+            Value::from(message.last_error()),
+            Value::from(version)
+        );
     }
     line + "}\n"
 }

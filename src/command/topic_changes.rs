@@ -83,7 +83,7 @@ struct PartitionStart {
 /// Alters a topic. Uses the HTTP API, which changes settings and partition count atomically.
 pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let (topic, dry_run) = (&arguments.topic, arguments.dry_run);
-    let settings = changed_settings(arguments)?;
+    let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
     let mut body = json!({ "settings": settings, "validate_only": dry_run });
     if let (Some(count), Some(body)) = (arguments.partitions, body.as_object_mut()) {
         body.insert("partitions".into(), json!(count));
@@ -116,12 +116,13 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
 }
 
 /// Maps setting names to their new values. Null resets a setting to its default.
-fn changed_settings(arguments: &AlterArguments) -> Result<Map<String, Value>, Failure> {
-    let set = arguments.configs.iter();
-    let set = set.map(|(name, value)| (name, json!(value)));
-    let reset = arguments.delete_configs.iter();
+pub fn changed_settings(
+    set: &[(String, String)],
+    reset: &[String],
+) -> Result<Map<String, Value>, Failure> {
+    let set = set.iter().map(|(name, value)| (name, json!(value)));
     let mut settings = Map::new();
-    for (name, value) in set.chain(reset.map(|name| (name, Value::Null))) {
+    for (name, value) in set.chain(reset.iter().map(|name| (name, Value::Null))) {
         if settings.insert(name.clone(), value).is_some() {
             return Err(Failure::usage(format!(
                 "setting {name} is specified more than once"

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use corelog_tests::broker::{Broker, Options, binary};
 use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
 use corelog_tests::zones::TestCluster;
 
 use crate::security::cli::SecureDev;
@@ -19,7 +20,7 @@ fn examples(heading: &str) -> Vec<&'static str> {
 }
 
 /// Runs `script` and returns its standard output.
-fn run(script: &str, bootstrap: &str) -> String {
+pub fn run(script: &str, bootstrap: &str) -> String {
     let script = format!("corelog() {{ timeout 300 \"$0\" \"$@\"; }}\n{script}");
     let output = Command::new("bash")
         .args(["-eo", "pipefail", "-c", &script])
@@ -50,6 +51,23 @@ fn quick_start_works() {
     for item in ["hat", "bike", "boat", "kite"] {
         assert!(output.contains(&format!("bought a {item}\n")), "{output}");
     }
+}
+
+#[test]
+fn poison_message_is_retried_dead_lettered_and_redriven_in_key_order() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let blocks = examples("### Retry a poison message");
+    let run = |index: usize| run(blocks[index], &broker.kafka_address());
+    assert!(run(0).ends_with(")\nbob paid 5\n"));
+    // The dead letter is published shortly after the last attempt.
+    let report = wait::for_value("the dead letter", || {
+        Some(run(1)).filter(|output| output.contains("transient"))
+    });
+    assert!(
+        report.contains("dead-lettered") && report.contains("1,000"),
+        "{report}"
+    );
+    assert!(run(2).ends_with("\nalice paid 1000\nalice paid 20\n"));
 }
 
 #[test]

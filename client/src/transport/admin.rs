@@ -7,9 +7,9 @@ use corelog_wire::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
     DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest, DescribeConfigsRequest,
     DescribeConfigsResource, DescribeConfigsResponse, DescribeGroupsRequest, DescribedGroup,
-    ErrorCode, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListGroupsRequest,
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
+    ErrorCode, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
+    IncrementalAlterableConfig, ListGroupsRequest, ListOffsetsPartition, ListOffsetsRequest,
+    ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
 };
 
 use super::client::Client;
@@ -260,27 +260,42 @@ impl<R: Runtime> Client<R> {
         name: &str,
         settings: &[(&str, Option<&str>)],
     ) -> Result<(), ClientError> {
-self.alter_settings(RESOURCE_TOPIC, "topic", name, settings).await
-}
+        self.alter_settings(RESOURCE_TOPIC, "topic", name, settings)
+            .await
+    }
 
-/// Returns a group's settings as name-value pairs.
-///
-/// # Errors
-/// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
-pub async fn group_settings(&mut self, group: &str) -> Result<Vec<(String, Option<String>)>, ClientError> {
-let response = self.call(&settings_request(RESOURCE_GROUP, group)).await?;
-settings(response, || format!("reading settings of group {group}"))
-}
+    /// Returns a group's settings as name-value pairs.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
+    pub async fn group_settings(
+        &mut self,
+        group: &str,
+    ) -> Result<Vec<(String, Option<String>)>, ClientError> {
+        let response = self.call(&settings_request(RESOURCE_GROUP, group)).await?;
+        settings(response, || format!("reading settings of group {group}"))
+    }
 
-/// Like [`Client::alter_topic_settings`], for a group. The group need not exist yet.
-///
-/// # Errors
-/// [`ClientError::Rejected`] for an invalid setting, or a connection error.
-pub async fn alter_group_settings(&mut self, group: &str, settings: &[(&str, Option<&str>)]) -> Result<(), ClientError> {
-self.alter_settings(RESOURCE_GROUP, "group", group, settings).await
-}
+    /// Like [`Client::alter_topic_settings`], for a group. The group need not exist yet.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] for an invalid setting, or a connection error.
+    pub async fn alter_group_settings(
+        &mut self,
+        group: &str,
+        settings: &[(&str, Option<&str>)],
+    ) -> Result<(), ClientError> {
+        self.alter_settings(RESOURCE_GROUP, "group", group, settings)
+            .await
+    }
 
-async fn alter_settings(&mut self, resource_type: i8, kind: &str, name: &str, settings: &[(&str, Option<&str>)]) -> Result<(), ClientError> {
+    async fn alter_settings(
+        &mut self,
+        resource_type: i8,
+        kind: &str,
+        name: &str,
+        settings: &[(&str, Option<&str>)],
+    ) -> Result<(), ClientError> {
         const SET: i8 = 0;
         const DELETE: i8 = 1;
         let configs = settings

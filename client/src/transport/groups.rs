@@ -1,9 +1,10 @@
 //! Admin operations that a group's coordinator serves: share group offsets and group deletion.
 
 use corelog_wire::{
-    AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic, DeleteGroupsRequest,
-    DeleteShareGroupOffsetsRequest, DeleteShareOffsetsTopic, DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup,
-    DescribedShareGroup, FindCoordinatorRequest, FindCoordinatorResponse, Request, ShareGroupDescribeRequest,
+    AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
+    DeleteGroupsRequest, DeleteShareGroupOffsetsRequest, DeleteShareOffsetsTopic,
+    DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, DescribedShareGroup,
+    FindCoordinatorRequest, FindCoordinatorResponse, Request, ShareGroupDescribeRequest,
 };
 
 use super::{BrokerConnection, Client, ClientError, Runtime};
@@ -26,40 +27,66 @@ impl<R: Runtime> Client<R> {
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if there is no such share group, or a connection error.
-    pub async fn describe_share_group(&mut self, group: &str) -> Result<DescribedShareGroup, ClientError> {
-        let request = ShareGroupDescribeRequest { group_ids: vec![group.into()], include_authorized_operations: false };
+    pub async fn describe_share_group(
+        &mut self,
+        group: &str,
+    ) -> Result<DescribedShareGroup, ClientError> {
+        let request = ShareGroupDescribeRequest {
+            group_ids: vec![group.into()],
+            include_authorized_operations: false,
+        };
         self.call_coordinator(group, &request, |mut response| {
             let described = response.groups.pop();
-            let outcome = described.as_ref().map(|result| (result.error_code, &result.error_message));
+            let outcome = described
+                .as_ref()
+                .map(|result| (result.error_code, &result.error_message));
             ClientError::check_outcome(|| format!("describing share group {group}"), outcome)?;
             Ok(described.unwrap_or_default())
-        }).await
+        })
+        .await
     }
 
     /// Returns the position and the lag of a share group in each partition.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
-    pub async fn share_group_offsets(&mut self, group: &str) -> Result<Vec<SharePosition>, ClientError> {
-        let groups = vec![DescribeShareOffsetsGroup { group_id: group.into(), topics: None }];
+    pub async fn share_group_offsets(
+        &mut self,
+        group: &str,
+    ) -> Result<Vec<SharePosition>, ClientError> {
+        let groups = vec![DescribeShareOffsetsGroup {
+            group_id: group.into(),
+            topics: None,
+        }];
         let operation = || format!("reading offsets of share group {group}");
-        self.call_coordinator(group, &DescribeShareGroupOffsetsRequest { groups }, |response| {
-            let described = response.groups.first();
-            ClientError::check_outcome(operation, described.map(|result| (result.error_code, &result.error_message)))?;
-            let mut positions = Vec::new();
-            for topic in described.iter().flat_map(|described| &described.topics) {
-                for result in &topic.partitions {
-                    ClientError::check_outcome(operation, Some((result.error_code, &result.error_message)))?;
-                    positions.push(SharePosition {
-                        topic: topic.topic_name.to_string(),
-                        partition: result.partition_index,
-                        start_offset: result.start_offset,
-                        lag: result.lag.try_into().ok(),
-                    });
+        self.call_coordinator(
+            group,
+            &DescribeShareGroupOffsetsRequest { groups },
+            |response| {
+                let described = response.groups.first();
+                ClientError::check_outcome(
+                    operation,
+                    described.map(|result| (result.error_code, &result.error_message)),
+                )?;
+                let mut positions = Vec::new();
+                for topic in described.iter().flat_map(|described| &described.topics) {
+                    for result in &topic.partitions {
+                        ClientError::check_outcome(
+                            operation,
+                            Some((result.error_code, &result.error_message)),
+                        )?;
+                        positions.push(SharePosition {
+                            topic: topic.topic_name.to_string(),
+                            partition: result.partition_index,
+                            start_offset: result.start_offset,
+                            lag: result.lag.try_into().ok(),
+                        });
+                    }
                 }
-            }
-            Ok(positions)
-        }).await
+                Ok(positions)
+            },
+        )
+        .await
     }
 
     /// Restarts a share group at the given pairs of partition and offset. This discards the leases,
@@ -68,34 +95,77 @@ impl<R: Runtime> Client<R> {
     /// # Errors
     /// [`ClientError::Rejected`], for example if the group has members, or a connection error. Other
     /// partitions may have been reset.
-    pub async fn reset_share_group_offsets(&mut self, group: &str, topic: &str, offsets: &[(i32, i64)]) -> Result<(), ClientError> {
-        let partitions = offsets.iter().map(|&(partition_index, start_offset)| AlterShareOffsetsPartition { partition_index, start_offset });
+    pub async fn reset_share_group_offsets(
+        &mut self,
+        group: &str,
+        topic: &str,
+        offsets: &[(i32, i64)],
+    ) -> Result<(), ClientError> {
+        let partitions =
+            offsets.iter().map(
+                |&(partition_index, start_offset)| AlterShareOffsetsPartition {
+                    partition_index,
+                    start_offset,
+                },
+            );
         let request = AlterShareGroupOffsetsRequest {
             group_id: group.into(),
-            topics: vec![AlterShareOffsetsTopic { topic_name: topic.into(), partitions: partitions.collect() }],
+            topics: vec![AlterShareOffsetsTopic {
+                topic_name: topic.into(),
+                partitions: partitions.collect(),
+            }],
         };
         let operation = || format!("resetting share group {group} on topic {topic}");
         self.call_coordinator(group, &request, |response| {
-            ClientError::check_outcome(operation, Some((response.error_code, &response.error_message)))?;
+            ClientError::check_outcome(
+                operation,
+                Some((response.error_code, &response.error_message)),
+            )?;
             offsets.iter().try_for_each(|(partition, _)| {
-                let mut results = response.responses.iter().flat_map(|topic| &topic.partitions);
+                let mut results = response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partitions);
                 let result = results.find(|result| result.partition_index == *partition);
-                ClientError::check_outcome(operation, result.map(|result| (result.error_code, &result.error_message)))
+                ClientError::check_outcome(
+                    operation,
+                    result.map(|result| (result.error_code, &result.error_message)),
+                )
             })
-        }).await
+        })
+        .await
     }
 
     /// Deletes the position and the pending retries of a share group in one topic.
     ///
     /// # Errors
     /// [`ClientError::Rejected`], for example if the group has members, or a connection error.
-    pub async fn delete_share_group_offsets(&mut self, group: &str, topic: &str) -> Result<(), ClientError> {
-        let request = DeleteShareGroupOffsetsRequest { group_id: group.into(), topics: vec![DeleteShareOffsetsTopic { topic_name: topic.into() }] };
+    pub async fn delete_share_group_offsets(
+        &mut self,
+        group: &str,
+        topic: &str,
+    ) -> Result<(), ClientError> {
+        let request = DeleteShareGroupOffsetsRequest {
+            group_id: group.into(),
+            topics: vec![DeleteShareOffsetsTopic {
+                topic_name: topic.into(),
+            }],
+        };
         let operation = || format!("deleting offsets of share group {group} on topic {topic}");
         self.call_coordinator(group, &request, |response| {
-            ClientError::check_outcome(operation, Some((response.error_code, &response.error_message)))?;
-            ClientError::check_outcome(operation, response.responses.first().map(|result| (result.error_code, &result.error_message)))
-        }).await
+            ClientError::check_outcome(
+                operation,
+                Some((response.error_code, &response.error_message)),
+            )?;
+            ClientError::check_outcome(
+                operation,
+                response
+                    .responses
+                    .first()
+                    .map(|result| (result.error_code, &result.error_message)),
+            )
+        })
+        .await
     }
 
     /// Deletes a group of any type.
@@ -103,16 +173,34 @@ impl<R: Runtime> Client<R> {
     /// # Errors
     /// [`ClientError::Rejected`], for example if the group has members, or a connection error.
     pub async fn delete_group(&mut self, group: &str) -> Result<(), ClientError> {
-        let request = DeleteGroupsRequest { groups_names: vec![group.into()] };
+        let request = DeleteGroupsRequest {
+            groups_names: vec![group.into()],
+        };
         self.call_coordinator(group, &request, |response| {
-            ClientError::check_outcome(|| format!("deleting group {group}"), response.results.first().map(|result| (result.error_code, &None)))
-        }).await
+            ClientError::check_outcome(
+                || format!("deleting group {group}"),
+                response
+                    .results
+                    .first()
+                    .map(|result| (result.error_code, &None)),
+            )
+        })
+        .await
     }
 
-    pub(super) async fn connect_to_coordinator(&mut self, group: &str) -> Result<BrokerConnection<R>, ClientError> {
-        let request = FindCoordinatorRequest { key: group.into(), ..FindCoordinatorRequest::default() };
+    pub(super) async fn connect_to_coordinator(
+        &mut self,
+        group: &str,
+    ) -> Result<BrokerConnection<R>, ClientError> {
+        let request = FindCoordinatorRequest {
+            key: group.into(),
+            ..FindCoordinatorRequest::default()
+        };
         let found = self.call(&request).await?;
-        ClientError::check(|| format!("finding the coordinator of group {group}"), found.error_code)?;
+        ClientError::check(
+            || format!("finding the coordinator of group {group}"),
+            found.error_code,
+        )?;
         self.connect_address(&coordinator_address(&found)).await
     }
 
@@ -125,7 +213,13 @@ impl<R: Runtime> Client<R> {
     ) -> Result<T, ClientError> {
         let (mut retry, timeout_ms) = (self.new_retry_state(), self.settings.request_timeout_ms);
         loop {
-            let response = async { self.connect_to_coordinator(group).await?.call(request, timeout_ms).await }.await;
+            let response = async {
+                self.connect_to_coordinator(group)
+                    .await?
+                    .call(request, timeout_ms)
+                    .await
+            }
+            .await;
             match response.and_then(&read) {
                 Err(error) if self.back_off_if_retriable(&mut retry, &error).await => {}
                 result => return result,

@@ -95,11 +95,18 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
 
     /// Returns whether the broker can accept a request now. Starts connecting if necessary.
     pub fn is_ready(&mut self, client: &Client<R>, broker: i32) -> bool {
-self.is_ready_at(client, broker, || Some(client.metadata().broker(broker)?.host_port()))
-}
+        self.is_ready_at(client, broker, || {
+            Some(client.metadata().broker(broker)?.host_port())
+        })
+    }
 
-/// Like [`Self::is_ready`], but connects to `address` instead of the address in the metadata.
-pub fn is_ready_at(&mut self, client: &Client<R>, broker: i32, address: impl FnOnce() -> Option<String>) -> bool {
+    /// Like [`Self::is_ready`], but connects to `address` instead of the address in the metadata.
+    pub fn is_ready_at(
+        &mut self,
+        client: &Client<R>,
+        broker: i32,
+        address: impl FnOnce() -> Option<String>,
+    ) -> bool {
         let now_ms = client.clock.now_ms();
         let leader = self
             .leaders
@@ -137,11 +144,18 @@ pub fn is_ready_at(&mut self, client: &Client<R>, broker: i32, address: impl FnO
         request: &Q,
         deadline_ms: u64,
     ) -> Result<(), ClientError> {
-self.try_send(broker, id, request, deadline_ms).map_err(|(_, error)| error)
-}
+        self.try_send(broker, id, request, deadline_ms)
+            .map_err(|(_, error)| error)
+    }
 
-/// Like [`Self::send`], but returns the id with the error.
-pub fn try_send<Q: Request>(&mut self, broker: i32, id: Id, request: &Q, deadline_ms: u64) -> Result<(), (Id, ClientError)> {
+    /// Like [`Self::send`], but returns the id with the error.
+    pub fn try_send<Q: Request>(
+        &mut self,
+        broker: i32,
+        id: Id,
+        request: &Q,
+        deadline_ms: u64,
+    ) -> Result<(), (Id, ClientError)> {
         let leader = self.leaders.get_mut(&broker);
         let Some(LeaderConnection {
             state: ConnectionState::Open(connection),
@@ -149,26 +163,33 @@ pub fn try_send<Q: Request>(&mut self, broker: i32, id: Id, request: &Q, deadlin
             ..
         }) = leader
         else {
-            return Err((id, ClientError::Disconnected {
-                address: format!("broker {broker}"),
-                error: io::ErrorKind::NotConnected.into(),
-}));
+            return Err((
+                id,
+                ClientError::Disconnected {
+                    address: format!("broker {broker}"),
+                    error: io::ErrorKind::NotConnected.into(),
+                },
+            ));
         };
-        if let Err(error) = connection.send(request) { return Err((id, error)); }
+        if let Err(error) = connection.send(request) {
+            return Err((id, error));
+        }
         requests.push_back((id, deadline_ms.saturating_add(connection.throttle_ms())));
         Ok(())
     }
 
-/// The number of requests that await a broker's response.
-pub fn requests_in_flight(&self, broker: i32) -> usize {
-self.leaders.get(&broker).map_or(0, |leader| leader.requests.len())
-}
+    /// The number of requests that await a broker's response.
+    pub fn requests_in_flight(&self, broker: i32) -> usize {
+        self.leaders
+            .get(&broker)
+            .map_or(0, |leader| leader.requests.len())
+    }
 
-/// Whether a broker's last throttle time is still running.
-pub fn is_throttled(&self, broker: i32) -> bool {
-let state = self.leaders.get(&broker).map(|leader| &leader.state);
-matches!(state, Some(ConnectionState::Open(connection)) if connection.throttle_ms() > 0)
-}
+    /// Whether a broker's last throttle time is still running.
+    pub fn is_throttled(&self, broker: i32) -> bool {
+        let state = self.leaders.get(&broker).map(|leader| &leader.state);
+        matches!(state, Some(ConnectionState::Open(connection)) if connection.throttle_ms() > 0)
+    }
 
     /// Records the throttle time of a broker's response.
     pub fn on_throttle(&mut self, broker: i32, throttle_time_ms: i32) {
@@ -205,17 +226,17 @@ matches!(state, Some(ConnectionState::Open(connection)) if connection.throttle_m
 
     /// Closes one connection whose oldest request has timed out, if any.
     pub fn close_timed_out(&mut self, now_ms: u64) -> Option<ConnectionEvent<Id>> {
-let broker = self.overdue_at(now_ms).next()?;
-self.close(broker)
-}
+        let broker = self.overdue_at(now_ms).next()?;
+        self.close(broker)
+    }
 
-/// The brokers whose oldest request times out by `at_ms`.
-pub fn overdue_at(&self, at_ms: u64) -> impl Iterator<Item = i32> {
-self.leaders.iter().filter_map(move |(broker, leader)| {
-let (_, deadline_ms) = leader.requests.front()?;
-(*deadline_ms <= at_ms).then_some(*broker)
-})
-}
+    /// The brokers whose oldest request times out by `at_ms`.
+    pub fn overdue_at(&self, at_ms: u64) -> impl Iterator<Item = i32> {
+        self.leaders.iter().filter_map(move |(broker, leader)| {
+            let (_, deadline_ms) = leader.requests.front()?;
+            (*deadline_ms <= at_ms).then_some(*broker)
+        })
+    }
 
     /// The earliest request deadline.
     pub fn deadline_ms(&self) -> Option<u64> {

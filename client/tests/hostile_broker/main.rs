@@ -275,7 +275,7 @@ fn group_response(request: &AnyRequest, port: u16) -> AnyResponse {
         }),
         AnyRequest::OffsetCommit(_) => AnyResponse::OffsetCommit(OffsetCommitResponse::default()),
         AnyRequest::LeaveGroup(_) => AnyResponse::LeaveGroup(LeaveGroupResponse::default()),
-other => share::response(other),
+        other => share::response(other),
     }
 }
 

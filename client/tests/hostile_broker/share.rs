@@ -7,8 +7,9 @@ use std::rc::Rc;
 use corelog_client::core::{LossReason, ShareSettings};
 use corelog_client::transport::{ShareConsumer, Worker, WorkerEvent};
 use corelog_client::wire::{
-    AcquiredRecords, ShareAcknowledgePartitionData, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
-    ShareFetchPartitionData, ShareFetchResponse, ShareFetchTopicResponse,
+    AcquiredRecords, ShareAcknowledgePartitionData, ShareAcknowledgeResponse,
+    ShareAcknowledgeTopicResponse, ShareFetchPartitionData, ShareFetchResponse,
+    ShareFetchTopicResponse,
 };
 
 use super::*;
@@ -28,15 +29,28 @@ pub fn response(request: &AnyRequest) -> AnyResponse {
             }];
             AnyResponse::ShareFetch(ShareFetchResponse {
                 acquisition_lock_timeout_ms: request.lease_ms,
-                responses: vec![ShareFetchTopicResponse { partitions, ..Default::default() }],
+                responses: vec![ShareFetchTopicResponse {
+                    partitions,
+                    ..Default::default()
+                }],
                 ..Default::default()
             })
         }
         AnyRequest::ShareAcknowledge(request) => {
-            let error_code = if request.group_id == STALE_GROUP { ErrorCode::INVALID_RECORD_STATE } else { ErrorCode::NONE };
-            let partitions = vec![ShareAcknowledgePartitionData { error_code, ..Default::default() }];
+            let error_code = if request.group_id == STALE_GROUP {
+                ErrorCode::INVALID_RECORD_STATE
+            } else {
+                ErrorCode::NONE
+            };
+            let partitions = vec![ShareAcknowledgePartitionData {
+                error_code,
+                ..Default::default()
+            }];
             AnyResponse::ShareAcknowledge(ShareAcknowledgeResponse {
-                responses: vec![ShareAcknowledgeTopicResponse { partitions, ..Default::default() }],
+                responses: vec![ShareAcknowledgeTopicResponse {
+                    partitions,
+                    ..Default::default()
+                }],
                 ..Default::default()
             })
         }
@@ -45,8 +59,16 @@ pub fn response(request: &AnyRequest) -> AnyResponse {
     }
 }
 
-async fn consumer<R: Runtime>(address: &str, client: ClientSettings, group: &str, lease_ms: u32) -> ShareConsumer<R> {
-    let settings = ShareSettings { lease_ms: Some(lease_ms), ..ShareSettings::new(group, &[TOPIC]) };
+async fn consumer<R: Runtime>(
+    address: &str,
+    client: ClientSettings,
+    group: &str,
+    lease_ms: u32,
+) -> ShareConsumer<R> {
+    let settings = ShareSettings {
+        lease_ms: Some(lease_ms),
+        ..ShareSettings::new(group, &[TOPIC])
+    };
     ShareConsumer::new(connect(address, client).await, settings)
 }
 
@@ -61,13 +83,33 @@ async fn until<R: Runtime>(condition: impl Fn() -> bool) {
 on_both_runtimes!(worker_recovers_from_every_fault());
 async fn worker_recovers_from_every_fault<R: Runtime>() {
     for fault in TRANSPORT_FAULTS {
-        for target in [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::ShareFetch, ApiKey::ShareAcknowledge, ApiKey::ShareGroupHeartbeat] {
+        for target in [
+            ApiKey::ApiVersions,
+            ApiKey::Metadata,
+            ApiKey::ShareFetch,
+            ApiKey::ShareAcknowledge,
+            ApiKey::ShareGroupHeartbeat,
+        ] {
             // The first request succeeds, so that the faults reach the worker and not the bootstrap.
             let count = AtomicUsize::new(0);
-            let address = serve_with(move |api| (api == target && matches!(count.fetch_add(1, Ordering::Relaxed), 1 | 2)).then_some(fault));
-            let worker = Worker::new(consumer::<R>(&address, settings_for(fault), "g", 600_000).await, 1).messages_max(10);
-            let counts = worker.run(|_| async { Ok(()) }, until::<R>(|| false)).await.unwrap();
-            assert_eq!((counts.acked, counts.lost), (10, 0), "{fault:?} on {target:?}");
+            let address = serve_with(move |api| {
+                (api == target && matches!(count.fetch_add(1, Ordering::Relaxed), 1 | 2))
+                    .then_some(fault)
+            });
+            let worker = Worker::new(
+                consumer::<R>(&address, settings_for(fault), "g", 600_000).await,
+                1,
+            )
+            .messages_max(10);
+            let counts = worker
+                .run(|_| async { Ok(()) }, until::<R>(|| false))
+                .await
+                .unwrap();
+            assert_eq!(
+                (counts.acked, counts.lost),
+                (10, 0),
+                "{fault:?} on {target:?}"
+            );
         }
     }
 }
@@ -81,7 +123,8 @@ async fn stale_settlement_is_reported_while_a_fetch_is_blocked<R: Runtime>() {
         }
         None
     });
-    let mut consumer = consumer::<R>(&address, ClientSettings::default(), STALE_GROUP, 600_000).await;
+    let mut consumer =
+        consumer::<R>(&address, ClientSettings::default(), STALE_GROUP, 600_000).await;
     let messages = consumer.fetch(1, 60_000).await.unwrap();
     assert!(consumer.fetch(1, 20).await.unwrap().is_empty());
     consumer.ack(&messages[0]);
@@ -93,7 +136,10 @@ on_both_runtimes!(handler_runs_until_extensions_fail());
 async fn handler_runs_until_extensions_fail<R: Runtime>() {
     let extensions = Arc::new(AtomicUsize::new(0));
     let count = extensions.clone();
-    let address = serve_with(move |api| (api == ApiKey::ShareAcknowledge && count.fetch_add(1, Ordering::Relaxed) >= 3).then_some(Fault::NoResponse));
+    let address = serve_with(move |api| {
+        (api == ApiKey::ShareAcknowledge && count.fetch_add(1, Ordering::Relaxed) >= 3)
+            .then_some(Fault::NoResponse)
+    });
     let (resource, lost) = (Rc::new(()), Cell::new(None));
     let handler = |_| {
         let held = resource.clone();
@@ -102,7 +148,12 @@ async fn handler_runs_until_extensions_fail<R: Runtime>() {
             pending().await
         }
     };
-    let worker = Worker::new(consumer::<R>(&address, ClientSettings::default(), "g", 2_000).await, 1).messages_max(1).on_event(|event| {
+    let worker = Worker::new(
+        consumer::<R>(&address, ClientSettings::default(), "g", 2_000).await,
+        1,
+    )
+    .messages_max(1)
+    .on_event(|event| {
         if let WorkerEvent::LeaseLost(lease) = event {
             lost.set(Some((lease.reason, Rc::strong_count(&resource))));
         }

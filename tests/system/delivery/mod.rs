@@ -1,5 +1,7 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
+mod cli;
+mod native_client;
 mod kafka;
 mod http;
 mod tenants;

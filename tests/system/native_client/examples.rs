@@ -20,7 +20,10 @@ fn every_example_runs_against_a_fresh_broker() {
         ("consume", " records"),
         ("consume_in_group", " records for billing"),
         ("consume_in_group", "0 records for billing"),
-        ("worker", "booked 10 on attempt 2\nbooked 20 on attempt 1\n2 acknowledged, 2 failed"),
+        (
+            "worker",
+            "booked 10 on attempt 2\nbooked 20 on attempt 1\n2 acknowledged, 2 failed",
+        ),
         ("replay", " records of partition 0 were read again"),
     ] {
         let output = Command::new(examples.join(name))

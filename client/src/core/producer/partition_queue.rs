@@ -498,8 +498,16 @@ fn append_to(
     id_header: Option<HeaderRef<'_>>,
 ) -> Result<(), BuildError> {
     let deliver_at = record.deliver_at_ms.map(|at_ms| at_ms.to_string());
-let deliver_at = deliver_at.as_ref().map(|text| HeaderRef { key: DELIVER_AT.as_bytes(), value: Some(text.as_bytes()) });
-let headers = record.headers.iter().copied().chain(deliver_at).chain(id_header);
+    let deliver_at = deliver_at.as_ref().map(|text| HeaderRef {
+        key: DELIVER_AT.as_bytes(),
+        value: Some(text.as_bytes()),
+    });
+    let headers = record
+        .headers
+        .iter()
+        .copied()
+        .chain(deliver_at)
+        .chain(id_header);
     builder
         .append_with(record.timestamp_ms, record.key, record.value, headers)
         .map(|_| ())

@@ -62,7 +62,7 @@ impl<'a> ProducerRecord<'a> {
             timestamp_ms: NO_TIMESTAMP,
             message_id: None,
             timeout_ms: None,
-deliver_at_ms: None,
+            deliver_at_ms: None,
         }
     }
 
@@ -72,16 +72,18 @@ deliver_at_ms: None,
         const FIELDS_BYTES_MAX: usize = 40;
         /// The key length and the value length.
         const HEADER_FIELDS_BYTES_MAX: usize = 10;
-/// The decimal digits of a `u64`.
-const DIGITS_MAX: usize = 20;
+        /// The decimal digits of a `u64`.
+        const DIGITS_MAX: usize = 20;
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let headers: usize = self
             .headers
             .iter()
             .map(|header| header.key.len() + length(header.value) + HEADER_FIELDS_BYTES_MAX)
             .sum();
-        let deliver_at = self.deliver_at_ms.map_or(0, |_| DELIVER_AT.len() + DIGITS_MAX + HEADER_FIELDS_BYTES_MAX);
-FIELDS_BYTES_MAX + length(self.key) + length(self.value) + headers + deliver_at
+        let deliver_at = self.deliver_at_ms.map_or(0, |_| {
+            DELIVER_AT.len() + DIGITS_MAX + HEADER_FIELDS_BYTES_MAX
+        });
+        FIELDS_BYTES_MAX + length(self.key) + length(self.value) + headers + deliver_at
     }
 }
 

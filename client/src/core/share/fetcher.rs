@@ -87,26 +87,41 @@ impl Fetcher {
 
     /// Groups the partitions by their current leader.
     pub fn on_metadata(&mut self, metadata: &Metadata) {
-        self.leaders.values_mut().for_each(|leader| leader.topics.clear());
+        self.leaders
+            .values_mut()
+            .for_each(|leader| leader.topics.clear());
         for name in &self.settings.topics {
-            let Some(topic) = metadata.topic(name.as_str()).filter(|topic| topic.error.is_none()) else {
+            let Some(topic) = metadata
+                .topic(name.as_str())
+                .filter(|topic| topic.error.is_none())
+            else {
                 continue;
             };
             self.topic_names.retain(|_, other| other != name);
             self.topic_names.insert(topic.id, name.clone());
             for &partition_index in topic.partitions.keys() {
                 if let Some(broker) = metadata.leader(name.as_str(), partition_index) {
-                    let partition = ShareRequestPartition { partition_index, acknowledgement_batches: Vec::new() };
-                    push_partition(&mut self.leaders.entry(broker).or_default().topics, topic.id, partition);
+                    let partition = ShareRequestPartition {
+                        partition_index,
+                        acknowledgement_batches: Vec::new(),
+                    };
+                    push_partition(
+                        &mut self.leaders.entry(broker).or_default().topics,
+                        topic.id,
+                        partition,
+                    );
                 }
             }
         }
-        self.leaders.retain(|_, leader| !leader.topics.is_empty() || leader.requests_in_flight > 0);
+        self.leaders
+            .retain(|_, leader| !leader.topics.is_empty() || leader.requests_in_flight > 0);
     }
 
     /// Whether the broker leads one of the partitions.
     pub fn is_leader(&self, broker: i32) -> bool {
-        self.leaders.get(&broker).is_some_and(|leader| !leader.topics.is_empty())
+        self.leaders
+            .get(&broker)
+            .is_some_and(|leader| !leader.topics.is_empty())
     }
 
     /// Whether a request that may lease messages is in flight.
@@ -116,13 +131,17 @@ impl Fetcher {
 
     /// Whether every leader has responded without messages to a probe sent at or after `at_ms`.
     pub fn is_empty_since(&self, at_ms: u64) -> bool {
-        let current = self.leaders.values().filter(|leader| !leader.topics.is_empty());
-current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
+        let current = self
+            .leaders
+            .values()
+            .filter(|leader| !leader.topics.is_empty());
+        current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
     }
 
     /// Removes the next buffered message whose lease is still held.
     pub fn next_message(&mut self, leases: &Leases) -> Option<Message> {
-        std::iter::from_fn(|| self.buffered.pop_front()).find(|message| leases.contains(message.delivery))
+        std::iter::from_fn(|| self.buffered.pop_front())
+            .find(|message| leases.contains(message.delivery))
     }
 
     /// Returns a request for a caller that can start `capacity` messages. Call until it returns `None`.
@@ -132,14 +151,22 @@ current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
         now_ms: u64,
         mut is_ready: impl FnMut(i32) -> bool,
     ) -> Option<(PendingFetch, ShareFetchRequest)> {
-        let free = capacity.min(MESSAGES_MAX).saturating_sub(self.requested + self.buffered.len());
-        let mut leaders = self.leaders.range(self.next_broker..).chain(self.leaders.range(..self.next_broker));
+        let free = capacity
+            .min(MESSAGES_MAX)
+            .saturating_sub(self.requested + self.buffered.len());
+        let mut leaders = self
+            .leaders
+            .range(self.next_broker..)
+            .chain(self.leaders.range(..self.next_broker));
         let (&broker, _) = leaders.find(|(broker, leader)| {
             let is_useful = match leader.has_messages {
                 true => free > 0,
                 false => capacity > 0 && leader.requests_in_flight == 0,
             };
-            is_useful && !leader.topics.is_empty() && leader.retry_at_ms <= now_ms && is_ready(**broker)
+            is_useful
+                && !leader.topics.is_empty()
+                && leader.retry_at_ms <= now_ms
+                && is_ready(**broker)
         })?;
         let leader = self.leaders.get_mut(&broker)?;
         let probe = !leader.has_messages;
@@ -158,7 +185,9 @@ current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
             max_bytes: settings.fetch_bytes_max.max(1),
             max_records: messages_max.max(1) as i32,
             topics: leader.topics.clone(),
-            lease_ms: settings.lease_ms.map_or(0, |lease_ms| lease_ms.try_into().unwrap_or(i32::MAX)),
+            lease_ms: settings
+                .lease_ms
+                .map_or(0, |lease_ms| lease_ms.try_into().unwrap_or(i32::MAX)),
             use_receipts: !probe,
             probe,
             start_timestamp: match settings.start {
@@ -169,7 +198,14 @@ current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
             },
             ..ShareFetchRequest::default()
         };
-        Some((PendingFetch { broker, messages_max, sent_at_ms: now_ms }, request))
+        Some((
+            PendingFetch {
+                broker,
+                messages_max,
+                sent_at_ms: now_ms,
+            },
+            request,
+        ))
     }
 
     /// Applies a response, or `None` after a disconnect, and returns its most severe error. A broker
@@ -210,9 +246,15 @@ current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
                         since_ms: pending.sent_at_ms,
                     };
                     remaining -= self.accept(&grant, &data, remaining, leases);
-                } else if failure.as_ref().is_none_or(|failure| failure.code.is_retriable()) {
+                } else if failure
+                    .as_ref()
+                    .is_none_or(|failure| failure.code.is_retriable())
+                {
                     failure = Some(FetchFailure {
-                        operation: format!("fetching {name}/{} for share group {group}", data.partition_index),
+                        operation: format!(
+                            "fetching {name}/{} for share group {group}",
+                            data.partition_index
+                        ),
                         code: data.error_code,
                         message: data.error_message,
                     });
@@ -235,16 +277,26 @@ current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
 
     /// Takes up to `limit` leases of a partition and returns their number. An unreadable record counts
     /// as a failed attempt, so that it is eventually dead-lettered with the cause.
-    fn accept(&mut self, grant: &Grant, data: &ShareFetchPartitionData, limit: usize, leases: &mut Leases) -> usize {
+    fn accept(
+        &mut self,
+        grant: &Grant,
+        data: &ShareFetchPartitionData,
+        limit: usize,
+        leases: &mut Leases,
+    ) -> usize {
         let ranges = data.acquired_records.iter();
-        let offsets = ranges.flat_map(|range| (range.first_offset..=range.last_offset).map(move |offset| (offset, range)));
+        let offsets = ranges.flat_map(|range| {
+            (range.first_offset..=range.last_offset).map(move |offset| (offset, range))
+        });
         let mut unread: BTreeMap<_, _> = offsets.take(limit).collect();
         let count = unread.len();
         let result = self.read_records(grant, data, &mut unread, leases);
         for offset in unread.into_keys() {
             let nack = match &result {
                 Ok(()) => Nack::transient("the fetch response did not contain the leased record"),
-                Err(error) => Nack::transient(format!("the client failed to decode the batch: {error}")),
+                Err(error) => {
+                    Nack::transient(format!("the client failed to decode the batch: {error}"))
+                }
             };
             let id = leases.insert(grant, offset);
             leases.settle(id, Err(nack), 0);
@@ -265,7 +317,10 @@ current.map(|leader| leader.empty_at_ms).min().flatten() >= Some(at_ms)
             if header.attributes.is_control() {
                 continue;
             }
-            for record in records(&header, decompress(&batch, self.settings.decompressed_bytes_max)?) {
+            for record in records(
+                &header,
+                decompress(&batch, self.settings.decompressed_bytes_max)?,
+            ) {
                 if unread.is_empty() {
                     return Ok(());
                 }

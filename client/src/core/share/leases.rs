@@ -55,11 +55,17 @@ pub enum LossReason {
 
 impl fmt::Display for LostLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{} offset {}: ", self.topic, self.partition, self.offset)?;
+        write!(
+            f,
+            "{}/{} offset {}: ",
+            self.topic, self.partition, self.offset
+        )?;
         match self.reason {
             LossReason::Expired => f.write_str("the lease expired"),
             LossReason::Stale => f.write_str("the lease has ended or cannot be extended further"),
-            LossReason::Rejected(code) => write!(f, "the broker rejected the settlement with {code}"),
+            LossReason::Rejected(code) => {
+                write!(f, "the broker rejected the settlement with {code}")
+            }
             LossReason::Unconfirmed => f.write_str("no broker confirmed the settlement"),
         }?;
         f.write_str("; the message may be delivered again")
@@ -132,7 +138,10 @@ impl Lease {
         let outcome = match &self.settlement {
             Some(Ok(())) => plain(AcknowledgementBatch::ACCEPT, 0),
             Some(Err(nack)) => nack.to_batch(),
-            None => plain(AcknowledgementBatch::RENEW, self.grant.lease_ms.cast_signed()),
+            None => plain(
+                AcknowledgementBatch::RENEW,
+                self.grant.lease_ms.cast_signed(),
+            ),
         };
         AcknowledgementBatch {
             first_offset: self.offset,
@@ -169,7 +178,12 @@ pub(crate) struct Leases {
 impl Leases {
     /// Ids start from `seed`, so that a message of another consumer matches no lease.
     pub fn new(seed: u64) -> Self {
-        Self { leases: BTreeMap::new(), next_id: seed >> 1, lost: Vec::new(), counts: ShareCounts::default() }
+        Self {
+            leases: BTreeMap::new(),
+            next_id: seed >> 1,
+            lost: Vec::new(),
+            counts: ShareCounts::default(),
+        }
     }
 
     pub(super) fn insert(&mut self, grant: &Grant, offset: i64) -> DeliveryId {
@@ -224,7 +238,9 @@ impl Leases {
     /// Settles all unsettled leases as unprocessed.
     pub fn release_all(&mut self) {
         for lease in self.leases.values_mut() {
-            lease.settlement.get_or_insert_with(|| Err(Nack::unprocessed()));
+            lease
+                .settlement
+                .get_or_insert_with(|| Err(Nack::unprocessed()));
         }
     }
 
@@ -244,12 +260,20 @@ impl Leases {
     /// The next time after `now_ms` at which a lease expires or needs a request.
     pub fn wake_at_ms(&self, now_ms: u64) -> u64 {
         let times = |lease: &Lease| [lease.deadline_ms, lease.retry_at_ms, lease.extend_at_ms()];
-        self.leases.values().flat_map(times).filter(|at_ms| *at_ms > now_ms).min().unwrap_or(u64::MAX)
+        self.leases
+            .values()
+            .flat_map(times)
+            .filter(|at_ms| *at_ms > now_ms)
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     /// Reports the leases whose deadline has passed as lost.
     pub fn expire(&mut self, now_ms: u64) {
-        let expired = self.leases.iter().filter(|(_, lease)| lease.deadline_ms <= now_ms);
+        let expired = self
+            .leases
+            .iter()
+            .filter(|(_, lease)| lease.deadline_ms <= now_ms);
         let expired = expired.map(|(id, lease)| match lease.settlement {
             Some(_) => (*id, LossReason::Unconfirmed),
             None => (*id, LossReason::Expired),
@@ -268,7 +292,8 @@ impl Leases {
         mut is_ready: impl FnMut(i32) -> bool,
     ) -> Option<(PendingSettlements, ShareAcknowledgeRequest)> {
         let (mut broker, mut batch_count) = (None, 0);
-        let mut ranges: BTreeMap<(Uuid, i32), Vec<(PendingBatch, AcknowledgementBatch)>> = BTreeMap::new();
+        let mut ranges: BTreeMap<(Uuid, i32), Vec<(PendingBatch, AcknowledgementBatch)>> =
+            BTreeMap::new();
         let mut previous: Option<&Lease> = None;
         for (id, lease) in &mut self.leases {
             if !lease.has_request() || lease.is_in_flight || lease.retry_at_ms > now_ms {
@@ -280,15 +305,25 @@ impl Leases {
                 continue;
             }
             lease.is_in_flight = true;
-            let batches = ranges.entry((lease.grant.topic_id, lease.grant.partition)).or_default();
+            let batches = ranges
+                .entry((lease.grant.topic_id, lease.grant.partition))
+                .or_default();
             match batches.last_mut() {
-                Some((pending, batch)) if previous.is_some_and(|previous| lease.continues(previous)) => {
+                Some((pending, batch))
+                    if previous.is_some_and(|previous| lease.continues(previous)) =>
+                {
                     pending.deliveries.push(*id);
                     batch.last_offset = lease.offset;
                 }
                 _ => {
                     let is_extension = lease.settlement.is_none();
-                    batches.push((PendingBatch { deliveries: vec![*id], is_extension }, lease.to_batch()));
+                    batches.push((
+                        PendingBatch {
+                            deliveries: vec![*id],
+                            is_extension,
+                        },
+                        lease.to_batch(),
+                    ));
                     batch_count += 1;
                 }
             }
@@ -297,7 +332,11 @@ impl Leases {
             }
             previous = Some(lease);
         }
-        let mut pending = PendingSettlements { broker: broker?, sent_at_ms: now_ms, partitions: BTreeMap::new() };
+        let mut pending = PendingSettlements {
+            broker: broker?,
+            sent_at_ms: now_ms,
+            partitions: BTreeMap::new(),
+        };
         let mut request = ShareAcknowledgeRequest {
             group_id: group.clone(),
             use_receipts: true,
@@ -305,8 +344,13 @@ impl Leases {
         };
         for ((topic_id, partition_index), batches) in ranges {
             let (batches, acknowledgement_batches) = batches.into_iter().unzip();
-            pending.partitions.insert((topic_id, partition_index), batches);
-            let partition = ShareRequestPartition { partition_index, acknowledgement_batches };
+            pending
+                .partitions
+                .insert((topic_id, partition_index), batches);
+            let partition = ShareRequestPartition {
+                partition_index,
+                acknowledgement_batches,
+            };
             push_partition(&mut request.topics, topic_id, partition);
         }
         Some((pending, request))
@@ -334,7 +378,14 @@ impl Leases {
         has_retries
     }
 
-    fn on_result(&mut self, id: DeliveryId, batch: &PendingBatch, code: ErrorCode, sent_at_ms: u64, retry_at_ms: u64) {
+    fn on_result(
+        &mut self,
+        id: DeliveryId,
+        batch: &PendingBatch,
+        code: ErrorCode,
+        sent_at_ms: u64,
+        retry_at_ms: u64,
+    ) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
@@ -368,19 +419,33 @@ impl Leases {
         if let Some(Lease { grant, offset, .. }) = self.leases.remove(&id) {
             self.counts.lost += 1;
             if self.lost.len() < LOSS_REPORTS_MAX {
-                self.lost.push(LostLease { topic: grant.topic, partition: grant.partition, offset, reason });
+                self.lost.push(LostLease {
+                    topic: grant.topic,
+                    partition: grant.partition,
+                    offset,
+                    reason,
+                });
             }
         }
     }
 }
 
 /// The result of a partition's batch number `index`, or `None` if the response omits it.
-fn batch_result(response: &ShareAcknowledgeResponse, (topic_id, partition): (Uuid, i32), index: usize) -> Option<ErrorCode> {
+fn batch_result(
+    response: &ShareAcknowledgeResponse,
+    (topic_id, partition): (Uuid, i32),
+    index: usize,
+) -> Option<ErrorCode> {
     if !response.error_code.is_none() {
         return Some(response.error_code);
     }
-    let topics = response.responses.iter().filter(|topic| topic.topic_id == topic_id);
-    let result = topics.flat_map(|topic| &topic.partitions).find(|result| result.partition_index == partition)?;
+    let topics = response
+        .responses
+        .iter()
+        .filter(|topic| topic.topic_id == topic_id);
+    let result = topics
+        .flat_map(|topic| &topic.partitions)
+        .find(|result| result.partition_index == partition)?;
     match result.batch_error_codes.as_slice() {
         [] => Some(result.error_code),
         codes => codes.get(index).copied(),

@@ -57,12 +57,14 @@ impl Message {
             let (partition, offset) = (self.partition.cast_unsigned(), self.offset.cast_unsigned());
             headers::derived_message_id(&self.topic_id.0, partition, offset).into()
         };
-        self.text_header(headers::MESSAGE_ID).map_or_else(derive, Cow::Borrowed)
+        self.text_header(headers::MESSAGE_ID)
+            .map_or_else(derive, Cow::Borrowed)
     }
 
     /// The error text of the previous attempt.
     pub fn last_error(&self) -> Option<&str> {
-        self.text_header(headers::LAST_ERROR).filter(|_| self.attempt > 1)
+        self.text_header(headers::LAST_ERROR)
+            .filter(|_| self.attempt > 1)
     }
 
     /// The version, if the topic has `corelog.on_failure=converge-by-version`.
@@ -117,12 +119,19 @@ impl Nack {
     /// Replaces the backoff of a transient failure. The broker rejects more than 30 days.
     #[must_use]
     pub fn with_delay_ms(self, delay_ms: u64) -> Self {
-        Self { delay_ms: (self.class == NackClass::Transient).then_some(delay_ms), ..self }
+        Self {
+            delay_ms: (self.class == NackClass::Transient).then_some(delay_ms),
+            ..self
+        }
     }
 
     fn new(class: NackClass, error: &str) -> Self {
         let error = error[..error.floor_char_boundary(ERROR_BYTES_MAX)].into();
-        Self { class, error, delay_ms: None }
+        Self {
+            class,
+            error,
+            delay_ms: None,
+        }
     }
 
     pub(super) fn is_failure(&self) -> bool {
@@ -137,7 +146,9 @@ impl Nack {
                 NackClass::Transient | NackClass::Unprocessed => AcknowledgementBatch::RELEASE,
             }],
             error: self.error.clone(),
-            delay_ms: self.delay_ms.map_or(-1, |delay_ms| delay_ms.try_into().unwrap_or(i64::MAX)),
+            delay_ms: self
+                .delay_ms
+                .map_or(-1, |delay_ms| delay_ms.try_into().unwrap_or(i64::MAX)),
             is_return: !self.is_failure(),
             ..AcknowledgementBatch::default()
         }

@@ -55,9 +55,16 @@ impl ShareSettings {
 }
 
 /// Appends a partition to a request. The partitions of a topic must be appended consecutively.
-fn push_partition(topics: &mut Vec<ShareRequestTopic>, topic_id: Uuid, partition: ShareRequestPartition) {
+fn push_partition(
+    topics: &mut Vec<ShareRequestTopic>,
+    topic_id: Uuid,
+    partition: ShareRequestPartition,
+) {
     match topics.last_mut() {
         Some(last) if last.topic_id == topic_id => last.partitions.push(partition),
-        _ => topics.push(ShareRequestTopic { topic_id, partitions: vec![partition] }),
+        _ => topics.push(ShareRequestTopic {
+            topic_id,
+            partitions: vec![partition],
+        }),
     }
 }

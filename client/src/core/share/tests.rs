@@ -5,7 +5,9 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_wire::*;
 use proptest::prelude::*;
 
-use super::{Fetcher, Leases, LossReason, Message, Nack, PendingFetch, PendingSettlements, ShareSettings};
+use super::{
+    Fetcher, Leases, LossReason, Message, Nack, PendingFetch, PendingSettlements, ShareSettings,
+};
 use crate::core::Metadata;
 
 const TOPIC_ID: Uuid = Uuid([7; 16]);
@@ -31,16 +33,34 @@ fn batch() -> Vec<u8> {
 impl Consumer {
     fn new() -> Self {
         let mut metadata = Metadata::default();
-        let partition = |id| MetadataResponsePartition { partition_index: id, leader_id: id, ..Default::default() };
+        let partition = |id| MetadataResponsePartition {
+            partition_index: id,
+            leader_id: id,
+            ..Default::default()
+        };
         metadata.apply(&MetadataResponse {
-            brokers: [0, 1].map(|node_id| MetadataResponseBroker { node_id, ..Default::default() }).into(),
-            topics: vec![MetadataResponseTopic { name: Some("t".into()), topic_id: TOPIC_ID, partitions: [0, 1].map(partition).into(), ..Default::default() }],
+            brokers: [0, 1]
+                .map(|node_id| MetadataResponseBroker {
+                    node_id,
+                    ..Default::default()
+                })
+                .into(),
+            topics: vec![MetadataResponseTopic {
+                name: Some("t".into()),
+                topic_id: TOPIC_ID,
+                partitions: [0, 1].map(partition).into(),
+                ..Default::default()
+            }],
             ..Default::default()
         });
         let mut fetcher = Fetcher::new(ShareSettings::new("g", &["t"]));
         fetcher.on_metadata(&metadata);
         let probes = [(); 2].map(|()| fetcher.next_request(1, 0, |_| true).unwrap());
-        let mut consumer = Self { metadata, fetcher, leases: Leases::new(0) };
+        let mut consumer = Self {
+            metadata,
+            fetcher,
+            leases: Leases::new(0),
+        };
         for (pending, request) in probes {
             assert!(request.probe);
             assert!(consumer.respond(pending, &[(0, 9)], batch()).is_empty());
@@ -49,17 +69,36 @@ impl Consumer {
     }
 
     /// Grants leases of 900 ms.
-    fn respond(&mut self, pending: PendingFetch, ranges: &[(i64, i64)], batch: Vec<u8>) -> Vec<Message> {
-        let ranges = ranges.iter().map(|&(first_offset, last_offset)| AcquiredRecords { first_offset, last_offset, ..Default::default() });
+    fn respond(
+        &mut self,
+        pending: PendingFetch,
+        ranges: &[(i64, i64)],
+        batch: Vec<u8>,
+    ) -> Vec<Message> {
+        let ranges = ranges
+            .iter()
+            .map(|&(first_offset, last_offset)| AcquiredRecords {
+                first_offset,
+                last_offset,
+                ..Default::default()
+            });
         let partitions = vec![ShareFetchPartitionData {
             partition_index: pending.broker,
             records: Bytes::from(batch).into(),
             acquired_records: ranges.collect(),
             ..Default::default()
         }];
-        let responses = vec![ShareFetchTopicResponse { topic_id: TOPIC_ID, partitions }];
-        let response = ShareFetchResponse { acquisition_lock_timeout_ms: 900, responses, ..Default::default() };
-        self.fetcher.on_response(pending, Some(response), &mut self.leases, 0);
+        let responses = vec![ShareFetchTopicResponse {
+            topic_id: TOPIC_ID,
+            partitions,
+        }];
+        let response = ShareFetchResponse {
+            acquisition_lock_timeout_ms: 900,
+            responses,
+            ..Default::default()
+        };
+        self.fetcher
+            .on_response(pending, Some(response), &mut self.leases, 0);
         std::iter::from_fn(|| self.fetcher.next_message(&self.leases)).collect()
     }
 
@@ -71,17 +110,48 @@ impl Consumer {
     /// Expects a request with these ranges and acknowledgment types.
     #[track_caller]
     fn send(&mut self, now_ms: u64, expected: &[(i64, i64, i8)]) -> PendingSettlements {
-        let (pending, request) = self.leases.next_request(&"g".into(), &self.metadata, now_ms, |_| true).unwrap();
-        let batches = request.topics[0].partitions[0].acknowledgement_batches.iter();
-        assert_eq!(batches.map(|it| (it.first_offset, it.last_offset, it.acknowledge_types[0])).collect::<Vec<_>>(), expected);
+        let (pending, request) = self
+            .leases
+            .next_request(&"g".into(), &self.metadata, now_ms, |_| true)
+            .unwrap();
+        let batches = request.topics[0].partitions[0]
+            .acknowledgement_batches
+            .iter();
+        assert_eq!(
+            batches
+                .map(|it| (it.first_offset, it.last_offset, it.acknowledge_types[0]))
+                .collect::<Vec<_>>(),
+            expected
+        );
         pending
     }
 
-    fn complete(&mut self, pending: PendingSettlements, codes: &[ErrorCode]) -> Vec<(i64, LossReason)> {
-        let partitions = vec![ShareAcknowledgePartitionData { batch_error_codes: codes.into(), ..Default::default() }];
-        let responses = vec![ShareAcknowledgeTopicResponse { topic_id: TOPIC_ID, partitions }];
-        self.leases.on_response(pending, Some(&ShareAcknowledgeResponse { responses, ..Default::default() }), 0);
-        self.leases.take_lost().iter().map(|lost| (lost.offset, lost.reason)).collect()
+    fn complete(
+        &mut self,
+        pending: PendingSettlements,
+        codes: &[ErrorCode],
+    ) -> Vec<(i64, LossReason)> {
+        let partitions = vec![ShareAcknowledgePartitionData {
+            batch_error_codes: codes.into(),
+            ..Default::default()
+        }];
+        let responses = vec![ShareAcknowledgeTopicResponse {
+            topic_id: TOPIC_ID,
+            partitions,
+        }];
+        self.leases.on_response(
+            pending,
+            Some(&ShareAcknowledgeResponse {
+                responses,
+                ..Default::default()
+            }),
+            0,
+        );
+        self.leases
+            .take_lost()
+            .iter()
+            .map(|lost| (lost.offset, lost.reason))
+            .collect()
     }
 }
 
@@ -92,7 +162,10 @@ fn leaders_share_the_capacity_in_rotation() {
         let (pending, request) = consumer.fetcher.next_request(capacity, 0, |_| true)?;
         Some((pending.broker, request.max_records, request.max_wait_ms))
     };
-    assert_eq!([next(3), next(3), next(5)], [Some((0, 3, 0)), None, Some((1, 2, 0))]);
+    assert_eq!(
+        [next(3), next(3), next(5)],
+        [Some((0, 3, 0)), None, Some((1, 2, 0))]
+    );
 }
 
 #[test]
@@ -100,15 +173,23 @@ fn one_stale_lease_does_not_fail_its_range() {
     let mut consumer = Consumer::new();
     for message in consumer.lease(&[(2, 4)], batch()) {
         consumer.leases.settle(message.delivery, Ok(()), 0);
-        consumer.leases.settle(message.delivery, Err(Nack::permanent("ignored")), 0);
+        consumer
+            .leases
+            .settle(message.delivery, Err(Nack::permanent("ignored")), 0);
     }
     let pending = consumer.send(0, &[(2, 4, 1)]);
     assert_eq!(consumer.complete(pending, &[STALE]), []);
     let pending = consumer.send(0, &[(2, 2, 1), (3, 3, 1), (4, 4, 1)]);
-    assert_eq!(consumer.complete(pending, &[OK, STALE]), [(3, LossReason::Stale)]);
+    assert_eq!(
+        consumer.complete(pending, &[OK, STALE]),
+        [(3, LossReason::Stale)]
+    );
     // The response omitted the last result, so that acknowledgment may have been applied.
     let pending = consumer.send(0, &[(4, 4, 1)]);
-    assert_eq!(consumer.complete(pending, &[STALE]), [(4, LossReason::Unconfirmed)]);
+    assert_eq!(
+        consumer.complete(pending, &[STALE]),
+        [(4, LossReason::Unconfirmed)]
+    );
     assert_eq!(consumer.leases.counts().acked, 1);
 }
 
@@ -126,7 +207,10 @@ fn extension_is_timed_from_its_request_and_confirms_no_settlement() {
     assert_eq!(consumer.leases.count(), 2);
     consumer.leases.expire(1_200);
     let pending = consumer.send(1_200, &[(0, 0, 1)]);
-    assert_eq!(consumer.complete(pending, &[OK]), [(1, LossReason::Expired)]);
+    assert_eq!(
+        consumer.complete(pending, &[OK]),
+        [(1, LossReason::Expired)]
+    );
 }
 
 #[test]
@@ -139,7 +223,10 @@ fn corrupt_records_are_failed_and_not_delivered() {
 
 #[test]
 fn long_error_is_truncated_between_characters() {
-    assert_eq!(Nack::transient("€".repeat(400)), Nack::transient("€".repeat(341)));
+    assert_eq!(
+        Nack::transient("€".repeat(400)),
+        Nack::transient("€".repeat(341))
+    );
 }
 
 fn offset() -> impl Strategy<Value = i64> {

@@ -27,7 +27,14 @@ pub(super) struct LookupConnection<R: Runtime> {
 
 impl<R: Runtime> LookupConnection<R> {
     pub fn new() -> Self {
-        Self { connections: LeaderConnections::new(), address: String::new(), rotation: 0, since_ms: None, failures: 0, retry_at_ms: 0 }
+        Self {
+            connections: LeaderConnections::new(),
+            address: String::new(),
+            rotation: 0,
+            since_ms: None,
+            failures: 0,
+            retry_at_ms: 0,
+        }
     }
 
     /// Whether no request is in flight and the backoff has elapsed.
@@ -37,7 +44,12 @@ impl<R: Runtime> LookupConnection<R> {
 
     /// Sends a request to `address` or to any broker. Returns `false` if the connection is not open
     /// yet; the caller then repeats the call.
-    pub fn send<Q: Request>(&mut self, client: &Client<R>, address: Option<&str>, request: &Q) -> Result<bool, ClientError> {
+    pub fn send<Q: Request>(
+        &mut self,
+        client: &Client<R>,
+        address: Option<&str>,
+        request: &Q,
+    ) -> Result<bool, ClientError> {
         let known = client.addresses();
         let any = known.get(self.rotation % known.len().max(1));
         let address = address.or(any.map(String::as_str)).unwrap_or_default();
@@ -46,20 +58,36 @@ impl<R: Runtime> LookupConnection<R> {
             address.clone_into(&mut self.address);
         }
         self.since_ms.get_or_insert(client.clock.now_ms());
-        if !self.connections.is_ready_at(client, KEY, || Some(address.to_owned())) {
+        if !self
+            .connections
+            .is_ready_at(client, KEY, || Some(address.to_owned()))
+        {
             return Ok(false);
         }
-        self.connections.send(KEY, (), request, u64::MAX).map(|()| true)
+        self.connections
+            .send(KEY, (), request, u64::MAX)
+            .map(|()| true)
     }
 
     /// Returns a response, or `None` once the connection has opened. Registers no timer.
-    pub fn poll(&mut self, client: &mut Client<R>, context: &mut Context<'_>) -> Poll<Result<Option<ResponseFrame>, ClientError>> {
-        let timeout_ms = (LOOKUP_TIMEOUT_MS << self.failures.min(10)).min(client.settings.request_timeout_ms);
-        let is_overdue = self.since_ms.is_some_and(|since_ms| since_ms + timeout_ms <= client.clock.now_ms());
+    pub fn poll(
+        &mut self,
+        client: &mut Client<R>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<ResponseFrame>, ClientError>> {
+        let timeout_ms =
+            (LOOKUP_TIMEOUT_MS << self.failures.min(10)).min(client.settings.request_timeout_ms);
+        let is_overdue = self
+            .since_ms
+            .is_some_and(|since_ms| since_ms + timeout_ms <= client.clock.now_ms());
         let event = self.connections.poll(client, context);
         if event.is_pending() && is_overdue {
             let address = self.address.clone();
-            return Poll::Ready(Err(ClientError::Timeout { address, operation: "a lookup", timeout_ms }));
+            return Poll::Ready(Err(ClientError::Timeout {
+                address,
+                operation: "a lookup",
+                timeout_ms,
+            }));
         }
         Poll::Ready(match ready!(event) {
             ConnectionEvent::Connected => Ok(None),
@@ -74,7 +102,10 @@ impl<R: Runtime> LookupConnection<R> {
 
     /// Decodes a response, which completes the attempt.
     pub fn decode<Q: Request>(&mut self, frame: ResponseFrame) -> Result<Q::Response, ClientError> {
-        let response = frame.decode::<Q>().map_err(|error| ClientError::Protocol { address: self.address.clone(), error })?;
+        let response = frame.decode::<Q>().map_err(|error| ClientError::Protocol {
+            address: self.address.clone(),
+            error,
+        })?;
         (self.since_ms, self.failures) = (None, 0);
         Ok(response)
     }
@@ -85,6 +116,9 @@ impl<R: Runtime> LookupConnection<R> {
         self.rotation = self.rotation.wrapping_add(1);
         self.since_ms = None;
         self.failures = self.failures.saturating_add(1);
-        self.retry_at_ms = client.clock.now_ms().saturating_add(client.backoff_ms(self.failures));
+        self.retry_at_ms = client
+            .clock
+            .now_ms()
+            .saturating_add(client.backoff_ms(self.failures));
     }
 }

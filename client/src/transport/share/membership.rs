@@ -6,7 +6,9 @@
 
 use std::task::{Context, Poll, ready};
 
-use corelog_wire::{ApiKey, ErrorCode, FindCoordinatorRequest, ShareGroupHeartbeatRequest, WireString};
+use corelog_wire::{
+    ApiKey, ErrorCode, FindCoordinatorRequest, ShareGroupHeartbeatRequest, WireString,
+};
 
 use super::lookup::LookupConnection;
 use crate::core::{ResponseFrame, ShareSettings};
@@ -56,7 +58,11 @@ impl<R: Runtime> Membership<R> {
     }
 
     pub fn leave(&mut self) {
-        self.state = if self.state == State::Active { State::Leaving } else { State::Left };
+        self.state = if self.state == State::Active {
+            State::Leaving
+        } else {
+            State::Left
+        };
     }
 
     pub fn has_left(&self) -> bool {
@@ -72,7 +78,10 @@ impl<R: Runtime> Membership<R> {
             _ => return,
         };
         let Some(coordinator) = &self.coordinator else {
-            let request = FindCoordinatorRequest { key: settings.group.clone(), ..FindCoordinatorRequest::default() };
+            let request = FindCoordinatorRequest {
+                key: settings.group.clone(),
+                ..FindCoordinatorRequest::default()
+            };
             let _ = self.connection.send(client, None, &request);
             return;
         };
@@ -83,7 +92,11 @@ impl<R: Runtime> Membership<R> {
             rack_id: None,
             subscribed_topic_names: (member_epoch == JOIN_EPOCH).then(|| settings.topics.clone()),
         };
-        if matches!(self.connection.send(client, Some(coordinator), &request), Ok(true)) && self.state == State::Leaving {
+        if matches!(
+            self.connection.send(client, Some(coordinator), &request),
+            Ok(true)
+        ) && self.state == State::Leaving
+        {
             self.state = State::LeaveSent;
         }
     }
@@ -91,7 +104,11 @@ impl<R: Runtime> Membership<R> {
     pub fn poll(&mut self, client: &mut Client<R>, context: &mut Context<'_>) -> Poll<()> {
         if let Some(frame) = ready!(self.connection.poll(client, context)).transpose() {
             let now_ms = client.clock.now_ms();
-            if frame.ok().and_then(|frame| self.on_response(frame, now_ms)).is_none() {
+            if frame
+                .ok()
+                .and_then(|frame| self.on_response(frame, now_ms))
+                .is_none()
+            {
                 self.connection.fail_over(client);
                 (self.coordinator, self.epoch) = (None, JOIN_EPOCH);
                 self.heartbeat_at_ms = now_ms.saturating_add(client.backoff_ms(u32::MAX));
@@ -103,16 +120,25 @@ impl<R: Runtime> Membership<R> {
     /// Returns `None` if the member must look up the coordinator and join again.
     fn on_response(&mut self, frame: ResponseFrame, now_ms: u64) -> Option<()> {
         if frame.api == ApiKey::FindCoordinator {
-            let response = self.connection.decode::<FindCoordinatorRequest>(frame).ok()?;
+            let response = self
+                .connection
+                .decode::<FindCoordinatorRequest>(frame)
+                .ok()?;
             self.coordinator = Some(coordinator_address(&response));
             return response.error_code.is_none().then_some(());
         }
-        let response = self.connection.decode::<ShareGroupHeartbeatRequest>(frame).ok()?;
+        let response = self
+            .connection
+            .decode::<ShareGroupHeartbeatRequest>(frame)
+            .ok()?;
         match response.error_code {
-            code if self.state == State::LeaveSent && !code.is_retriable() => self.state = State::Left,
+            code if self.state == State::LeaveSent && !code.is_retriable() => {
+                self.state = State::Left
+            }
             ErrorCode::NONE => {
                 self.epoch = response.member_epoch.max(JOIN_EPOCH);
-                self.heartbeat_at_ms = now_ms + u64::from(response.heartbeat_interval_ms.max(50).unsigned_abs());
+                self.heartbeat_at_ms =
+                    now_ms + u64::from(response.heartbeat_interval_ms.max(50).unsigned_abs());
             }
             _ => return None,
         }

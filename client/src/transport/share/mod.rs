@@ -16,7 +16,8 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use corelog_wire::{
-    ErrorCode, Request, Response, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
+    ErrorCode, Request, Response, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
+    ShareFetchRequest, ShareFetchResponse,
 };
 
 use self::membership::Membership;
@@ -26,7 +27,9 @@ use super::leaders::{ConnectionEvent, LeaderConnections};
 use super::randomness::random;
 use super::runtime::timeout_at;
 use super::{Client, ClientError, Runtime};
-use crate::core::share::{DeliveryId, Fetcher, Leases, PROBE_WAIT_MS, PendingFetch, PendingSettlements, Settlement};
+use crate::core::share::{
+    DeliveryId, Fetcher, Leases, PROBE_WAIT_MS, PendingFetch, PendingSettlements, Settlement,
+};
 use crate::core::{LostLease, Message, Nack, ShareCounts, ShareSettings, StartAt};
 
 /// Pipelined requests per connection. Further work accumulates into the next request.
@@ -104,7 +107,11 @@ impl<R: Runtime> ShareConsumer<R> {
     /// # Errors
     /// An error that a retry cannot resolve, such as denied access or a group of another type. See
     /// [`ShareConsumer::stall_reason`] for other errors.
-    pub async fn fetch(&mut self, messages_max: usize, wait_ms: u64) -> Result<Vec<Message>, ClientError> {
+    pub async fn fetch(
+        &mut self,
+        messages_max: usize,
+        wait_ms: u64,
+    ) -> Result<Vec<Message>, ClientError> {
         let deadline_ms = self.after_ms(wait_ms);
         // The first step does not wait, because a message may be buffered.
         let mut until_ms = 0;
@@ -164,7 +171,10 @@ impl<R: Runtime> ShareConsumer<R> {
 
     /// Describes an error that the consumer is retrying, such as an unreachable broker or a missing topic.
     pub fn stall_reason(&self) -> Option<&str> {
-        self.metadata_error.as_ref().or(self.broker_errors.values().next()).map(String::as_str)
+        self.metadata_error
+            .as_ref()
+            .or(self.broker_errors.values().next())
+            .map(String::as_str)
     }
 
     fn now_ms(&self) -> u64 {
@@ -183,7 +193,8 @@ impl<R: Runtime> ShareConsumer<R> {
     async fn shut_down(&mut self) -> Result<(), ClientError> {
         let mut result = Ok(());
         let deadline_ms = self.after_ms(self.client.settings.request_timeout_ms);
-        while (self.leases.count() > 0 || self.fetcher.is_fetching()) && self.now_ms() < deadline_ms {
+        while (self.leases.count() > 0 || self.fetcher.is_fetching()) && self.now_ms() < deadline_ms
+        {
             self.leases.release_all();
             result = result.and(self.step(0, deadline_ms, |_| false).await);
         }
@@ -208,12 +219,17 @@ impl<R: Runtime> ShareConsumer<R> {
             self.error.get_or_insert(error);
         }
         let tick_ms = self.after_ms(self.client.settings.retry_backoff_ms.clamp(1, TICK_MS_MAX));
-        let wake_ms = until_ms.min(tick_ms).min(self.leases.wake_at_ms(self.now_ms()));
+        let wake_ms = until_ms
+            .min(tick_ms)
+            .min(self.leases.wake_at_ms(self.now_ms()));
         let wake = self.client.clock.instant(wake_ms);
-        let progress = poll_fn(|context| match self.poll_connections(context) | is_interrupted(context) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        });
+        let progress =
+            poll_fn(
+                |context| match self.poll_connections(context) | is_interrupted(context) {
+                    true => Poll::Ready(()),
+                    false => Poll::Pending,
+                },
+            );
         timeout_at::<R, _>(wake, progress).await;
         self.close_unresponsive();
         self.leases.expire(self.now_ms());
@@ -225,17 +241,23 @@ impl<R: Runtime> ShareConsumer<R> {
             return Err(ClientError::Rejected {
                 operation: format!("starting a share group at offset {offset}"),
                 code: ErrorCode::INVALID_REQUEST,
-                message: Some("use earliest, latest or a time, or reset the group's offsets".into()),
+                message: Some(
+                    "use earliest, latest or a time, or reset the group's offsets".into(),
+                ),
             });
         }
         let now_ms = self.now_ms();
         let deadline_ms = self.after_ms(self.client.settings.request_timeout_ms);
-        while let Some((pending, request)) =
-            self.leases.next_request(&self.fetcher.settings().group, self.client.metadata(), now_ms, |broker| {
-                can_send(&mut self.settlements, &self.client, broker)
-            })
-        {
-            if let Err((pending, error)) = self.settlements.try_send(pending.broker, pending, &request, deadline_ms) {
+        while let Some((pending, request)) = self.leases.next_request(
+            &self.fetcher.settings().group,
+            self.client.metadata(),
+            now_ms,
+            |broker| can_send(&mut self.settlements, &self.client, broker),
+        ) {
+            if let Err((pending, error)) =
+                self.settlements
+                    .try_send(pending.broker, pending, &request, deadline_ms)
+            {
                 self.on_settled(pending, None);
                 return Err(error);
             }
@@ -245,12 +267,16 @@ impl<R: Runtime> ShareConsumer<R> {
             can_send(&mut self.fetches, &self.client, broker) && !self.fetches.is_throttled(broker)
         }) {
             let deadline_ms = deadline_ms.saturating_add(PROBE_WAIT_MS);
-            if let Err((pending, error)) = self.fetches.try_send(pending.broker, pending, &request, deadline_ms) {
+            if let Err((pending, error)) =
+                self.fetches
+                    .try_send(pending.broker, pending, &request, deadline_ms)
+            {
                 self.on_fetched(pending, None);
                 return Err(error);
             }
         }
-        self.membership.send_due(&self.client, self.fetcher.settings());
+        self.membership
+            .send_due(&self.client, self.fetcher.settings());
         self.refresh.send_due(&self.client, self.fetcher.settings())
     }
 
@@ -265,8 +291,17 @@ impl<R: Runtime> ShareConsumer<R> {
             self.on_fetch_event(event);
             has_progress = true;
         }
-        if let Poll::Ready(result) = self.refresh.poll(&mut self.client, self.fetcher.settings(), context) {
-            let result = result.and_then(|is_refreshed| if is_refreshed { self.on_metadata() } else { Ok(()) });
+        if let Poll::Ready(result) =
+            self.refresh
+                .poll(&mut self.client, self.fetcher.settings(), context)
+        {
+            let result = result.and_then(|is_refreshed| {
+                if is_refreshed {
+                    self.on_metadata()
+                } else {
+                    Ok(())
+                }
+            });
             if let Err(error) = result {
                 self.on_error(None, error);
             }
@@ -278,17 +313,38 @@ impl<R: Runtime> ShareConsumer<R> {
     /// Closes connections whose requests have timed out, or are slow and address a former leader.
     fn close_unresponsive(&mut self) {
         let now_ms = self.now_ms();
-        let slow_ms = self.after_ms(self.client.settings.request_timeout_ms.saturating_sub(SLOW_RESPONSE_MS));
-        let slow = self.fetches.overdue_at(slow_ms).chain(self.settlements.overdue_at(slow_ms));
+        let slow_ms = self.after_ms(
+            self.client
+                .settings
+                .request_timeout_ms
+                .saturating_sub(SLOW_RESPONSE_MS),
+        );
+        let slow = self
+            .fetches
+            .overdue_at(slow_ms)
+            .chain(self.settlements.overdue_at(slow_ms));
         let slow: Vec<i32> = slow.collect();
-        if !slow.is_empty() || self.fetches.has_slow_connect(now_ms) || self.settlements.has_slow_connect(now_ms) {
+        if !slow.is_empty()
+            || self.fetches.has_slow_connect(now_ms)
+            || self.settlements.has_slow_connect(now_ms)
+        {
             self.refresh.request();
         }
-        let former = slow.into_iter().find(|broker| !self.fetcher.is_leader(*broker));
-        while let Some(event) = self.fetches.close_timed_out(now_ms).or_else(|| self.fetches.close(former?)) {
+        let former = slow
+            .into_iter()
+            .find(|broker| !self.fetcher.is_leader(*broker));
+        while let Some(event) = self
+            .fetches
+            .close_timed_out(now_ms)
+            .or_else(|| self.fetches.close(former?))
+        {
             self.on_fetch_event(event);
         }
-        while let Some(event) = self.settlements.close_timed_out(now_ms).or_else(|| self.settlements.close(former?)) {
+        while let Some(event) = self
+            .settlements
+            .close_timed_out(now_ms)
+            .or_else(|| self.settlements.close(former?))
+        {
             self.on_settlement_event(event);
         }
     }
@@ -297,8 +353,13 @@ impl<R: Runtime> ShareConsumer<R> {
         let metadata = self.client.metadata();
         self.fetcher.on_metadata(metadata);
         self.metadata_error = None;
-        self.broker_errors.retain(|broker, _| self.fetcher.is_leader(*broker));
-        self.fetcher.settings().topics.iter().try_for_each(|topic| check_topic(metadata, topic.as_str()))
+        self.broker_errors
+            .retain(|broker, _| self.fetcher.is_leader(*broker));
+        self.fetcher
+            .settings()
+            .topics
+            .iter()
+            .try_for_each(|topic| check_topic(metadata, topic.as_str()))
     }
 
     fn on_fetch_event(&mut self, event: ConnectionEvent<PendingFetch>) {
@@ -314,29 +375,51 @@ impl<R: Runtime> ShareConsumer<R> {
         if let ConnectionEvent::Unreachable { broker, error } = event {
             return self.on_error(Some(broker), error);
         }
-        for (pending, response) in completed::<R, ShareAcknowledgeRequest, _>(&mut self.settlements, event) {
+        for (pending, response) in
+            completed::<R, ShareAcknowledgeRequest, _>(&mut self.settlements, event)
+        {
             self.on_settled(pending, response);
         }
     }
 
     fn on_fetched(&mut self, pending: PendingFetch, response: Option<ShareFetchResponse>) {
         let (broker, retry_at_ms) = (pending.broker, self.retry_at_ms());
-        let Some(failure) = self.fetcher.on_response(pending, response, &mut self.leases, retry_at_ms) else {
+        let Some(failure) =
+            self.fetcher
+                .on_response(pending, response, &mut self.leases, retry_at_ms)
+        else {
             self.failures = 0;
             self.broker_errors.remove(&broker);
             // An earlier heartbeat would create the group even if the subscription fails.
             return self.membership.join();
         };
         let (code, message) = match failure.code {
-            ErrorCode::SHARE_SESSION_NOT_FOUND => (ErrorCode::UNSUPPORTED_VERSION, Some("this share consumer requires a corelog broker".into())),
+            ErrorCode::SHARE_SESSION_NOT_FOUND => (
+                ErrorCode::UNSUPPORTED_VERSION,
+                Some("this share consumer requires a corelog broker".into()),
+            ),
             code => (code, failure.message.map(|message| message.to_string())),
         };
-        self.on_error(Some(broker), ClientError::Rejected { operation: failure.operation, code, message });
+        self.on_error(
+            Some(broker),
+            ClientError::Rejected {
+                operation: failure.operation,
+                code,
+                message,
+            },
+        );
     }
 
-    fn on_settled(&mut self, pending: PendingSettlements, response: Option<ShareAcknowledgeResponse>) {
+    fn on_settled(
+        &mut self,
+        pending: PendingSettlements,
+        response: Option<ShareAcknowledgeResponse>,
+    ) {
         let retry_at_ms = self.retry_at_ms();
-        if self.leases.on_response(pending, response.as_ref(), retry_at_ms) {
+        if self
+            .leases
+            .on_response(pending, response.as_ref(), retry_at_ms)
+        {
             self.failures = self.failures.saturating_add(1);
             self.refresh.request();
         } else {
@@ -364,16 +447,28 @@ impl<R: Runtime> ShareConsumer<R> {
     }
 }
 
-fn can_send<R: Runtime, Id>(connections: &mut LeaderConnections<R, Id>, client: &Client<R>, broker: i32) -> bool {
-    connections.is_ready(client, broker) && connections.requests_in_flight(broker) < REQUESTS_IN_FLIGHT_MAX
+fn can_send<R: Runtime, Id>(
+    connections: &mut LeaderConnections<R, Id>,
+    client: &Client<R>,
+    broker: i32,
+) -> bool {
+    connections.is_ready(client, broker)
+        && connections.requests_in_flight(broker) < REQUESTS_IN_FLIGHT_MAX
 }
 
 /// The requests that an event completes, with their responses. A malformed response closes the connection.
-fn completed<R: Runtime, Q: Request, Id>(connections: &mut LeaderConnections<R, Id>, event: ConnectionEvent<Id>) -> Vec<(Id, Option<Q::Response>)> {
+fn completed<R: Runtime, Q: Request, Id>(
+    connections: &mut LeaderConnections<R, Id>,
+    event: ConnectionEvent<Id>,
+) -> Vec<(Id, Option<Q::Response>)> {
     match event {
         ConnectionEvent::Connected | ConnectionEvent::Unreachable { .. } => Vec::new(),
         ConnectionEvent::Disconnected(ids) => ids.into_iter().map(|id| (id, None)).collect(),
-        ConnectionEvent::Response { broker, id, response } => {
+        ConnectionEvent::Response {
+            broker,
+            id,
+            response,
+        } => {
             if let Ok(response) = response.decode::<Q>() {
                 connections.on_throttle(broker, response.throttle_time_ms());
                 return vec![(id, Some(response))];

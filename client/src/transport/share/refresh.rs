@@ -22,7 +22,12 @@ pub(super) struct MetadataRefresh<R: Runtime> {
 
 impl<R: Runtime> MetadataRefresh<R> {
     pub fn new() -> Self {
-        Self { connection: LookupConnection::new(), due_at_ms: 0, earliest_ms: 0, attempts: 0 }
+        Self {
+            connection: LookupConnection::new(),
+            due_at_ms: 0,
+            earliest_ms: 0,
+            attempts: 0,
+        }
     }
 
     /// Schedules a refresh for the end of the backoff.
@@ -30,18 +35,28 @@ impl<R: Runtime> MetadataRefresh<R> {
         self.due_at_ms = 0;
     }
 
-    pub fn send_due(&mut self, client: &Client<R>, settings: &ShareSettings) -> Result<(), ClientError> {
+    pub fn send_due(
+        &mut self,
+        client: &Client<R>,
+        settings: &ShareSettings,
+    ) -> Result<(), ClientError> {
         let now_ms = client.clock.now_ms();
         if self.due_at_ms.max(self.earliest_ms) <= now_ms && self.connection.is_available(now_ms) {
             let topics: Vec<&str> = settings.topics.iter().map(WireString::as_str).collect();
-            let request = Metadata::request(Some(&topics), client.settings.allow_auto_topic_creation);
+            let request =
+                Metadata::request(Some(&topics), client.settings.allow_auto_topic_creation);
             self.connection.send(client, None, &request)?;
         }
         Ok(())
     }
 
     /// Returns `true` after a refresh, and `false` after other progress. A failed refresh is retried.
-    pub fn poll(&mut self, client: &mut Client<R>, settings: &ShareSettings, context: &mut Context<'_>) -> Poll<Result<bool, ClientError>> {
+    pub fn poll(
+        &mut self,
+        client: &mut Client<R>,
+        settings: &ShareSettings,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<bool, ClientError>> {
         let Some(frame) = ready!(self.connection.poll(client, context)).transpose() else {
             return Poll::Ready(Ok(false));
         };
@@ -68,9 +83,15 @@ impl<R: Runtime> MetadataRefresh<R> {
 
 /// Checks that a topic exists and that all its partitions have leaders.
 pub(super) fn check_topic(metadata: &Metadata, name: &str) -> Result<(), ClientError> {
-    let topic = metadata.topic(name).ok_or_else(|| ClientError::UnknownTopic { topic: name.into() })?;
+    let topic = metadata
+        .topic(name)
+        .ok_or_else(|| ClientError::UnknownTopic { topic: name.into() })?;
     ClientError::check(|| format!("topic {name}"), topic.error)?;
-    match topic.partitions.keys().all(|partition| metadata.leader(name, *partition).is_some()) {
+    match topic
+        .partitions
+        .keys()
+        .all(|partition| metadata.leader(name, *partition).is_some())
+    {
         true => Ok(()),
         false => Err(ClientError::NoLeader { topic: name.into() }),
     }

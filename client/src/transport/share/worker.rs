@@ -74,8 +74,17 @@ struct Limits {
 impl<R: Runtime> Worker<R> {
     /// Creates a worker that runs up to `concurrency` handlers at a time, and at least one.
     pub fn new(consumer: ShareConsumer<R>, concurrency: usize) -> Self {
-        let limits = Limits { concurrency: concurrency.max(1), messages: u64::MAX, idle_timeout_ms: u64::MAX, shutdown_timeout_ms: 30_000 };
-        Self { consumer, limits, on_event: drop }
+        let limits = Limits {
+            concurrency: concurrency.max(1),
+            messages: u64::MAX,
+            idle_timeout_ms: u64::MAX,
+            shutdown_timeout_ms: 30_000,
+        };
+        Self {
+            consumer,
+            limits,
+            on_event: drop,
+        }
     }
 }
 
@@ -102,7 +111,11 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
 
     /// Calls `on_event` for lost leases and stalls.
     pub fn on_event<F: FnMut(WorkerEvent)>(self, on_event: F) -> Worker<R, F> {
-        Worker { consumer: self.consumer, limits: self.limits, on_event }
+        Worker {
+            consumer: self.consumer,
+            limits: self.limits,
+            on_event,
+        }
     }
 
     /// Calls `handler` for each message until `shutdown` completes or a limit is reached. `Ok`
@@ -117,26 +130,40 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         shutdown: impl Future<Output = ()>,
     ) -> Result<ShareCounts, ClientError> {
         let mut shutdown = pin!(shutdown);
-        let mut running = Handlers { futures: BTreeMap::new(), isolated: None, is_blocked: false };
+        let mut running = Handlers {
+            futures: BTreeMap::new(),
+            isolated: None,
+            is_blocked: false,
+        };
         let (mut result, mut is_stopping, mut is_stalled) = (Ok(()), false, false);
         let (mut active_at_ms, mut cancel_at_ms) = (self.consumer.now_ms(), u64::MAX);
         loop {
             if is_stopping {
                 self.limits.messages = 0;
-                cancel_at_ms = cancel_at_ms.min(self.consumer.after_ms(self.limits.shutdown_timeout_ms));
+                cancel_at_ms =
+                    cancel_at_ms.min(self.consumer.after_ms(self.limits.shutdown_timeout_ms));
             }
-            running.futures.retain(|id, _| self.consumer.leases.contains(*id));
+            running
+                .futures
+                .retain(|id, _| self.consumer.leases.contains(*id));
             self.start_handlers(&mut running, &mut handler);
             let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-            running.futures.retain(|id, handler| handler.poll(&task).map(|settlement| self.consumer.settle(*id, settlement)).is_pending());
+            running.futures.retain(|id, handler| {
+                handler
+                    .poll(&task)
+                    .map(|settlement| self.consumer.settle(*id, settlement))
+                    .is_pending()
+            });
             self.report(&mut is_stalled);
 
             let now_ms = self.consumer.now_ms();
             if self.consumer.leases.count() > 0 || is_stalled {
                 active_at_ms = now_ms + 1;
             }
-            let last_probe_ms = active_at_ms.saturating_add(self.limits.idle_timeout_ms.saturating_sub(PROBE_WAIT_MS));
-            let is_finished = self.limits.messages == 0 || self.consumer.fetcher.is_empty_since(last_probe_ms);
+            let last_probe_ms = active_at_ms
+                .saturating_add(self.limits.idle_timeout_ms.saturating_sub(PROBE_WAIT_MS));
+            let is_finished =
+                self.limits.messages == 0 || self.consumer.fetcher.is_empty_since(last_probe_ms);
             if is_finished && running.futures.is_empty() || now_ms >= cancel_at_ms {
                 break;
             }
@@ -156,11 +183,18 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 }
                 std::mem::replace(&mut has_yielded, true) && is_woken
             };
-            result = result.and(self.consumer.step(capacity, cancel_at_ms, is_interrupted).await);
+            result = result.and(
+                self.consumer
+                    .step(capacity, cancel_at_ms, is_interrupted)
+                    .await,
+            );
             is_stopping |= result.is_err();
         }
         for id in running.futures.into_keys() {
-            self.consumer.settle(id, Err(Nack::transient("the handler was canceled by a shutdown")));
+            self.consumer.settle(
+                id,
+                Err(Nack::transient("the handler was canceled by a shutdown")),
+            );
         }
         result = result.and(self.consumer.shut_down().await);
         self.report(&mut is_stalled);
@@ -169,14 +203,24 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
 
     /// The number of messages that could be started now.
     fn capacity<F>(&self, running: &Handlers<F>) -> usize {
-        let Limits { concurrency, messages, .. } = self.limits;
-        if running.is_blocked || self.consumer.leases.count() >= concurrency.saturating_mul(LEASES_PER_SLOT_MAX) {
+        let Limits {
+            concurrency,
+            messages,
+            ..
+        } = self.limits;
+        if running.is_blocked
+            || self.consumer.leases.count() >= concurrency.saturating_mul(LEASES_PER_SLOT_MAX)
+        {
             return 0;
         }
         (concurrency - running.futures.len()).min(messages.try_into().unwrap_or(usize::MAX))
     }
 
-    fn start_handlers<F>(&mut self, running: &mut Handlers<F>, handler: &mut impl FnMut(Message) -> F) {
+    fn start_handlers<F>(
+        &mut self,
+        running: &mut Handlers<F>,
+        handler: &mut impl FnMut(Message) -> F,
+    ) {
         let consumer = &mut self.consumer;
         running.isolated = running.isolated.filter(|id| consumer.leases.contains(*id));
         running.is_blocked &= running.isolated.is_some();
@@ -184,7 +228,10 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             let id = message.delivery;
             let is_second_isolated = message.is_isolated && running.isolated.is_some();
             running.is_blocked |= is_second_isolated;
-            if is_second_isolated || self.limits.messages == 0 || running.futures.len() == self.limits.concurrency {
+            if is_second_isolated
+                || self.limits.messages == 0
+                || running.futures.len() == self.limits.concurrency
+            {
                 consumer.settle(id, Err(Nack::unprocessed()));
                 continue;
             }
@@ -192,7 +239,13 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 running.isolated = Some(id);
             }
             self.limits.messages -= 1;
-            running.futures.insert(id, Handler { future: Box::pin(handler(message)), signal: None });
+            running.futures.insert(
+                id,
+                Handler {
+                    future: Box::pin(handler(message)),
+                    signal: None,
+                },
+            );
         }
     }
 
@@ -202,7 +255,9 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         }
         let reason = self.consumer.stall_reason();
         if std::mem::replace(is_stalled, reason.is_some()) != reason.is_some() {
-            (self.on_event)(reason.map_or(WorkerEvent::Resumed, |reason| WorkerEvent::Stalled(reason.into())));
+            (self.on_event)(reason.map_or(WorkerEvent::Resumed, |reason| {
+                WorkerEvent::Stalled(reason.into())
+            }));
         }
     }
 }
@@ -236,12 +291,19 @@ impl Wake for WakeSignal {
 
 impl<F: Future<Output = Settlement>> Handler<F> {
     fn is_woken(&self) -> bool {
-        self.signal.as_ref().is_none_or(|signal| signal.is_set.load(Ordering::Acquire))
+        self.signal
+            .as_ref()
+            .is_none_or(|signal| signal.is_set.load(Ordering::Acquire))
     }
 
     fn poll(&mut self, task: &Waker) -> Poll<Settlement> {
         self.signal.take_if(|signal| !signal.task.will_wake(task));
-        let signal = self.signal.get_or_insert_with(|| Arc::new(WakeSignal { is_set: AtomicBool::new(true), task: task.clone() }));
+        let signal = self.signal.get_or_insert_with(|| {
+            Arc::new(WakeSignal {
+                is_set: AtomicBool::new(true),
+                task: task.clone(),
+            })
+        });
         if !signal.is_set.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
         }
@@ -249,8 +311,12 @@ impl<F: Future<Output = Settlement>> Handler<F> {
         let poll = || self.future.as_mut().poll(&mut Context::from_waker(&waker));
         catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|payload| {
             let text = payload.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(payload.downcast_ref::<&str>().copied()).unwrap_or_default();
-            Poll::Ready(Err(Nack::transient(format!("the handler panicked: {text}"))))
+            let text = text
+                .or(payload.downcast_ref::<&str>().copied())
+                .unwrap_or_default();
+            Poll::Ready(Err(Nack::transient(format!(
+                "the handler panicked: {text}"
+            ))))
         })
     }
 }
@@ -261,6 +327,8 @@ impl<F: Future<Output = Settlement>> Handler<F> {
 fn assert_futures_are_send(mut consumer: crate::tokio::ShareConsumer) -> impl Future + Send {
     async move {
         let _ = (consumer.fetch(1, 0).await, consumer.flush().await);
-        Worker::new(consumer, 1).run(|_| async { Ok(()) }, async {}).await
+        Worker::new(consumer, 1)
+            .run(|_| async { Ok(()) }, async {})
+            .await
     }
 }

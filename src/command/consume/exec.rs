@@ -1,0 +1,130 @@
+//! `consume --exec`: runs a shell command for one message.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
+use std::time::Duration;
+
+use corelog_client::core::{Message, Nack};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, ChildStderr, Command};
+use tokio::time::timeout;
+
+use crate::output::Output;
+
+/// The exit status for a permanent failure: `EX_DATAERR` in sysexits.h.
+const STATUS_PERMANENT: i32 = 65;
+/// This many bytes from the end of standard error become the error text.
+const ERROR_BYTES_MAX: usize = 1_000;
+/// Longer values are omitted from the environment, whose size the kernel limits.
+const VARIABLE_BYTES_MAX: usize = 32 << 10;
+/// How long standard error is read after the exit. A background process may keep it open.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Kills an unfinished command and its children when dropped.
+struct ProcessGroup(Child);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+    }
+}
+
+/// Runs `script` and converts its exit status to a settlement. Dropping the future kills the command.
+pub async fn run(
+    script: &str,
+    group: &str,
+    message: &Message,
+    output: &Output,
+) -> io::Result<Result<(), Nack>> {
+    let mut command = Command::new("/bin/sh");
+    // In its own process group, the command does not receive Ctrl-C and can finish.
+    command
+        .args(["-c", script])
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped());
+    set_variables(&mut command, group, message);
+    let mut child = ProcessGroup(command.spawn()?);
+    let (stdin, stderr) = (child.0.stdin.take(), child.0.stderr.take());
+    let mut tail = Vec::new();
+    let write = async {
+        if let Some(mut stdin) = stdin {
+            // The command need not read its input.
+            let _ = stdin
+                .write_all(message.value.as_deref().unwrap_or_default())
+                .await;
+        }
+    };
+    {
+        let mut pipes =
+            std::pin::pin!(async { tokio::join!(write, forward_stderr(stderr, &mut tail)) });
+        tokio::select! {
+            _ = &mut pipes => {}
+            _ = child.0.wait() => { let _ = timeout(DRAIN_TIMEOUT, pipes).await; }
+        }
+    }
+    let status = child.0.wait().await?;
+    if status.success() {
+        return Ok(Ok(()));
+    }
+    let Message {
+        topic,
+        partition,
+        offset,
+        attempt,
+        ..
+    } = message;
+    output.note(&format!(
+        "{topic}/{partition} offset {offset}: attempt {attempt} failed ({status})"
+    ));
+    let error = match String::from_utf8_lossy(&tail).trim() {
+        "" => status.to_string(),
+        text => text.to_owned(),
+    };
+    Ok(Err(match status.code() {
+        Some(STATUS_PERMANENT) => Nack::permanent(error),
+        _ => Nack::transient(error),
+    }))
+}
+
+fn set_variables(command: &mut Command, group: &str, message: &Message) {
+    let text = |value: &dyn ToString| Some(value.to_string().into_bytes());
+    let version = message
+        .version()
+        .map(|version| format!("{}:{}", version.epoch, version.offset));
+    for (name, value) in [
+        ("CORELOG_GROUP", text(&group)),
+        ("CORELOG_TOPIC", text(&message.topic)),
+        ("CORELOG_PARTITION", text(&message.partition)),
+        ("CORELOG_OFFSET", text(&message.offset)),
+        ("CORELOG_TIMESTAMP_MS", text(&message.timestamp_ms)),
+        ("CORELOG_KEY", message.key.as_deref().map(Vec::from)),
+        ("CORELOG_MESSAGE_ID", text(&message.id())),
+        ("CORELOG_ATTEMPT", text(&message.attempt)),
+        ("CORELOG_FIRST_SEEN_MS", text(&message.first_seen_ms)),
+        ("CORELOG_LAST_ERROR", message.last_error().map(Vec::from)),
+        ("CORELOG_MESSAGE_VERSION", version.map(Vec::from)),
+    ] {
+        match value.filter(|value| value.len() <= VARIABLE_BYTES_MAX && !value.contains(&0)) {
+            Some(value) => command.env(name, OsStr::from_bytes(&value)),
+            None => command.env_remove(name),
+        };
+    }
+}
+
+/// Copies the command's standard error to that of this process, and keeps its end in `tail`.
+async fn forward_stderr(pipe: Option<ChildStderr>, tail: &mut Vec<u8>) {
+    let Some(mut pipe) = pipe else { return };
+    let (mut chunk, mut stderr) = (vec![0; 16 << 10], tokio::io::stderr());
+    while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
+        tail.extend_from_slice(&chunk[..length]);
+        tail.drain(..tail.len().saturating_sub(ERROR_BYTES_MAX));
+        let _ = stderr.write_all(&chunk[..length]).await;
+        let _ = stderr.flush().await;
+    }
+}

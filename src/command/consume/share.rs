@@ -1,0 +1,147 @@
+//! `consume --share`: prints or processes messages as a worker of a share group.
+
+use std::cell::OnceCell;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use corelog_client::core::{Message, Nack, ShareSettings, StartAt};
+use corelog_client::tokio::{ShareConsumer, Worker};
+use corelog_client::transport::WorkerEvent;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::Mutex;
+use tokio::time::{Duration, sleep};
+
+use super::{
+    ConsumeArguments, METADATA_MAX_AGE_MS, POLL_TIMEOUT_MS, Position, exec, is_stdout_closed,
+};
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::signals::stop_on_signal;
+use crate::units::{counted, parse_duration_ms};
+
+/// The default concurrency without `--exec`. Each fetch waits for a disk write, so it should be large.
+const PRINT_CONCURRENCY: u16 = 100;
+
+/// The share group flags of `consume`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Share groups")]
+pub struct ShareArguments {
+    /// Use --group as a share group, which leases, retries and dead-letters single messages.
+    #[arg(long, requires = "group", conflicts_with = "partition")]
+    pub share: bool,
+    /// Run this shell command for each message, with the value on standard input and the metadata in
+    /// CORELOG_* variables. Exit status 0 acknowledges the message, 65 dead-letters it, and any other
+    /// status retries it.
+    #[arg(long, value_name = "COMMAND", requires = "share", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["format", "print_key", "key_delimiter"])]
+    exec: Option<String>,
+    /// Maximum number of messages in progress. Defaults to 1 with --exec, and otherwise to 100.
+    #[arg(long, value_name = "N", requires = "share", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    concurrency: Option<u16>,
+    /// Lease duration, from 100ms to 1h. Leases are extended while a command runs. Defaults to the
+    /// group's setting.
+    #[arg(long, value_name = "DURATION", requires = "share", value_parser = parse_lease_ms)]
+    lease: Option<u32>,
+    /// Exit after no message has been available for this long, such as 5s.
+    #[arg(long, value_name = "DURATION", requires = "share", conflicts_with = "exit_at_end", value_parser = parse_duration_ms)]
+    exit_when_idle: Option<u64>,
+}
+
+fn parse_lease_ms(text: &str) -> Result<u32, String> {
+    match u32::try_from(parse_duration_ms(text)?) {
+        Ok(lease_ms @ 100..=3_600_000) => Ok(lease_ms),
+        _ => Err("expected 100ms to 1h".into()),
+    }
+}
+
+fn settings(arguments: &ConsumeArguments, group: &str) -> Result<ShareSettings, Failure> {
+    let start = match arguments.from {
+        Some(Position::At(StartAt::Offset(_)) | Position::BeforeEnd(_)) => {
+            return Err(Failure::usage(
+                "with --share, --from takes earliest, latest, an age or a time; use `corelog group reset` to move to an offset",
+            ));
+        }
+        Some(Position::At(start)) => Some(start),
+        None => None,
+    };
+    Ok(ShareSettings {
+        start,
+        lease_ms: arguments.share.lease,
+        metadata_max_age_ms: METADATA_MAX_AGE_MS,
+        ..ShareSettings::new(group, &[arguments.topic()])
+    })
+}
+
+/// Runs the worker until a signal, a limit or a local I/O error.
+pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
+    let (flags, group) = (
+        &arguments.share,
+        arguments.group.as_deref().unwrap_or_default(),
+    );
+    let settings = settings(arguments, group)?;
+    let stop = stop_on_signal()?;
+    let mut client = arguments.bootstrap.connect().await?;
+    client.topic(arguments.topic()).await?;
+
+    // Writes are asynchronous, so that leases are extended while the reader is slow.
+    let (format, stdout) = (
+        arguments.record_format(output),
+        Mutex::new(tokio::io::stdout()),
+    );
+    let process = async |message: &Message| {
+        if let Some(command) = &flags.exec {
+            let result = exec::run(command, group, message, output).await;
+            return result.map_err(|error| Failure::io("failed to run the --exec command", &error));
+        }
+        let mut line = Vec::new();
+        format.write(&mut line, &message.into())?;
+        let mut stdout = stdout.lock().await;
+        stdout.write_all(&line).await?;
+        stdout.flush().await?;
+        Ok(Ok(()))
+    };
+    let failure = OnceCell::new();
+    let handle = async |message: Message| {
+        // A local error is not a failure of the message.
+        process(&message).await.unwrap_or_else(|error| {
+            let _ = failure.set(error);
+            stop.request();
+            Err(Nack::unprocessed())
+        })
+    };
+    let shutdown = async {
+        while !is_stdout_closed() {
+            tokio::select! {
+                () = stop.until_requested() => break,
+                () = sleep(Duration::from_millis(POLL_TIMEOUT_MS)) => {}
+            }
+        }
+    };
+
+    let concurrency = flags.concurrency.unwrap_or(if flags.exec.is_some() {
+        1
+    } else {
+        PRINT_CONCURRENCY
+    });
+    let idle_timeout_ms = flags.exit_when_idle.or(arguments.exit_at_end.then_some(0));
+    let counts = Worker::new(ShareConsumer::new(client, settings), concurrency.into())
+        .messages_max(arguments.max_records.unwrap_or(u64::MAX))
+        .idle_timeout_ms(idle_timeout_ms.unwrap_or(u64::MAX))
+        .on_event(|event| match event {
+            WorkerEvent::LeaseLost(lost) => output.note(&lost.to_string()),
+            WorkerEvent::Stalled(reason) => output.note(&format!("{reason}; retrying")),
+            WorkerEvent::Resumed => output.note("resumed"),
+            _ => {}
+        })
+        .run(&handle, shutdown)
+        .await?;
+    if flags.exec.is_some() {
+        output.note(&format!(
+            "{} acknowledged, {}, {}",
+            counts.acked,
+            counted(counts.nacked, "failed attempt"),
+            counted(counts.lost, "lost lease")
+        ));
+    }
+    failure.into_inner().map_or(Ok(()), Err)
+}

@@ -1,0 +1,305 @@
+//! `group describe`. The Kafka protocol provides members and committed offsets. The HTTP API adds the
+//! lag in bytes and age, the catch-up time, and the state of share groups.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use corelog_client::tokio::Client;
+use corelog_client::transport::GroupPosition;
+use corelog_client::wire::WireString;
+use corelog_tuning::plan::quantity::pluralize;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{GroupArguments, group_path};
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::table::{Severity, Table, cell, optional_cell, plain_text};
+use crate::units::format_duration_ms;
+
+/// A broker derives the net rate from two requests that are at least a second apart.
+const RATE_INTERVAL: Duration = Duration::from_millis(1_050);
+
+#[derive(Serialize)]
+struct GroupDescription {
+    group: String,
+    state: String,
+    members: Vec<MemberDescription>,
+    positions: Vec<PartitionPosition>,
+    lag_records: i64,
+    #[serde(flatten)]
+    details: HttpGroup,
+}
+
+/// The response of `GET /v1/groups/{group}`.
+#[derive(Default, Deserialize, Serialize)]
+struct HttpGroup {
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    lag_bytes: Option<u64>,
+    lag_ms: Option<u64>,
+    net_records_per_s: Option<f64>,
+    catch_up_ms: Option<u64>,
+    #[serde(skip_serializing)]
+    partitions: Vec<PartitionPosition>,
+}
+
+#[derive(Serialize)]
+struct MemberDescription {
+    member: String,
+    client: String,
+    host: String,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct PartitionPosition {
+    topic: String,
+    partition: i32,
+    /// The member of a consumer group to which the partition is assigned.
+    member: Option<String>,
+    /// The committed offset, or the oldest unfinished offset of a share group.
+    #[serde(alias = "committed_offset")]
+    offset: Option<i64>,
+    #[serde(alias = "high_watermark")]
+    latest: Option<i64>,
+    lag_records: Option<i64>,
+    lag_bytes: Option<u64>,
+    lag_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    share: Value,
+}
+
+type Positions = BTreeMap<(String, i32), PartitionPosition>;
+
+/// Runs the command.
+pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
+    let mut client = arguments.bootstrap.connect().await?;
+    let member = |id: &WireString, client: &WireString, host: &WireString| MemberDescription {
+        member: id.to_string(),
+        client: client.to_string(),
+        host: host.to_string(),
+    };
+    let (state, members, mut positions, mut details);
+    if let Ok(group) = client.describe_share_group(&arguments.group).await {
+        state = group.group_state;
+        members = group
+            .members
+            .iter()
+            .map(|it| member(&it.member_id, &it.client_id, &it.client_host))
+            .collect();
+        positions = Positions::new();
+        details = http_group(arguments).await?;
+    } else {
+        let (group, committed) = client.describe_group(&arguments.group).await?;
+        state = group.group_state;
+        members = group
+            .members
+            .iter()
+            .map(|it| member(&it.member_id, &it.client_id, &it.client_host))
+            .collect();
+        positions = consumer_positions(&mut client, committed).await;
+        // Other Kafka-compatible brokers have no HTTP API.
+        details = http_group(arguments).await.unwrap_or_default();
+    }
+    for detailed in details.partitions.drain(..) {
+        let position = position_mut(&mut positions, &detailed.topic, detailed.partition);
+        if detailed.lag_records.is_some() {
+            *position = PartitionPosition {
+                member: position.member.take(),
+                ..detailed
+            };
+        }
+    }
+    let description = GroupDescription {
+        group: arguments.group.clone(),
+        state: state.to_string(),
+        members,
+        lag_records: positions
+            .values()
+            .filter_map(|position| position.lag_records)
+            .sum(),
+        positions: positions.into_values().collect(),
+        details,
+    };
+    output.result(&description, format_description)
+}
+
+async fn http_group(arguments: &GroupArguments) -> Result<HttpGroup, Failure> {
+    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
+    let path = group_path(&arguments.group, "");
+    let group: HttpGroup = brokers.get(&path)?;
+    if group.catch_up_ms.is_some() || group.net_records_per_s.is_some() {
+        return Ok(group);
+    }
+    tokio::time::sleep(RATE_INTERVAL).await;
+    brokers.get(&path)
+}
+
+fn position_mut<'a>(
+    positions: &'a mut Positions,
+    topic: &str,
+    partition: i32,
+) -> &'a mut PartitionPosition {
+    let empty = PartitionPosition {
+        topic: topic.into(),
+        partition,
+        ..PartitionPosition::default()
+    };
+    positions.entry((topic.into(), partition)).or_insert(empty)
+}
+
+async fn consumer_positions(client: &mut Client, committed: Vec<GroupPosition>) -> Positions {
+    let mut positions = Positions::new();
+    let mut topics: Vec<&String> = committed.iter().map(|entry| &entry.topic).collect();
+    topics.dedup();
+    for topic in topics {
+        // If the topic was deleted, its committed offsets are still shown, without lag.
+        for offsets in client.partition_offsets(topic).await.unwrap_or_default() {
+            let position = position_mut(&mut positions, topic, offsets.partition);
+            position.latest = Some(offsets.latest);
+            // For a partition without a committed offset, all records count as lag.
+            position.lag_records = Some(offsets.latest - offsets.earliest);
+        }
+    }
+    for entry in committed {
+        let position = position_mut(&mut positions, &entry.topic, entry.partition);
+        position.member = entry.member;
+        if let Some(offset) = entry.committed {
+            position.offset = Some(offset);
+            position.lag_records = position.latest.map(|latest| (latest - offset).max(0));
+        }
+    }
+    positions
+}
+
+fn format_lag(description: &GroupDescription) -> String {
+    if description.positions.is_empty() {
+        return "no committed offsets".to_owned();
+    }
+    let details = &description.details;
+    let mut text = pluralize(description.lag_records as u64, "record", "records") + " behind";
+    if description.lag_records > 0 {
+        text.extend(
+            details
+                .lag_bytes
+                .map(|bytes| format!(", {}", ByteSize(bytes).display().si())),
+        );
+        text.extend(
+            details
+                .lag_ms
+                .map(|age_ms| format!(", oldest {}", format_duration_ms(age_ms))),
+        );
+        text.extend(
+            details
+                .net_records_per_s
+                .map(|rate| match details.catch_up_ms {
+                    Some(time_ms @ 1..) => format!(
+                        "; catches up in {} at {rate:.1} records/s",
+                        format_duration_ms(time_ms)
+                    ),
+                    _ => "; not catching up".to_owned(),
+                }),
+        );
+    }
+    if description
+        .positions
+        .iter()
+        .any(|position| position.lag_records.is_none())
+    {
+        text += " (some partitions are unavailable)";
+    }
+    text
+}
+
+fn format_description(description: &GroupDescription) -> String {
+    let GroupDescription {
+        group,
+        state,
+        members,
+        positions,
+        details,
+        ..
+    } = description;
+    let kind = details
+        .kind
+        .as_ref()
+        .map_or(String::new(), |kind| format!("{kind} "));
+    let mut tables = Vec::new();
+    if !members.is_empty() {
+        let rows = members
+            .iter()
+            .map(|entry| [cell(&entry.member), cell(&entry.client), cell(&entry.host)]);
+        tables.push(Table::new(["MEMBER", "CLIENT", "HOST"], rows));
+    }
+    if !positions.is_empty() {
+        tables.push(lag_table(positions));
+    }
+    if positions.iter().any(|position| !position.share.is_null()) {
+        tables.push(share_table(positions));
+    }
+    let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
+    text.extend(tables.iter().map(|table| format!("\n\n{table}")));
+    text
+}
+
+fn lag_table(positions: &[PartitionPosition]) -> Table {
+    let rows = positions.iter().map(|entry| {
+        let severity = match entry.lag_records {
+            None | Some(0) => Severity::Plain,
+            Some(_) => Severity::Warning,
+        };
+        [
+            cell(&entry.topic),
+            cell(entry.partition),
+            optional_cell(entry.offset),
+            optional_cell(entry.latest),
+            optional_cell(entry.lag_records).with_severity(severity),
+            optional_cell(entry.lag_bytes),
+            optional_cell(entry.lag_ms.map(format_duration_ms)),
+            optional_cell(entry.member.as_ref()),
+        ]
+    });
+    Table::new(
+        [
+            "TOPIC",
+            "PARTITION",
+            "OFFSET",
+            "LATEST",
+            "LAG",
+            "BYTES",
+            "AGE",
+            "MEMBER",
+        ],
+        rows,
+    )
+}
+
+fn share_table(positions: &[PartitionPosition]) -> Table {
+    let rows = positions.iter().map(|entry| {
+        let field = |name: &str| cell(plain_text(&entry.share[name]));
+        [
+            cell(&entry.topic),
+            cell(entry.partition),
+            field("leased"),
+            field("retrying"),
+            field("delayed"),
+            field("paused_keys"),
+            field("dead_lettered"),
+            field("stall"),
+        ]
+    });
+    Table::new(
+        [
+            "TOPIC",
+            "PARTITION",
+            "LEASED",
+            "RETRYING",
+            "DELAYED",
+            "PAUSED",
+            "DEAD-LETTERED",
+            "STALL",
+        ],
+        rows,
+    )
+}

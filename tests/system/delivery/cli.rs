@@ -1,0 +1,224 @@
+//! `consume --share`, `dlq` and the `group` commands for share groups.
+
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use serde_json::{Value, json};
+
+use super::Fixture;
+
+/// Runs a shell script that must succeed, and returns its standard output.
+fn run(fixture: &Fixture, script: &str) -> String {
+    crate::readme::run(script, &fixture.cluster.addresses().join(","))
+}
+
+fn run_json(fixture: &Fixture, arguments: &str) -> Vec<Value> {
+    let output = run(fixture, &format!("corelog {arguments} --json"));
+    output
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+#[track_caller]
+fn assert_prints(fixture: &Fixture, arguments: &str, status: u8, expected: &str) {
+    let output = run(
+        fixture,
+        &format!("set +e; corelog {arguments} 2>&1; echo status $?"),
+    );
+    assert!(
+        output.contains(expected) && output.ends_with(&format!("status {status}\n")),
+        "{arguments}: {output}"
+    );
+}
+
+/// Pauses the keys `a` and `b`, each with one waiting message.
+fn fail_two_keys(fixture: &Fixture) {
+    let output = run(
+        fixture,
+        r#"
+        corelog topic create t -p 2 -c corelog.on_failure=pause-key >&2
+        corelog group settings g -c corelog.retry.max.attempts=2 -c corelog.retry.backoff.ms=10ms >&2
+        corelog publish t -K : a:1 b:65 c:0 a:0 b:0 >&2
+        corelog consume t -g g --share --from earliest --concurrency 4 -n 4 --exec '
+            echo "$CORELOG_TOPIC $CORELOG_KEY $CORELOG_ATTEMPT ${CORELOG_LAST_ERROR##*[!a-z]}."
+            seq 2000 >&2; echo broken >&2; exit $(cat)' | sort"#,
+    );
+    assert_eq!(output, "t a 1 .\nt a 2 broken.\nt b 1 .\nt c 1 .\n");
+    wait::until("two dead letters", || {
+        run_json(fixture, "dlq list g -t t").len() == 2
+    });
+    let permanent = run_json(
+        fixture,
+        "dlq list g -t t --error-class permanent --since 1h",
+    );
+    assert_eq!(
+        (permanent.len(), &permanent[0]["payload"]),
+        (1, &json!("65"))
+    );
+    let position = format!(
+        "-p {} -o {}",
+        permanent[0]["partition"], permanent[0]["offset"]
+    );
+    assert_eq!(
+        run_json(fixture, &format!("dlq show g -t t {position}")),
+        permanent
+    );
+    assert_prints(fixture, "dlq show g -t t -k a", 0, "2000 broken");
+    assert_prints(
+        fixture,
+        "dlq show g -t t --until 1h",
+        1,
+        "no dead letter matches",
+    );
+    assert_prints(
+        fixture,
+        "dlq list g -t t -n 1",
+        0,
+        "showing the first 1 dead letter;",
+    );
+    assert_prints(fixture, "group paused g -t t", 0, "dead-lettered");
+    assert_eq!(run_json(fixture, "group list")[0]["type"], "share");
+    let group = &run_json(fixture, "group describe g")[0];
+    assert!(
+        group["lag_records"].as_u64() >= Some(2)
+            && group["lag_bytes"].as_u64() > Some(0)
+            && group["lag_ms"].is_u64(),
+        "{group}"
+    );
+    assert_prints(fixture, "group describe g", 0, "not catching up");
+}
+
+fn resume_both_keys(fixture: &Fixture) {
+    let consume = |flags: &str| run(fixture, &format!("corelog consume t --share -K : {flags}"));
+    assert_prints(
+        fixture,
+        "dlq redrive g -t t --dry-run",
+        0,
+        "2 dead letters matched",
+    );
+    assert_prints(
+        fixture,
+        "dlq redrive g -t t -k b --shadow-group trial --wait",
+        0,
+        "completed",
+    );
+    assert_eq!(consume("-g trial -n 1"), "b:65\n");
+    assert_eq!(consume("-g g -e"), "");
+    assert_eq!(
+        run_json(fixture, "dlq redrive g -t t -k a --wait")[0]["progress"]["redriven"],
+        1
+    );
+    assert_eq!(consume("-g g -n 2"), "a:1\na:0\n");
+    assert_prints(fixture, "group skip g -t t -k b", 0, "skipped t/");
+    assert_prints(fixture, "group skip g -t t -k b", 1, "corelog group paused");
+    assert_eq!(consume("-g g -n 1"), "b:0\n");
+    assert_prints(
+        fixture,
+        "group describe g",
+        0,
+        "share group g: Empty, 0 records behind",
+    );
+    run(fixture, "corelog group reset g -t t --to earliest");
+    assert_eq!(consume("-g g -n 5").lines().count(), 5);
+    assert_prints(fixture, "group delete g", 0, "deleted");
+    assert_prints(fixture, "group describe g", 1, "corelog group list");
+}
+
+#[test]
+fn paused_keys_are_redriven_and_skipped() {
+    let fixture = Fixture::standalone();
+    fail_two_keys(&fixture);
+    resume_both_keys(&fixture);
+}
+
+#[test]
+fn paused_keys_are_redriven_and_skipped_after_a_zone_failure() {
+    let mut fixture = Fixture::zones();
+    fail_two_keys(&fixture);
+    fixture.cluster.brokers[0].kill9().unwrap();
+    resume_both_keys(&fixture);
+}
+
+#[test]
+fn redrive_is_paused_resumed_and_canceled() {
+    let fixture = &Fixture::standalone();
+    run(
+        fixture,
+        "corelog topic create t -p 1; seq 300 | corelog publish t",
+    );
+    fixture.nack("g", &fixture.lease("g", "t", 300), "permanent", "invalid");
+    wait::until("all pages are listed", || {
+        run_json(fixture, "dlq list g -t t").len() == 300
+    });
+    let id = &run_json(fixture, "dlq redrive g -t t --rate 1")[0]["id"];
+    for (action, state) in [
+        ("pause", "paused"),
+        ("resume", "running"),
+        ("cancel", "canceled"),
+    ] {
+        assert_prints(fixture, &format!("dlq {action} g {id}"), 0, state);
+        assert_eq!(run_json(fixture, "dlq status g")[0]["state"], state);
+    }
+    assert_prints(
+        fixture,
+        &format!("dlq status g {id} --wait"),
+        1,
+        "was canceled",
+    );
+}
+
+#[test]
+fn delays_and_local_errors_lose_no_message() {
+    let fixture = &Fixture::standalone();
+    run(
+        fixture,
+        "corelog topic create t -p 1; corelog publish t later --delay 1h; corelog publish t due --deliver-at 2020-01-01",
+    );
+    assert_prints(fixture, "publish t never --delay 31d", 2, "30 days");
+    assert_prints(fixture, "consume t -g g --share --from 3", 2, "group reset");
+    assert_prints(fixture, "consume t -g g --exec true", 2, "--share");
+    assert_prints(
+        fixture,
+        "consume t -g g --share --from earliest >/dev/full",
+        1,
+        "",
+    );
+    let message = &run_json(fixture, "consume t -g g --share -n 1")[0];
+    assert_eq!(
+        (&message["value"], &message["attempt"]),
+        (&json!("due"), &json!(1))
+    );
+    assert_eq!(
+        run(
+            fixture,
+            "corelog consume t -g g --share --exit-when-idle 100ms"
+        ),
+        ""
+    );
+    assert_prints(
+        fixture,
+        "consume t -g plain --from earliest -n 2",
+        0,
+        "later\ndue\n",
+    );
+    assert_prints(fixture, "consume t -g plain --share", 1, "type");
+    assert_prints(fixture, "consume t -g g", 1, "share group");
+}
+
+#[test]
+fn command_is_killed_with_its_lease_and_finishes_after_a_signal() {
+    let (fixture, scratch) = (&Fixture::standalone(), Scratch::new("exec").unwrap());
+    run(
+        fixture,
+        "corelog topic create t -p 1; corelog publish t one two; corelog group settings short -c corelog.lease.max.ms=3s",
+    );
+    // A surviving child would keep the pipe open and then create the file.
+    let file = scratch.path().join("survived");
+    let exec = format!(
+        "consume t -g short --share --from earliest --lease 2s -n 1 --exec '(sleep 60; touch {file:?}) & wait'"
+    );
+    assert_prints(fixture, &exec, 0, "0 acknowledged, 0 failed attempts");
+    assert!(!file.exists());
+    let exec = "consume t -g g --share --from earliest --exec 'kill $PPID; sleep 1; cat'";
+    assert_prints(fixture, exec, 0, "one1 acknowledged");
+}
