@@ -221,6 +221,11 @@ impl Fetch<'_> {
                             from,
                         )
                         .await
+                        .inspect(|&topic| {
+                            // The response must not report a longer lease than the one granted.
+                            let lease = &mut self.parameters.lease;
+                            lease.lease_ms = call.service.limit_lease_ms(topic, lease.lease_ms);
+                        })
                 }
             };
             previous = Some((source.topic, Result::clone(&retry_topic)));

@@ -265,6 +265,14 @@ impl Service {
         self.with_group_config(group, GroupConfig::lease_ms)
     }
 
+    /// Shortens a lease to the subscription's `corelog.lease.max.ms`, as its retry logs do.
+    pub fn limit_lease_ms(&self, retry_topic: TopicId, lease_ms: u32) -> u32 {
+        let policy = self.shard.image(|image| image.retry_policy(retry_topic));
+        policy.map_or(lease_ms, |policy| {
+            policy.lease_total_ms_max.min(lease_ms.into()) as u32
+        })
+    }
+
     fn with_group_config<T>(&self, group: &str, read: impl FnOnce(&GroupConfig) -> T) -> T {
         self.shard
             .image(|image| read(image.group_config(self.principal.tenant_id, group)))

@@ -135,6 +135,7 @@ fn paused_keys_are_redriven_and_skipped() {
 fn paused_keys_are_redriven_and_skipped_after_a_zone_failure() {
     let mut fixture = Fixture::zones();
     fail_two_keys(&fixture);
+    fixture.cluster.wait_fully_replicated().unwrap();
     fixture.cluster.brokers[0].kill9().unwrap();
     resume_both_keys(&fixture);
 }
@@ -215,7 +216,7 @@ fn command_is_killed_with_its_lease_and_finishes_after_a_signal() {
     // A surviving child would keep the pipe open and then create the file.
     let file = scratch.path().join("survived");
     let exec = format!(
-        "consume t -g short --share --from earliest --lease 2s -n 1 --exec '(sleep 60; touch {file:?}) & wait'"
+        "consume t -g short --share --from earliest --lease 1h -n 1 --exec '(sleep 60; touch {file:?}) & wait'"
     );
     assert_prints(fixture, &exec, 0, "0 acknowledged, 0 failed attempts");
     assert!(!file.exists());
