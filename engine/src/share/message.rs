@@ -85,6 +85,9 @@ pub struct History {
     /// The first failure and the most recent ones, oldest first.
     #[cbor(n(5), decode_with = "bounded::<FAILURES_MAX, _, _>")]
     pub failures: Vec<FailedAttempt>,
+    /// Whether the content was too large to be copied into the retry log.
+    #[n(6)]
+    pub is_content_omitted: bool,
 }
 
 impl History {

@@ -74,6 +74,7 @@ impl DeadLetter {
             .iter()
             .filter(|it| it.key == names::FAILURE.as_bytes());
         let history = History {
+            is_content_omitted: false,
             attempts: headers::number(value(names::ATTEMPTS)?)?,
             first_seen_ms: headers::number(value(names::FIRST_SEEN_MS)?)?,
             redrives: headers::number(value(names::REDRIVES)?)?,
@@ -142,7 +143,8 @@ impl Encoder<'_> {
     pub fn append(&self, builder: &mut BatchBuilder, message: &Message, sequence: u64) -> bool {
         let (history, empty) = (&message.history, Message::default());
         let mut added = Vec::from_iter(message.derived_id_header(self.source));
-        if self.omits_content {
+        let omits_content = self.omits_content || history.is_content_omitted;
+        if omits_content {
             let id = message.id().filter(|id| id.len() <= MESSAGE_ID_BYTES_MAX);
             added.extend(id.map(|id| (headers::MESSAGE_ID, id.into())));
         }
@@ -171,11 +173,8 @@ impl Encoder<'_> {
                 format!("{attempt} {at_ms} {} {error}", class.name()),
             ));
         }
-        added.extend(
-            self.omits_content
-                .then(|| (names::CONTENT_OMITTED, String::new())),
-        );
-        let content = if self.omits_content { &empty } else { message };
+        added.extend(omits_content.then(|| (names::CONTENT_OMITTED, String::new())));
+        let content = if omits_content { &empty } else { message };
         let mac = mac(
             self.subscription.secret,
             content,

@@ -13,6 +13,7 @@ use siphasher::sip::SipHasher13;
 
 use super::Budget;
 use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
+use super::journal::COPY_BYTES_MAX;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
@@ -180,7 +181,7 @@ impl Step<'_> {
             && let Some(message) = batch.messages(offset).next()
             && let Some(due_ms) = message.deliver_at_ms().filter(|it| *it > now_ms)
         {
-            if cx.is_congested {
+            if cx.is_congested || message.bytes() > COPY_BYTES_MAX {
                 return false;
             }
             self.budget.spend(message.bytes());

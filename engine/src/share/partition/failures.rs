@@ -2,16 +2,19 @@
 //!
 //! Invariant 1: a failed message leaves the window in the same append that stores its copy.
 
+use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef, headers};
 use minicbor::bytes::ByteVec;
 
 use super::Budget;
 use super::admission::keyed_hash;
 use super::copies::Copies;
 use super::entry::{Entry, FailedDelivery, KeyHash, Reason};
+use super::journal::COPY_BYTES_MAX;
 use super::rescan::Rescan;
 use super::settlement::prefix;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use crate::ids::Offset;
 use crate::rejection::Rejection;
 use crate::share::message::Message;
 use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext};
@@ -108,6 +111,7 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
     let due_ms = delivery.at_ms.saturating_add(delay_ms);
     let age_ms = due_ms.saturating_sub(history.deadline_start_ms());
     let is_retried = match failure.class {
+        _ if message.bytes() > COPY_BYTES_MAX => false,
         ErrorClass::Permanent => false,
         // Another message of the lease may have crashed the worker. The next attempt is isolated.
         ErrorClass::LeaseExpired if delivery.lease.is_shared => true,
@@ -137,7 +141,28 @@ fn backoff_ms(message: &Message, cx: &ShareContext) -> u64 {
     full_ms - keyed_hash(seed.as_flattened(), cx) % (full_ms / 2 + 1)
 }
 
-fn dead_letter(message: Message, state: &mut State, cx: &ShareContext) {
+/// Keeps only the id, the source position and the history of a message.
+fn omit_content(message: &mut Message) {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let id = message.id().map(|id| HeaderRef {
+        key: headers::MESSAGE_ID.as_bytes(),
+        value: Some(id.as_bytes()),
+    });
+    let batch = builder
+        .append(0, None, None, id.as_slice())
+        .and_then(|_| builder.build());
+    let empty = batch
+        .ok()
+        .and_then(|it| Message::find(&it.freeze(), Offset::ZERO));
+    (message.key, message.value) = (None, None);
+    message.headers = empty.unwrap_or_default().headers;
+    message.history.is_content_omitted = true;
+}
+
+fn dead_letter(mut message: Message, state: &mut State, cx: &ShareContext) {
+    if message.bytes() > COPY_BYTES_MAX {
+        omit_content(&mut message);
+    }
     state.progress.totals.dead_lettered += 1;
     state.write(Entry::DeadLetter(
         state.progress.totals.dead_lettered,

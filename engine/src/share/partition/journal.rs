@@ -3,13 +3,13 @@
 use alloc::string::{String, ToString};
 
 use bytes::Bytes;
-use corelog_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, Codec, Compression, HEADER_BYTES, decompress,
-    recompress, record_refs, verify_stored_batch,
-};
+use corelog_batch::{BatchBuilder, BatchOptions, decompress, record_refs, verify_stored_batch};
 
 use super::entry::Entry;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
+use crate::limits::BATCH_BYTES_MAX;
+
+/// The largest message that fits into a batch together with its history and other entries.
+pub(super) const COPY_BYTES_MAX: usize = BATCH_BYTES_MAX - (1 << 20);
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
@@ -44,16 +44,6 @@ impl Journal {
     /// Closes the open batch.
     pub fn take_batch(&mut self, now_ms: u64) -> Option<Bytes> {
         let mut batch = self.batch.take()?.build().ok()?;
-        // A message of a compressed source batch can exceed the size limit of a batch.
-        if batch.len() > BATCH_BYTES_MAX
-            && let Ok(header) = BatchHeader::parse(&batch)
-        {
-            let zstd = Compression {
-                codec: Codec::Zstd,
-                level: None,
-            };
-            batch = recompress(header, &batch[HEADER_BYTES..], zstd).unwrap_or(batch);
-        }
         corelog_batch::stamp_log_append_time(&mut batch, now_ms as i64);
         self.total_bytes += batch.len() as u64;
         Some(batch.freeze())
@@ -68,7 +58,7 @@ pub(super) fn read_entries(
     for batch in corelog_batch::batches(batches.clone()) {
         let (header, batch) = batch.map_err(|error| error.to_string())?;
         let body = verify_stored_batch(&batch)
-            .and_then(|_| decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX + BATCH_BYTES_MAX))
+            .and_then(|_| decompress(&batch, BATCH_BYTES_MAX))
             .map_err(|error| error.to_string())?;
         for record in record_refs(&header, &body) {
             let record = record.map_err(|error| error.to_string())?;

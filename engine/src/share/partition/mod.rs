@@ -28,6 +28,8 @@ mod selection;
 mod settlement;
 mod failures;
 mod admin;
+#[cfg(test)]
+mod tests;
 
 use alloc::format;
 use alloc::string::String;
@@ -190,6 +192,9 @@ impl SharePartition {
         }
         self.state.flush(cx);
         self.update_buffers(cx);
+        if has_more_work || !cx.effects.is_empty() {
+            self.next_wake = Some(cx.now.monotonic);
+        }
         if has_more_work || self.buffers.is_loading() {
             Availability::Reading
         } else {

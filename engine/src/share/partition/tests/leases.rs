@@ -1,0 +1,217 @@
+use corelog_batch::headers;
+
+use super::*;
+use crate::share::{ConsumerFailure, DELAY_MS_MAX, SessionEnd, SessionId};
+
+const STALE: Result<Settled, Rejection> = Err(Rejection::StaleReceipt);
+
+#[test]
+fn unordered_lease_returns_the_source_batch_without_copying() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("aaaa");
+    let [first, ..] = world.expect([0, 1, 2, 3]);
+    assert!(
+        world.source.batches[0]
+            .1
+            .as_ptr_range()
+            .contains(&first.message.value.unwrap().as_ptr())
+    );
+}
+
+#[test]
+fn failover_keeps_leases_and_settlements_of_a_partly_settled_batch() {
+    for contract in [Contract::DeadLetter, Contract::PauseKey] {
+        let mut world = World::new(contract);
+        world.publish("abcde");
+        let held = world.fetch(4);
+        world.settle([&held[1]], Outcome::Ack);
+        world.sleep(LEASE_MS - 1);
+        world.fail_over();
+        world.sleep(LEASE_MS - 1);
+        world.expect([4]);
+        assert_eq!(
+            world.try_settle(&held[1], Outcome::Ack),
+            Ok(Settled::Duplicate)
+        );
+        assert_eq!(world.try_settle(&held[1], reject()), STALE);
+        world.settle(&held[2..], reject());
+        world.sleep(1);
+        world.sleep(1_000);
+        let [again] = world.expect([0]);
+        assert_eq!(world.try_settle(&held[0], Outcome::Ack), STALE);
+        assert_eq!((again.attempt, world.dead_offsets()), (2, vec![2, 3]));
+    }
+}
+
+#[test]
+fn rejected_settlement_changes_nothing() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("abc");
+    let (held, log_end) = (world.fetch(2), world.log.end);
+    let ack = held[0].settlement(Outcome::Ack);
+    for (settlement, error) in [
+        (
+            Settlement {
+                count: 3,
+                ..ack.clone()
+            },
+            Rejection::StaleReceipt,
+        ),
+        (
+            Settlement {
+                first: Offset(u64::MAX),
+                ..ack.clone()
+            },
+            Rejection::StaleReceipt,
+        ),
+        (
+            Settlement {
+                holder: Holder::Session(SessionId(1)),
+                ..ack
+            },
+            Rejection::StaleReceipt,
+        ),
+        (
+            held[0].settlement(Outcome::Extend(0)),
+            Rejection::InvalidLease,
+        ),
+        (
+            held[0].settlement(nack(ErrorClass::Transient, Some(DELAY_MS_MAX + 1))),
+            Rejection::InvalidDelay,
+        ),
+    ] {
+        assert_eq!(world.submit(vec![settlement]), [Err(error)]);
+    }
+    assert_eq!(world.log.end, log_end);
+}
+
+#[test]
+fn extensions_end_at_the_maximum_total_duration() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("a");
+    let [held] = world.expect([0]);
+    world.sleep(9_000);
+    world.settle([&held], Outcome::Extend(10_000));
+    world.fail_over();
+    world.sleep(9_000);
+    assert_eq!(
+        world.try_settle(&held, Outcome::Extend(2_001)),
+        Err(Rejection::LeaseLimitReached)
+    );
+    world.settle([&held], Outcome::Extend(2_000));
+    world.sleep(2_000);
+    assert_eq!(world.try_settle(&held, Outcome::Ack), STALE);
+}
+
+#[test]
+fn crashing_message_does_not_dead_letter_the_rest_of_its_lease() {
+    for attempts_max in [1, 3] {
+        let mut world = World::new(Contract::DeadLetter);
+        world.policy.attempts_max = attempts_max;
+        world.publish("abcde");
+        for _ in 0..20 {
+            let held = world.fetch(10);
+            if !offsets(&held).contains(&2) {
+                world.settle(&held, Outcome::Ack);
+            }
+            world.sleep(LEASE_MS);
+        }
+        assert_eq!(
+            (world.dead_offsets(), world.status().totals.acked),
+            (vec![2], 4)
+        );
+    }
+}
+
+#[test]
+fn backoff_doubles_with_jitter_until_the_attempt_limit() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.policy.attempts_max = 4;
+    world.publish(&"a".repeat(100));
+    world.drain(release());
+    for backoff_ms in [1_000, 2_000, 3_000] {
+        world.sleep(backoff_ms / 2 - 1);
+        world.expect([]);
+        world.sleep(backoff_ms / 4 + 1);
+        let mut held = world.fetch(100);
+        assert!((20..80).contains(&held.len()), "{}", held.len());
+        world.sleep(backoff_ms / 4);
+        held.extend(world.fetch(100));
+        assert_eq!(held.len(), 100);
+        world.settle(&held, release());
+    }
+    assert_eq!(world.dead_offsets(), Vec::from_iter(0..100));
+}
+
+#[test]
+fn retry_keeps_its_version_and_history_until_the_deadline() {
+    let mut world = World::new(Contract::ConvergeByVersion);
+    world.policy.deadline_ms = Some(1_500);
+    world.publish("a");
+    let ([first], first_seen_ms) = (world.expect([0]), world.now.wall.0);
+    world.settle([&first], release());
+    world.source.start = 1;
+    world.fail_over();
+    world.sleep(1_000);
+    let [second] = world.expect([0]);
+    for name in [headers::VERSION, headers::MESSAGE_ID] {
+        assert_eq!(first.header(name), second.header(name));
+    }
+    assert_eq!(
+        second.header(headers::FIRST_SEEN_MS).parse(),
+        Ok(first_seen_ms)
+    );
+    world.fail_over();
+    world.settle([&second], release());
+    assert_eq!(world.dead_letters()[0].message.history.failures.len(), 2);
+}
+
+#[test]
+fn ordered_lease_outlives_a_lost_connection() {
+    for contract in CONTRACTS {
+        for end in [SessionEnd::Closed, SessionEnd::Disconnected] {
+            let mut world = World::new(contract);
+            world.publish("a");
+            world.use_session(1);
+            let [held] = world.expect([0]);
+            world
+                .handle(ShareAction::EndSession(SessionId(1), end))
+                .unwrap();
+            world.use_session(2);
+            let is_kept = contract.is_ordered() && end == SessionEnd::Disconnected;
+            assert_eq!(world.fetch(1).is_empty(), is_kept);
+            assert_eq!(world.try_settle(&held, Outcome::Ack).is_ok(), is_kept);
+        }
+    }
+}
+
+#[test]
+fn consumer_group_dead_letters_an_offset_once() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.subscription.kind = SubscriptionKind::Consumer;
+    world.settings.reported_offsets_max = 1;
+    world.settings.snapshot_bytes = 1;
+    world.publish("ab");
+    for (offset, committed, expected) in [
+        (0, 0, Ok(Settled::Applied)),
+        (0, 1, Ok(Settled::Duplicate)),
+        (1, 0, Err(Rejection::Overloaded)),
+        (1, 1, Ok(Settled::Applied)),
+        (0, 1, Err(Rejection::InvalidRequest)),
+    ] {
+        let batch = world.source.batches[0].1.clone();
+        let failure = ConsumerFailure {
+            offset: Offset(offset),
+            batch,
+            error: "invalid".into(),
+            committed: Offset(committed),
+        };
+        assert_eq!(
+            world.handle(ShareAction::DeadLetter(failure)),
+            expected.map(|it| ShareResponse::Settled(vec![Ok(it)]))
+        );
+        world.run();
+        world.fail_over();
+    }
+    assert_eq!(world.dead_offsets(), [0, 1]);
+}

@@ -1,0 +1,155 @@
+use alloc::string::ToString;
+
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
+
+use super::*;
+
+#[test]
+fn acknowledgment_gaps_are_bounded_and_survive_truncation() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.settings.window_messages_max = 100;
+    world.settings.recent_settlements_max = 4;
+    world.settings.snapshot_bytes = 1;
+    world.publish(&"a".repeat(5_000));
+    let mut held = Vec::new();
+    while let Some(delivery) = world.fetch(1).pop() {
+        match delivery.offset() % 20 {
+            0 => held.push(delivery),
+            _ => world.settle([&delivery], Outcome::Ack),
+        }
+    }
+    assert_eq!(
+        (held.len(), world.status().stall),
+        (100, Some(Stall::StateLimit))
+    );
+    assert!(world.log.start > world.log.end / 2);
+    world.fail_over();
+    world.settle(&held, Outcome::Ack);
+    assert_eq!(world.drain(Outcome::Ack), Vec::from_iter(1_981..5_000));
+}
+
+#[test]
+fn unavailable_dead_letter_topic_stalls_delivery_without_loss() {
+    for (topic, error) in [
+        ("missing", None),
+        ("dlq", Some(Rejection::NotLeader)),
+        ("dlq", Some(Rejection::QuotaExceeded(None))),
+    ] {
+        let mut world = World::new(Contract::DeadLetter);
+        world.settings.dead_letters_pending_max = 2;
+        (world.policy.dead_letter_topic, world.publish_error) = (topic.into(), error);
+        world.publish("ab");
+        world.drain(reject());
+        world.publish("c");
+        world.fail_over();
+        (0..10).for_each(|_| world.sleep(2_000));
+        world.expect([]);
+        assert_eq!(world.status().stall, Some(Stall::DeadLetterTopic));
+        (world.policy.dead_letter_topic, world.publish_error) = ("dlq".into(), None);
+        world.sleep(2_000);
+        world.expect([2]);
+        assert_eq!(
+            (world.dead_offsets(), world.status().stall),
+            (vec![0, 1], None)
+        );
+    }
+}
+
+#[test]
+fn high_dead_letter_rate_pauses_delivery_across_a_failover() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.policy.dead_letters_per_minute_max = Some(2);
+    world.publish("abc");
+    let held = world.fetch(2);
+    world.settle(&held, reject());
+    world.fail_over();
+    world.sleep(59_000);
+    world.expect([]);
+    assert_eq!(world.status().stall, Some(Stall::DeadLetterRate));
+    world.sleep(1_000);
+    world.expect([2]);
+}
+
+#[test]
+fn congestion_defers_copies_but_not_settlements() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.is_congested = true;
+    world.publish_delayed([("a".into(), 0), ("b".into(), 5_000)]);
+    assert_eq!(world.drain(reject()), [0]);
+    assert_eq!((world.dead_offsets(), world.status().delayed), (vec![], 0));
+    world.is_congested = false;
+    world.sleep(1);
+    assert_eq!((world.dead_offsets(), world.status().delayed), (vec![0], 1));
+}
+
+#[test]
+fn idle_partition_releases_its_buffers_and_stops_reading() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish(&"a".repeat(10_000));
+    let held = world.fetch(1);
+    world.settle(&held, Outcome::Ack);
+    world.sleep(world.settings.idle_ms);
+    let partition = world.partition.as_ref().unwrap();
+    assert_eq!(
+        (
+            partition.buffers.memory_bytes(),
+            partition.next_wake(),
+            world.calls.len()
+        ),
+        (0, None, 0)
+    );
+    assert_eq!(offsets(&world.fetch(1)), [1]);
+}
+
+#[test]
+fn message_that_cannot_be_copied_is_dead_lettered_without_content() {
+    let mut world = World::new(Contract::DeadLetter);
+    let mut batch = BatchBuilder::new(BatchOptions {
+        codec: Codec::Zstd,
+        ..world.batch_options
+    });
+    let id = HeaderRef {
+        key: headers::MESSAGE_ID.as_bytes(),
+        value: Some(b"large"),
+    };
+    batch
+        .append(1, None, Some(&vec![0; 33 << 20]), &[id])
+        .unwrap();
+    world.source.append(&batch.build().unwrap());
+    assert_eq!(world.drain(release()), [0]);
+    let stored = world.dead_letters().remove(0);
+    assert_eq!(
+        (stored.is_content_omitted, stored.message.id()),
+        (true, Some("large"))
+    );
+}
+
+/// A tenth of the documented capacity: a million delayed messages and 100,000 paused keys in 128 MB.
+#[test]
+fn delayed_messages_and_paused_keys_take_little_memory() {
+    let mut world = World::new(Contract::PauseKey);
+    world.memory_bytes_max = 12_800_000;
+    for batch in 0..100 {
+        world.publish_delayed((0..200).map(|it| (format!("paused-{batch}-{}", it / 2), 0)));
+        let keys = (0..1_000).map(|it| batch * 1_000 + it);
+        world.publish_delayed(keys.map(|key: u64| (key.to_string(), 1 + key * 7_919 % 100_000)));
+    }
+    world.drain(reject());
+    let status = world.status();
+    assert_eq!(
+        (
+            status.delayed,
+            status.paused_keys,
+            status.unfinished,
+            status.stall
+        ),
+        (100_000, 10_000, 120_000, None)
+    );
+    assert!(
+        world.peak_memory_bytes < world.memory_bytes_max,
+        "{}",
+        world.peak_memory_bytes
+    );
+    world.sleep(500);
+    assert_eq!(world.drain(Outcome::Ack).len(), 500);
+}

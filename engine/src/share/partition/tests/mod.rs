@@ -1,0 +1,42 @@
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod world;
+mod leases;
+mod ordering;
+mod limits;
+mod replay;
+
+use self::world::*;
+use super::*;
+use crate::share::{
+    Contract, ErrorClass, Failure, Holder, Message, Outcome, Settled, Settlement, ShareSettings,
+};
+
+const CONTRACTS: [Contract; 4] = [
+    Contract::DeadLetter,
+    Contract::ConvergeByVersion,
+    Contract::PauseKey,
+    Contract::PausePartition,
+];
+
+const LEASE_MS: u64 = 10_000;
+
+fn nack(class: ErrorClass, delay_ms: Option<u64>) -> Outcome {
+    Outcome::Nack(Failure {
+        class,
+        error: "the handler failed".into(),
+        delay_ms,
+    })
+}
+
+fn release() -> Outcome {
+    nack(ErrorClass::Transient, None)
+}
+
+fn reject() -> Outcome {
+    nack(ErrorClass::Permanent, None)
+}
+
+fn offsets(deliveries: &[Delivery]) -> Vec<u64> {
+    deliveries.iter().map(Delivery::offset).collect()
+}

@@ -1,0 +1,154 @@
+use corelog_batch::{BatchBuilder, BatchOptions};
+
+use super::*;
+
+#[test]
+fn failed_or_delayed_message_is_not_overtaken_by_its_key() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish_delayed(
+        [("a", 0), ("b", 5_000), ("a", 0), ("a", 1)].map(|it| (it.0.into(), it.1)),
+    );
+    world.publish("b..");
+    let [failed, keyless @ ..] = world.expect([0, 5, 6]);
+    world.settle([&failed], release());
+    world.settle(&keyless, reject());
+    world.fail_over();
+    world.sleep(499);
+    world.expect([]);
+    let status = world.status();
+    assert_eq!(
+        (
+            status.unfinished,
+            status.retrying,
+            status.delayed,
+            status.paused_keys
+        ),
+        (5, 1, 2, 0)
+    );
+    assert_eq!(
+        (status.start_offset, status.source_cursor),
+        (Offset(0), Offset(2))
+    );
+    world.sleep(4_500);
+    assert_eq!(world.drain(Outcome::Ack), [0, 2, 3]);
+    world.sleep(1);
+    assert_eq!(world.drain(Outcome::Ack), [1, 4]);
+}
+
+#[test]
+fn pause_ends_with_a_redrive_or_a_skip() {
+    for contract in [Contract::PauseKey, Contract::PausePartition] {
+        let mut world = World::new(contract);
+        world.policy.attempts_max = 2;
+        world.publish("aaa");
+        assert_eq!(world.drain(reject()), [0]);
+        let Ok(ShareResponse::Paused(keys)) = world.handle(ShareAction::ListPaused(Offset(0), 10))
+        else {
+            panic!()
+        };
+        assert_eq!(
+            (keys.len(), keys[0].waiting, keys[0].retry_at_ms),
+            (1, 2, None)
+        );
+        assert_eq!(
+            world.status().stall,
+            (contract == Contract::PausePartition).then_some(Stall::FailedMessage)
+        );
+
+        world.start_redrive();
+        world.sleep(100);
+        assert_eq!(world.drain(release()), [0]);
+        world.sleep(1_000);
+        let redriven = world.expect([0]);
+        world.settle(&redriven, Outcome::Ack);
+
+        assert_eq!(world.drain(reject()), [1]);
+        assert_eq!(world.skip("b"), Err(Rejection::NotPaused));
+        assert_eq!(world.skip("a"), Ok(ShareResponse::Skipped(Offset(1))));
+        world.start_redrive();
+        world.sleep(100);
+        assert_eq!(world.drain(Outcome::Ack), [2]);
+        assert_eq!(world.status().redrives[0].ignored, 2);
+    }
+}
+
+#[test]
+fn skip_and_retention_do_not_free_a_leased_key() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("abab");
+    let [a, b] = world.expect([0, 1]);
+    world.settle([&a], nack(ErrorClass::Transient, Some(0)));
+    let [a] = world.expect([0]);
+    assert_eq!(world.skip("a"), Err(Rejection::MessageLeased));
+    world.publish("c");
+    world.source.start = world.source.end;
+    world.publish("ab");
+    world.fail_over();
+    world.expect([]);
+    world.settle([&a], Outcome::Ack);
+    world.expect([5]);
+    world.settle([&b], Outcome::Ack);
+    world.expect([6]);
+    assert_eq!(world.status().totals.expired, 3);
+}
+
+#[test]
+fn hot_key_neither_fills_the_window_nor_starves_other_keys() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.window_messages_max = 16;
+    (0..20).for_each(|_| world.publish(&"a".repeat(100)));
+    world.publish("bbb");
+    let mut order = Vec::new();
+    for _ in 0..6 {
+        let held = world.fetch(1);
+        order.extend(offsets(&held));
+        world.settle(&held, Outcome::Ack);
+    }
+    assert_eq!(order, [0, 2_000, 1, 2_001, 2, 2_002]);
+    assert_eq!(world.drain(Outcome::Ack), Vec::from_iter(3..2_000));
+}
+
+#[test]
+fn gaps_and_control_records_do_not_stay_pending() {
+    for contract in CONTRACTS {
+        let mut world = World::new(contract);
+        world.source.end = 10;
+        let mut compacted = BatchBuilder::new(BatchOptions::default());
+        for offset in [10_u64, 13, 14] {
+            compacted.skip_to(offset - 10);
+            compacted
+                .append(1, Some(b"a"), Some(&offset.to_be_bytes()), &[])
+                .unwrap();
+        }
+        world.source.append(&compacted.build().unwrap());
+        for is_control in [true, false, true] {
+            world.batch_options.control = is_control;
+            world.publish("a");
+        }
+        assert_eq!(world.drain(Outcome::Ack), [10, 13, 14, 16]);
+        assert_eq!(
+            (world.status().start_offset, world.status().totals.expired),
+            (Offset(18), 0)
+        );
+    }
+}
+
+#[test]
+fn reset_voids_receipts_retries_and_pauses_but_keeps_dead_letters() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("dabca");
+    let [_, a, b, c] = world.expect([0, 1, 2, 3]);
+    world.settle([&a], reject());
+    world.settle([&b], release());
+    world.handle(ShareAction::Reset(Offset(1))).unwrap();
+    world.fail_over();
+    assert_eq!(world.expect([1, 2, 3]).map(|it| it.attempt), [1; 3]);
+    assert_eq!(
+        world.try_settle(&c, Outcome::Ack),
+        Err(Rejection::StaleReceipt)
+    );
+    assert_eq!(
+        (world.dead_offsets(), world.status().totals.skipped),
+        (vec![1], 1)
+    );
+}

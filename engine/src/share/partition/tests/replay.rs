@@ -1,0 +1,380 @@
+//! Random workloads with small limits, reordered and failed calls, retention and failovers.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
+use core::iter::successors;
+
+use corelog_batch::{BatchBuilder, BatchOptions, Codec};
+
+use super::*;
+use crate::encoding::encode;
+use crate::log::tests::rng::Rng;
+
+/// The durable state and the ready queues.
+fn describe(partition: &SharePartition) -> String {
+    let State {
+        window,
+        parked,
+        backlogs,
+        recent,
+        dead_letters,
+        progress,
+        ..
+    } = &partition.state;
+    let runs = successors(window.next(0), |it| window.next(it.0 + 1));
+    format!(
+        "{:?}",
+        (
+            (
+                progress,
+                admin::status(&partition.state),
+                partition.outbox.state()
+            ),
+            Vec::from_iter(runs.map(|it| encode(&it, 0))),
+            BTreeSet::from_iter(window.ready().map(|it| it.0)),
+            Vec::from_iter(successors(parked.next(0), |it| parked.next(it.0 + 1))),
+            Vec::from_iter(parked.due(u64::MAX).chain(parked.redriven())),
+            Vec::from_iter(parked.failures_from(0)),
+            Vec::from_iter(successors(backlogs.next(KeyHash(0)), |it| backlogs
+                .next(KeyHash(it.0.0 + 1)))),
+            Vec::from_iter(successors(recent.next(0), |it| recent.next(it.0 + 1))),
+            (
+                Vec::from_iter(dead_letters.iter_from(0)),
+                dead_letters.rates()
+            ),
+        )
+    )
+}
+
+struct Workload {
+    world: World,
+    rng: Rng,
+    has_retention: bool,
+    /// The ordering key and the delivery time of each message.
+    published: Vec<(Option<String>, u64)>,
+    /// The offsets that are neither acknowledged nor skipped.
+    unfinished: BTreeSet<u64>,
+    held: Vec<Delivery>,
+    /// The latest delivery of each key.
+    latest: BTreeMap<String, Delivery>,
+}
+
+impl Workload {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let mut world = World::new(if rng.one_in(2) {
+            Contract::PauseKey
+        } else {
+            rng.pick(&CONTRACTS)
+        });
+        world.settings = ShareSettings {
+            window_messages_max: rng.pick(&[1, 8, 1_000]),
+            key_queue_max: rng.pick(&[1, 4]),
+            ready_messages: rng.pick(&[1, 100]),
+            parked_max: rng.pick(&[1, 10, 1_000, 1_000]),
+            dead_letters_pending_max: rng.pick(&[1, 100]),
+            redriven_ready_max: rng.pick(&[1, 100]),
+            recent_settlements_max: rng.pick(&[1, 8]),
+            buffer_bytes: rng.pick(&[1, 4_000, 1 << 20]),
+            read_bytes: rng.pick(&[1, 500, 10_000]),
+            copy_reads_max: rng.pick(&[1, 4]),
+            append_bytes: rng.pick(&[1, 300, 10_000]),
+            snapshot_bytes: rng.pick(&[1, 3_000]),
+            work_bytes: rng.pick(&[1, 1_000, 100_000]),
+            scan_records: rng.pick(&[1, 5, 100]),
+            ..ShareSettings::default()
+        };
+        world.memory_bytes_max = rng.pick(&[0, 5_000, 1 << 20, 1 << 20]);
+        world.request.bytes_max = rng.pick(&[150, 1 << 20]);
+        world.fail_over();
+        Self {
+            world,
+            has_retention: rng.one_in(3),
+            rng,
+            published: Vec::new(),
+            unfinished: BTreeSet::new(),
+            held: Vec::new(),
+            latest: BTreeMap::new(),
+        }
+    }
+
+    fn step(&mut self) {
+        let Self { world, rng, .. } = self;
+        match rng.below(100) {
+            0..4 => self.publish(),
+            4..24 => self.lease(),
+            24..50 if !self.held.is_empty() => {
+                let delivery = self
+                    .held
+                    .swap_remove(rng.below(self.held.len() as u64) as usize);
+                let outcomes = [
+                    release(),
+                    nack(ErrorClass::Transient, Some(0)),
+                    reject(),
+                    Outcome::Return,
+                    Outcome::Extend(100),
+                ];
+                let outcome = outcomes.get(rng.below(12) as usize).cloned();
+                self.settle(&delivery, outcome.unwrap_or(Outcome::Ack));
+            }
+            50..58 => world.advance_clock(rng.skewed(3_000)),
+            58 => world.fail_over(),
+            59 => world.start_redrive(),
+            60 => self.skip(),
+            61 if self.has_retention => {
+                world.source.start += rng
+                    .skewed(world.source.end - world.source.start)
+                    .min(world.source.end - world.source.start)
+            }
+            62 => world.is_congested = rng.one_in(4),
+            63 => world.run(),
+            _ if !world.calls.is_empty() => {
+                let (token, target, request) = world
+                    .calls
+                    .swap_remove(rng.below(world.calls.len() as u64) as usize);
+                match world.execute(target, &request) {
+                    _ if rng.one_in(30) => world
+                        .call(|it, cx| it.on_response(token, Err(Rejection::RequestTimedOut), cx)),
+                    Some(result) => world.call(|it, cx| it.on_response(token, result, cx)),
+                    None => world.calls.push((token, target, request)),
+                }
+            }
+            _ => world.advance_clock(1),
+        }
+    }
+
+    fn publish(&mut self) {
+        let Self { world, rng, .. } = self;
+        let records = Vec::from_iter((0..rng.between(1, 12)).map(|_| {
+            let key = rng.pick(&["a", "a", "a", "b", "b", "c", "d", "e", "."]);
+            (
+                key.to_string(),
+                if rng.one_in(8) { rng.below(5_000) } else { 0 },
+            )
+        }));
+        for (key, delay_ms) in &records {
+            let key = match world.policy.contract {
+                Contract::PausePartition => Some(String::new()),
+                Contract::PauseKey if key != "." => Some(key.clone()),
+                _ => None,
+            };
+            self.unfinished.insert(self.published.len() as u64);
+            self.published.push((key, world.now.wall.0 + delay_ms));
+        }
+        world.batch_options.codec = rng.pick(&[Codec::None, Codec::Snappy]);
+        world.publish_delayed(records);
+    }
+
+    fn lease(&mut self) {
+        for delivery in self.world.lease(self.rng.between(1, 6) as u32) {
+            let offset = delivery.offset();
+            let (key, due_ms) = &self.published[offset as usize];
+            assert!(self.unfinished.contains(&offset), "{offset} was finished");
+            assert!(*due_ms <= self.world.now.wall.0, "{offset} is early");
+            if let Some(name) = key {
+                let mut earlier = self
+                    .unfinished
+                    .range(self.world.source.start.min(offset)..offset);
+                assert_eq!(
+                    earlier.find(|it| self.published[**it as usize].0 == *key),
+                    None,
+                    "overtaken by {offset}"
+                );
+                if let Some(previous) = self.latest.insert(name.clone(), delivery.clone()) {
+                    assert!(previous.offset() <= offset);
+                    assert_eq!(
+                        self.world.try_settle(&previous, Outcome::Extend(100)),
+                        Err(Rejection::StaleReceipt)
+                    );
+                }
+            }
+            self.held.push(delivery);
+        }
+    }
+
+    fn settle(&mut self, delivery: &Delivery, outcome: Outcome) {
+        if self.world.try_settle(delivery, outcome.clone()).is_ok() && outcome == Outcome::Ack {
+            assert!(self.unfinished.remove(&delivery.offset()));
+        }
+    }
+
+    fn skip(&mut self) {
+        let paused = admin::list_paused(
+            &self.world.partition.as_ref().unwrap().state,
+            Offset::ZERO,
+            1,
+        )
+        .pop();
+        if let Some(paused) = paused
+            && self.world.handle(ShareAction::Skip(paused.key)).is_ok()
+        {
+            assert!(self.unfinished.remove(&paused.offset.0));
+        }
+    }
+
+    /// Checks the replay of the whole log, and of a random prefix that ends after the batches `before`.
+    fn check_replay(&mut self, before: Range<usize>) {
+        let (world, after) = (&self.world, self.world.retained_batches());
+        let start = after.start.saturating_sub(self.rng.pick(&[0, 0, 1, 7, 30]));
+        assert_eq!(
+            describe(&world.load(start..after.end).unwrap()),
+            describe(world.partition.as_ref().unwrap())
+        );
+        let end = self.rng.between(before.end as u64, after.end as u64) as usize;
+        let ShareStatus {
+            totals,
+            unfinished,
+            read_offset,
+            ..
+        } = world.load(before.start..end).unwrap().status();
+        let counted = unfinished + totals.acked + totals.skipped + totals.expired;
+        // A dead letter remains unfinished if it pauses a key.
+        let dead = totals.dead_lettered - totals.redriven;
+        let expected = match world.policy.contract {
+            Contract::PausePartition => counted..=counted,
+            Contract::PauseKey => counted..=counted + dead,
+            _ => counted + dead..=counted + dead,
+        };
+        assert!(
+            expected.contains(&read_offset.0),
+            "{read_offset} is not in {expected:?}"
+        );
+    }
+
+    fn finish(&mut self) {
+        self.world.is_congested = false;
+        self.world.subscription.redrives.clear();
+        for round in 0.. {
+            let status = self.world.status();
+            if status.start_offset.0 == self.world.source.end && status.dead_letters_pending == 0 {
+                break;
+            }
+            assert!(
+                round < 2_000,
+                "{}",
+                describe(self.world.partition.as_ref().unwrap())
+            );
+            self.world.sleep(500);
+            self.skip();
+            self.lease();
+            while let Some(delivery) = self.held.pop() {
+                self.settle(&delivery, Outcome::Ack);
+            }
+        }
+        let (dead, totals) = (self.world.dead_offsets(), self.world.status().totals);
+        assert_eq!(dead.len() as u64, totals.dead_lettered);
+        self.unfinished.retain(|it| !dead.contains(it));
+        assert!(
+            self.unfinished
+                .iter()
+                .all(|it| *it < self.world.source.start),
+            "lost {:?}",
+            self.unfinished
+        );
+        assert_eq!(self.unfinished.len() as u64, totals.expired);
+    }
+}
+
+fn seeds(count: u64) -> impl Iterator<Item = u64> {
+    let factor = if std::env::var_os("CORELOG_LONG").is_some() {
+        20
+    } else {
+        1
+    };
+    (0..count * factor).inspect(|seed| std::println!("seed {seed}"))
+}
+
+#[test]
+fn replay_equals_the_live_state_and_every_message_finishes_in_order() {
+    let mut truncated = 0;
+    for seed in seeds(100) {
+        let mut workload = Workload::new(seed);
+        for step in 0..800 {
+            let before = workload.world.retained_batches();
+            workload.step();
+            if step % 50 == 0 || before.start != workload.world.retained_batches().start {
+                workload.check_replay(before);
+            }
+        }
+        truncated += u32::from(workload.world.log.start > 0);
+        workload.finish();
+    }
+    assert!(truncated > 50, "only {truncated} runs truncated the log");
+}
+
+#[test]
+fn corrupt_entries_with_valid_checksums_do_not_panic() {
+    for seed in seeds(300) {
+        let mut workload = Workload::new(seed);
+        (0..300).for_each(|_| workload.step());
+        let Workload {
+            mut world, mut rng, ..
+        } = workload;
+        let batches = world.retained_batches();
+        for (offsets, batch) in &mut world.log.batches[batches.clone()] {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            let corrupt = |_, original: &[u8]| {
+                let (mut bytes, at) =
+                    (original.to_vec(), rng.below(original.len() as u64) as usize);
+                match rng.below(12) {
+                    0 => bytes[at] = rng.skewed(255) as u8,
+                    1 => drop(bytes.splice(
+                        at..=at,
+                        encode(&rng.pick(&[u32::MAX.into(), u64::MAX >> 1, u64::MAX]), 0),
+                    )),
+                    _ => {}
+                }
+                let value = if Entry::parse(&bytes).is_ok() {
+                    &bytes[..]
+                } else {
+                    original
+                };
+                builder
+                    .append(0, None, Some(value), &[])
+                    .map(drop)
+                    .map_err(|it| it.to_string())
+            };
+            journal::read_entries(batch, corrupt).unwrap();
+            let mut bytes = builder.build().unwrap();
+            corelog_batch::stamp(&mut bytes, offsets.start as i64, 0);
+            *batch = bytes.freeze();
+        }
+        let Ok(partition) = world.load(batches) else {
+            continue;
+        };
+        (world.partition, world.publish_error) = (Some(partition), Some(Rejection::NotLeader));
+        world.calls.clear();
+        let request = LeaseRequest {
+            messages_max: 5,
+            ..world.request
+        };
+        for _ in 0..30 {
+            world.call(|it, cx| (it.lease(&request, cx), it.status()));
+            for (token, target, request) in core::mem::take(&mut world.calls) {
+                let result = world
+                    .execute(target, &request)
+                    .unwrap_or(Err(Rejection::RequestTimedOut));
+                world.call(|it, cx| it.on_response(token, result, cx));
+            }
+            world.advance_clock(1_000);
+        }
+        world
+            .handle(ShareAction::ListPaused(Offset::ZERO, 100))
+            .unwrap();
+        world.handle(ShareAction::Reset(Offset(20))).unwrap();
+    }
+}
+
+#[test]
+fn log_with_an_unknown_format_or_without_its_beginning_is_rejected() {
+    assert!(Entry::parse(&[2, 0]).unwrap_err().contains("format 2"));
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("a");
+    world.drain(Outcome::Ack);
+    assert!(
+        world
+            .load(1..2)
+            .unwrap_err()
+            .contains("no complete snapshot")
+    );
+}

@@ -1,0 +1,492 @@
+//! Runs a share partition on logs in memory.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use core::mem;
+
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HeaderRef, headers};
+
+use super::*;
+use crate::ids::{PartitionIndex, TopicId};
+use crate::metadata::Image;
+use crate::metadata::tests::{create, image_with_broker, request, sequential_ids};
+use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, Request, Response};
+use crate::share::message::messages;
+use crate::share::{
+    DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareEffect, Subscription,
+};
+use crate::time::{Now, Wall};
+
+const LOG: PartitionId = PartitionId {
+    topic: TopicId([9; 16]),
+    partition: PartitionIndex::ZERO,
+};
+
+#[derive(Default)]
+pub struct Log {
+    /// Each batch with its offsets, including those below `start`.
+    pub batches: Vec<(Range<u64>, Bytes)>,
+    pub start: u64,
+    pub end: u64,
+}
+
+impl Log {
+    pub fn append(&mut self, batch: &[u8]) {
+        assert!(batch.len() <= crate::limits::BATCH_BYTES_MAX);
+        let (mut batch, first) = (batch.to_vec(), self.end);
+        corelog_batch::stamp(&mut batch, first as i64, 0);
+        self.end = BatchHeader::parse(&batch).unwrap().next_offset() as u64;
+        self.batches.push((first..self.end, batch.into()));
+    }
+
+    pub fn index_of(&self, offset: u64) -> usize {
+        self.batches.partition_point(|it| it.0.end <= offset)
+    }
+
+    /// Returns `None` while the fetch waits.
+    fn fetch(&self, fetch: &Fetch, now: Monotonic) -> Option<RequestResult> {
+        let (part, mut bytes) = (fetch.partitions[0], 0);
+        let batches = self.batches[self.index_of(part.offset.0)..]
+            .iter()
+            .take_while(|it| {
+                bytes += it.1.len();
+                bytes <= part.bytes_max.max(it.1.len())
+            });
+        let batches = Vec::from_iter(batches.map(|it| it.1.clone()));
+        let (log_start_offset, high_watermark) = (Offset(self.start), Offset(self.end));
+        let result = if !(self.start..=self.end).contains(&part.offset.0) {
+            Err(FetchRejection {
+                rejection: Rejection::OffsetOutOfRange(None),
+                log_start_offset: Some(log_start_offset),
+                high_watermark: Some(high_watermark),
+            })
+        } else if batches.is_empty() && now < fetch.wait_until {
+            return None;
+        } else {
+            Ok(Fetched {
+                high_watermark,
+                log_start_offset,
+                batches,
+                diverging: None,
+                preferred_replica: None,
+            })
+        };
+        Some(Ok(Response::Fetched(vec![FetchedPartition {
+            partition: part.partition,
+            result,
+        }])))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Delivery {
+    pub holder: Holder,
+    pub attempt: u32,
+    pub message: Message,
+}
+
+impl Delivery {
+    pub fn offset(&self) -> u64 {
+        self.message.offset.0
+    }
+
+    pub fn header(&self, name: &str) -> &str {
+        str::from_utf8(headers::last(self.message.headers.refs(), name).unwrap()).unwrap()
+    }
+
+    pub fn settlement(&self, outcome: Outcome) -> Settlement {
+        Settlement {
+            holder: self.holder,
+            first: self.message.offset,
+            count: 1,
+            outcome,
+        }
+    }
+}
+
+pub struct World {
+    pub partition: Option<SharePartition>,
+    pub settings: ShareSettings,
+    pub subscription: Subscription,
+    pub policy: RetryPolicy,
+    pub now: Now,
+    pub memory_bytes_max: usize,
+    pub is_congested: bool,
+    pub request: LeaseRequest,
+    pub batch_options: BatchOptions,
+    pub source: Log,
+    pub log: Log,
+    pub publish_error: Option<Rejection>,
+    pub calls: Vec<(CallToken, PartitionId, Request)>,
+    pub peak_memory_bytes: usize,
+    image: Image,
+    dead_letters: Log,
+    /// The record count of each stored batch of dead letters, by producer id and sequence.
+    published: BTreeMap<(i64, i32), i32>,
+}
+
+impl World {
+    pub fn new(contract: Contract) -> Self {
+        let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+        create(&mut image, &request("orders", 1), &mut ids);
+        create(&mut image, &request("dlq", 1), &mut ids);
+        Self {
+            partition: None,
+            settings: ShareSettings::default(),
+            subscription: Subscription {
+                group: "billing".into(),
+                source: image.topic_named("default", "orders").unwrap().id,
+                kind: SubscriptionKind::Share,
+                start_offsets: Vec::new(),
+                secret: (1, 2),
+                redrives: Vec::new(),
+            },
+            policy: RetryPolicy {
+                contract,
+                attempts_max: 3,
+                backoff_ms: 1_000,
+                backoff_max_ms: 3_000,
+                deadline_ms: None,
+                lease_ms: LEASE_MS as u32,
+                lease_total_ms_max: 2 * LEASE_MS,
+                dead_letters_per_minute_max: None,
+                dead_letter_topic: "dlq".into(),
+                creates_dead_letter_topic: false,
+            },
+            now: Now {
+                monotonic: Monotonic(1),
+                wall: Wall(1_700_000_000_000),
+            },
+            memory_bytes_max: 200 << 20,
+            is_congested: false,
+            request: LeaseRequest {
+                messages_max: 1,
+                bytes_max: 1 << 20,
+                lease_ms: LEASE_MS as u32,
+                session: None,
+            },
+            batch_options: BatchOptions {
+                batch_bytes_max: usize::MAX,
+                ..BatchOptions::default()
+            },
+            source: Log::default(),
+            log: Log::default(),
+            publish_error: None,
+            calls: Vec::new(),
+            peak_memory_bytes: 0,
+            image,
+            dead_letters: Log::default(),
+            published: BTreeMap::new(),
+        }
+    }
+
+    fn context<'a>(&'a self, effects: &'a mut Vec<ShareEffect>) -> ShareContext<'a> {
+        ShareContext {
+            now: self.now,
+            settings: &self.settings,
+            image: &self.image,
+            subscription: &self.subscription,
+            policy: &self.policy,
+            memory_bytes_max: self.memory_bytes_max,
+            is_congested: self.is_congested,
+            effects,
+        }
+    }
+
+    /// Replays these batches of the retry log.
+    pub fn load(&self, indexes: Range<usize>) -> Result<SharePartition, String> {
+        let mut effects = Vec::new();
+        let (cx, batches) = (&mut self.context(&mut effects), &self.log.batches[indexes]);
+        let mut partition = SharePartition::new(LOG, cx);
+        batches
+            .iter()
+            .try_for_each(|it| partition.replay(&it.1, cx))?;
+        let (start, end) = (
+            batches.first().map_or(0, |it| it.0.start),
+            batches.last().map_or(0, |it| it.0.end),
+        );
+        partition.activate(Offset(start)..Offset(end), cx)?;
+        Ok(partition)
+    }
+
+    pub fn retained_batches(&self) -> Range<usize> {
+        self.log.index_of(self.log.start)..self.log.batches.len()
+    }
+
+    pub fn fail_over(&mut self) {
+        self.calls.clear();
+        self.partition = Some(self.load(self.retained_batches()).unwrap());
+    }
+
+    /// Calls the partition, polls it and commits its appends.
+    pub fn call<T>(
+        &mut self,
+        operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T,
+    ) -> T {
+        let mut partition = self
+            .partition
+            .take()
+            .unwrap_or_else(|| self.load(0..0).unwrap());
+        let mut effects = Vec::new();
+        let result = operation(&mut partition, &mut self.context(&mut effects));
+        partition.poll(&mut self.context(&mut effects));
+        self.peak_memory_bytes = self.peak_memory_bytes.max(partition.memory_bytes());
+        self.partition = Some(partition);
+        for effect in effects {
+            match effect {
+                ShareEffect::Append(batch) => self.log.append(&batch),
+                ShareEffect::Call(token, target, request) => {
+                    self.calls.push((token, target, request))
+                }
+                ShareEffect::AdvanceLogStart(offset) => self.log.start = offset.0,
+                ShareEffect::CreateDeadLetterTopic => {}
+            }
+        }
+        result
+    }
+
+    /// Executes a call. Returns `None` while it waits.
+    pub fn execute(&mut self, target: PartitionId, request: &Request) -> Option<RequestResult> {
+        let now = self.now.monotonic;
+        match request {
+            Request::Fetch(fetch) if target == LOG => self.log.fetch(fetch, now),
+            Request::Fetch(fetch) if target.topic == self.subscription.source => {
+                self.source.fetch(fetch, now)
+            }
+            Request::Fetch(fetch) => self.dead_letters.fetch(fetch, now),
+            Request::Publish(_) if self.publish_error.is_some() => self.publish_error.map(Err),
+            Request::Publish(publish) => {
+                let header = publish.batches.batches()[0].header;
+                match self.published.insert(
+                    (header.producer_id, header.base_sequence),
+                    header.record_count,
+                ) {
+                    Some(count) => assert_eq!(count, header.record_count),
+                    None => self.dead_letters.append(publish.batches.bytes()),
+                }
+                // The outbox treats this as a success.
+                Some(Err(Rejection::DuplicateSequence))
+            }
+            other => panic!("unexpected call {other:?}"),
+        }
+    }
+
+    /// Runs until the partition waits for time or for a client.
+    pub fn run(&mut self) {
+        for _ in 0..100_000 {
+            let mut is_busy = self
+                .partition
+                .as_ref()
+                .and_then(|it| it.next_wake())
+                .is_some_and(|it| it <= self.now.monotonic);
+            if is_busy {
+                self.call(|_, _| ());
+            }
+            for (token, target, request) in mem::take(&mut self.calls) {
+                match self.execute(target, &request) {
+                    Some(result) => {
+                        self.call(|it, cx| it.on_response(token, result, cx));
+                        is_busy = true;
+                    }
+                    None => self.calls.push((token, target, request)),
+                }
+            }
+            if !is_busy {
+                return;
+            }
+        }
+        panic!("the partition never becomes idle: {:?}", self.calls);
+    }
+
+    pub fn advance_clock(&mut self, ms: u64) {
+        self.now.monotonic = self.now.monotonic.plus_ms(ms);
+        self.now.wall.0 += ms;
+        self.call(|_, _| ());
+    }
+
+    pub fn sleep(&mut self, ms: u64) {
+        self.advance_clock(ms);
+        self.run();
+    }
+
+    /// Publishes one batch with a message for each character, which is its key. A dot is a null key.
+    pub fn publish(&mut self, keys: &str) {
+        self.publish_delayed(keys.chars().map(|key| (key.to_string(), 0)));
+    }
+
+    /// Publishes one batch of keys and delays. The value of a message is its offset.
+    pub fn publish_delayed(&mut self, records: impl IntoIterator<Item = (String, u64)>) {
+        let mut builder = BatchBuilder::new(self.batch_options);
+        for ((key, delay_ms), offset) in records.into_iter().zip(self.source.end..) {
+            let due = (self.now.wall.0 + delay_ms).to_string();
+            let header = (delay_ms > 0).then_some(HeaderRef {
+                key: headers::DELIVER_AT.as_bytes(),
+                value: Some(due.as_bytes()),
+            });
+            let key = (key != ".").then_some(key.as_bytes());
+            builder
+                .append(
+                    self.now.wall.0 as i64,
+                    key,
+                    Some(&offset.to_be_bytes()),
+                    header.as_slice(),
+                )
+                .unwrap();
+        }
+        self.source.append(&builder.build().unwrap());
+    }
+
+    /// Leases messages without waiting for reads, and checks the encoding of the response.
+    pub fn lease(&mut self, messages_max: u32) -> Vec<Delivery> {
+        let request = LeaseRequest {
+            messages_max,
+            ..self.request
+        };
+        let leased = self
+            .call(|it, cx| it.lease(&request, cx))
+            .unwrap_or_default();
+        let headers = Vec::from_iter(
+            leased
+                .batches
+                .iter()
+                .map(|it| corelog_batch::verify_stored_batch(it).unwrap()),
+        );
+        assert!(
+            headers.is_sorted_by(|a, b| a.next_offset() <= b.base_offset),
+            "batches overlap"
+        );
+        let mut records = leased.batches.iter().flat_map(|it| messages(it).unwrap());
+        let holder = request
+            .session
+            .map_or(Holder::Receipt(leased.lease), Holder::Session);
+        let mut deliveries = Vec::new();
+        for range in &leased.ranges {
+            for offset in (range.first.0..).take(range.count as usize) {
+                let message = records.find(|it| it.offset.0 == offset).unwrap();
+                assert!(
+                    message
+                        .value
+                        .as_ref()
+                        .unwrap()
+                        .starts_with(&offset.to_be_bytes())
+                );
+                deliveries.push(Delivery {
+                    holder,
+                    attempt: range.attempt,
+                    message,
+                });
+            }
+        }
+        assert!(deliveries.len() <= messages_max as usize);
+        assert!(
+            deliveries.len() == 1
+                || leased.batches.iter().map(Bytes::len).sum::<usize>() <= request.bytes_max
+        );
+        deliveries
+    }
+
+    pub fn fetch(&mut self, messages_max: u32) -> Vec<Delivery> {
+        self.call(SharePartition::availability);
+        self.run();
+        self.lease(messages_max)
+    }
+
+    /// Fetches all available messages, which must be at these offsets.
+    #[track_caller]
+    pub fn expect<const N: usize>(&mut self, expected: [u64; N]) -> [Delivery; N] {
+        let deliveries = self.fetch(1_000);
+        assert_eq!(offsets(&deliveries), expected);
+        deliveries.try_into().unwrap()
+    }
+
+    pub fn use_session(&mut self, id: u64) {
+        self.request.session = Some(SessionId(id));
+    }
+
+    pub fn handle(&mut self, action: ShareAction) -> Result<ShareResponse, Rejection> {
+        self.call(|it, cx| it.handle(action, cx))
+    }
+
+    pub fn submit(&mut self, settlements: Vec<Settlement>) -> Vec<Result<Settled, Rejection>> {
+        match self.handle(ShareAction::Settle(settlements)) {
+            Ok(ShareResponse::Settled(results)) => results,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn try_settle(
+        &mut self,
+        delivery: &Delivery,
+        outcome: Outcome,
+    ) -> Result<Settled, Rejection> {
+        self.submit(vec![delivery.settlement(outcome)])[0]
+    }
+
+    #[track_caller]
+    pub fn settle<'a>(
+        &mut self,
+        deliveries: impl IntoIterator<Item = &'a Delivery>,
+        outcome: Outcome,
+    ) {
+        for result in self.submit(
+            deliveries
+                .into_iter()
+                .map(|it| it.settlement(outcome.clone()))
+                .collect(),
+        ) {
+            assert_eq!(result, Ok(Settled::Applied));
+        }
+    }
+
+    /// Settles messages until none is available, and returns their offsets.
+    pub fn drain(&mut self, outcome: Outcome) -> Vec<u64> {
+        let mut settled = Vec::new();
+        while let deliveries @ [_, ..] = &self.fetch(1_000)[..] {
+            settled.extend(offsets(deliveries));
+            self.settle(deliveries, outcome.clone());
+        }
+        settled
+    }
+
+    pub fn skip(&mut self, key: &str) -> Result<ShareResponse, Rejection> {
+        self.handle(ShareAction::Skip(Some(key.as_bytes().to_vec().into())))
+    }
+
+    /// Replaces any earlier redrive with one of all dead letters.
+    pub fn start_redrive(&mut self) {
+        self.subscription.redrives = vec![Redrive {
+            id: RedriveId(
+                self.subscription
+                    .redrives
+                    .first()
+                    .map_or(0, |it| it.id.0 + 1),
+            ),
+            origin: LOG.topic,
+            dead_letter_topic: self.image.topic_named("default", "dlq").unwrap().id,
+            ranges: vec![(Offset::ZERO, Offset(self.dead_letters.end))],
+            filter: Default::default(),
+            rate_per_s: 1_000,
+            state: RedriveState::Running,
+            created_ms: self.now.wall.0,
+        }];
+    }
+
+    pub fn dead_letters(&mut self) -> Vec<DeadLetter> {
+        self.run();
+        let batches = self.dead_letters.batches.iter();
+        batches
+            .flat_map(|it| DeadLetter::read_batch(&it.1, self.subscription.secret))
+            .collect()
+    }
+
+    pub fn dead_offsets(&mut self) -> Vec<u64> {
+        self.dead_letters()
+            .iter()
+            .map(|it| it.message.offset.0)
+            .collect()
+    }
+
+    pub fn status(&self) -> ShareStatus {
+        self.partition.as_ref().unwrap().status()
+    }
+}
