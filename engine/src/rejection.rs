@@ -283,6 +283,8 @@ rejections! {
     WrongGroupType, 69, 409, "wrong_group_type", Never, "a group is either a consumer group or a share group, and this request is for the other type; use another group id";
     /// No failed message blocks the key or partition.
     NotPaused, 42, 409, "not_paused", Never, "no failed message blocks this key or partition; list the paused keys";
+    /// The group has no redrive with this id.
+    UnknownRedrive, 42, 404, "unknown_redrive", Never, "no such redrive; list the group's redrives";
     /// The message to skip is being processed.
     MessageLeased, 42, 409, "message_leased", Later, "a worker holds the failed message; retry after it is settled or its lease has expired";
     /// The topic was modified after the client read it.

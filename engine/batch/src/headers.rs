@@ -1,5 +1,5 @@
 //! The record headers that corelog defines. Numbers are decimal text, and times are milliseconds
-//! since the Unix epoch. If a name occurs more than once, its last value applies.
+//! since the Unix epoch. If a name other than [`MESSAGE_ID`] is repeated, its last value applies.
 //!
 //! A share group sets the *delivery headers* when it re-encodes a record, and removes any that the
 //! producer set.

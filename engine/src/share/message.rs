@@ -203,9 +203,10 @@ impl Message {
         headers::number(headers::last(self.headers.refs(), headers::DELIVER_AT)?)
     }
 
-    /// The id in the message's headers, if it is valid UTF-8.
+    /// The first id in the message's headers that is valid UTF-8.
     pub fn id(&self) -> Option<&str> {
-        str::from_utf8(headers::last(self.headers.refs(), headers::MESSAGE_ID)?).ok()
+        let mut ids = self.headers.refs().filter(|it| it.key == headers::MESSAGE_ID.as_bytes());
+ids.find_map(|it| str::from_utf8(it.value?).ok())
     }
 
     /// The header with the derived id, if the message has no id of its own.

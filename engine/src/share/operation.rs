@@ -48,6 +48,10 @@ pub struct Skip(pub Option<ByteVec>);
 #[derive(Debug)]
 pub struct ResetShare(pub Offset);
 
+/// See [`ShareAction::FindRedriven`].
+#[derive(Debug)]
+pub struct FindRedriven(pub Vec<u64>);
+
 macro_rules! share_operations {
     ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
         impl ShareOperation for $name {
@@ -81,6 +85,8 @@ share_operations! {
         ShareResponse::Skipped(offset) => offset;
     ResetShare => (), |it| ShareAction::Reset(it.0),
         ShareResponse::Done => ();
+    FindRedriven => Vec<u64>, |it| ShareAction::FindRedriven(it.0),
+        ShareResponse::Redriven(sequences) => sequences;
     ConsumerFailure => Result<Settled, Rejection>, |it| ShareAction::DeadLetter(it),
         ShareResponse::Settled(results) => *results.first()?;
 }

@@ -13,7 +13,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, Batches, Codec, DecompressStatus, Decompressor,
-    Header, Record, records,
+    Header, Record, RecordHeaders, records,
 };
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
@@ -305,17 +305,7 @@ fn record_to_message(
     header: &BatchHeader,
     record: Record,
 ) -> Message {
-    let mut message_id = None;
-    let mut headers = Vec::with_capacity(record.headers.len());
-    for Header { key, value } in record.headers.iter() {
-        let id = value.as_ref().and_then(|value| str::from_utf8(value).ok());
-        match id {
-            Some(id) if key == MESSAGE_ID_HEADER.as_bytes() && message_id.is_none() => {
-                message_id = Some(id.to_owned());
-            }
-            _ => headers.push((key, value)),
-        }
-    }
+    let (message_id, headers) = split_message_id(&record.headers);
     Message {
         topic: topic.to_owned(),
         partition,
@@ -327,6 +317,24 @@ fn record_to_message(
         payload: record.value,
         delivery: None,
     }
+}
+
+type HeaderList = Vec<(Bytes, Option<Bytes>)>;
+
+/// Separates the message id from the other headers.
+pub(super) fn split_message_id(all: &RecordHeaders) -> (Option<String>, HeaderList) {
+    let mut message_id = None;
+    let mut headers = Vec::with_capacity(all.len());
+    for Header { key, value } in all.iter() {
+        let id = value.as_ref().and_then(|value| str::from_utf8(value).ok());
+        match id {
+            Some(id) if key == MESSAGE_ID_HEADER.as_bytes() && message_id.is_none() => {
+                message_id = Some(id.to_owned());
+            }
+            _ => headers.push((key, value)),
+        }
+    }
+(message_id, headers)
 }
 
 /// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.

@@ -28,6 +28,8 @@ mod response;
 mod body;
 pub mod cluster;
 pub mod cluster_health;
+pub mod dead_letters;
+pub mod redrives;
 pub mod deletion;
 pub mod fetch;
 pub mod group;

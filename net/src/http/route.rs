@@ -3,6 +3,7 @@
 
 use corelog_engine::ids::{Offset, PartitionIndex};
 
+use super::dead_letters::DeadLetterQuery;
 use super::head::{JSON, OCTET_STREAM, TEXT_PLAIN};
 use super::limits::{BODY_BYTES_MAX, PUBLISH_BODY_BYTES_MAX};
 use super::paused::PausedQuery;
@@ -246,6 +247,50 @@ routes! {
     /// Leave a group.
     leave_group: POST "/v1/groups/{group}/members:leave" => LeaveGroup { group: String }, JSON_BODY,
     [request::<group::LeaveBody>().no_content().forwarded().errors(&[404, 409])];
+
+    /// Dead-letter a message for a consumer group.
+    dead_letter: POST "/v1/groups/{group}/messages:dead-letter"
+    => DeadLetter { group: String }, JSON_BODY,
+    [request::<dead_letters::DeadLetterBody>().response::<dead_letters::DeadLetterResponse>(200)
+        .forwarded().errors(&[404, 409, 416, 507])];
+
+    /// List dead letters with their history.
+    list_dead_letters: GET "/v1/groups/{group}/dead-letters"
+    => ListDeadLetters { group: String, query: Box<DeadLetterQuery> }, NO_BODY,
+    [query::<dead_letters::DeadLetterParameters>().response::<dead_letters::DeadLetterList>(200)
+        .forwarded().errors(&[404])];
+
+    /// Deliver dead letters again.
+    create_redrive: POST "/v1/groups/{group}/redrives" => CreateRedrive { group: String }, JSON_BODY,
+    [request::<redrives::RedriveBody>().response::<redrives::RedriveView>(201)
+        .response::<redrives::RedrivePreview>(200).forwarded().errors(&[404, 409, 507])];
+
+    /// List recent redrives.
+    list_redrives: GET "/v1/groups/{group}/redrives" => ListRedrives { group: String }, NO_BODY,
+    [response::<redrives::RedriveList>(200).forwarded()];
+
+    /// Describe the scope and progress of a redrive.
+    describe_redrive: GET "/v1/groups/{group}/redrives/{id}"
+    => DescribeRedrive { group: String, id: String }, NO_BODY,
+    [response::<redrives::RedriveView>(200).forwarded().errors(&[404])];
+
+    /// Pause a redrive.
+    pause_redrive: POST "/v1/groups/{group}/redrives/{id}:pause"
+    => PauseRedrive { group: String, id: String }, JSON_BODY,
+    [request::<redrives::EmptyBody>().optional().response::<redrives::RedriveView>(200)
+        .forwarded().errors(&[404, 409])];
+
+    /// Resume a redrive.
+    resume_redrive: POST "/v1/groups/{group}/redrives/{id}:resume"
+    => ResumeRedrive { group: String, id: String }, JSON_BODY,
+    [request::<redrives::EmptyBody>().optional().response::<redrives::RedriveView>(200)
+        .forwarded().errors(&[404, 409])];
+
+    /// Cancel a redrive.
+    cancel_redrive: POST "/v1/groups/{group}/redrives/{id}:cancel"
+    => CancelRedrive { group: String, id: String }, JSON_BODY,
+    [request::<redrives::EmptyBody>().optional().response::<redrives::RedriveView>(200)
+        .forwarded().errors(&[404, 409])];
 
     /// Describe the caller.
     whoami: GET "/v1/whoami" => WhoAmI, NO_BODY,

@@ -18,6 +18,7 @@ mod body;
 mod cluster;
 mod connection;
 mod context;
+mod dead_letters;
 mod decoder;
 mod dispatch;
 mod fetch;

@@ -27,6 +27,8 @@ mod lag;
 mod tenants;
 mod subscriptions;
 mod users;
+mod dead_letters;
+mod redrives;
 mod topics;
 mod cluster;
 

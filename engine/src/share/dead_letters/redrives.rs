@@ -10,7 +10,6 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_batch::BatchHeader;
 use minicbor::{Decode, Encode};
 
 use super::DeadLetter;
@@ -287,7 +286,7 @@ impl Redrives {
         let redrive = running(id, cx)?;
         let secret = match redrive.origin == self.log.topic {
             true => cx.subscription.secret,
-            false => return None,
+            false => cx.image.subscription(redrive.origin)?.secret,
         };
         let Ok(Response::Fetched(mut partitions)) = result else {
             return None;
@@ -302,27 +301,11 @@ impl Redrives {
             }
             Err(_) => return None,
         };
-        let mut read_end = None;
-        for batch in &batches {
-            let dead_letters = DeadLetter::read_batch(batch, secret);
-            // A compressed batch can be much larger than the read.
-            let bytes = dead_letters.iter().map(|it| it.message.bytes()).sum();
-            scan.buffer_bytes += batch.len().max(bytes);
-            for dead_letter in dead_letters {
-                if dead_letter.partition == self.log.partition.get()
-                    && unread.contains(&dead_letter.position)
-                {
-                    cursor.oldest_failure.get_or_insert(dead_letter.sequence);
-                    if redrive.filter.matches(&dead_letter) {
-                        scan.buffer.push_back(dead_letter);
-                    }
-                }
-            }
-            read_end = Offset::from_wire(BatchHeader::parse(batch).ok()?.next_offset());
-            if scan.buffer_bytes > 2 * READ_BYTES {
-                break;
-            }
-        }
+        let (mut found, read_end, bytes) = DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
+        found.retain(|it| it.partition == self.log.partition.get() && unread.contains(&it.position));
+        cursor.oldest_failure = cursor.oldest_failure.or(found.first().map(|it| it.sequence));
+        found.retain(|it| redrive.filter.matches(it));
+        (scan.buffer, scan.buffer_bytes) = (found.into(), bytes);
         read_end
     }
 

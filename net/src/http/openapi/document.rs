@@ -31,7 +31,7 @@ pub struct Operation {
 impl Operation {
     fn build(route: &'static RouteSpec) -> Value {
         let segments = route.path.split('/');
-        let names = segments.filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+        let names = segments.filter_map(|segment| segment.strip_prefix('{')?.split('}').next());
         let operation = Self {
             route,
             parameters: names.map(path_parameter).collect(),

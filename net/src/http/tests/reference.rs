@@ -2,6 +2,8 @@
 
 use super::super::acls::{CreateAclsBody, DeleteAclsBody};
 use super::super::cluster::ClusterChange;
+use super::super::dead_letters::DeadLetterBody;
+use super::super::redrives::RedriveBody;
 use super::super::deletion::DeleteMessagesBody;
 use super::super::fetch::FetchBody;
 use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
@@ -85,6 +87,8 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         }
         Route::Heartbeat { .. } => parse_body::<HeartbeatBody>(body)?.fence().map(drop),
         Route::LeaveGroup { .. } => parse_body::<LeaveBody>(body)?.member().map(drop),
+        Route::DeadLetter { .. } => parse_body::<DeadLetterBody>(body)?.validate().map(drop),
+        Route::CreateRedrive { .. } => parse_body::<RedriveBody>(body)?.validate().map(drop),
         Route::CreateTenant => parse_body::<CreateTenantBody>(body)?.settings().map(drop),
         Route::ChangeTenant { .. } => parse_body::<ChangeTenantBody>(body)?.patch().map(drop),
         Route::ChangeQuotas { .. } => parse_body::<QuotasBody>(body)?.patch().map(drop),

@@ -1,0 +1,181 @@
+//! Redrives. Their definitions are metadata, and the retry logs that receive the messages store
+//! their progress.
+//!
+//! Invariants:
+//! 1. Only the subscription that produced the dead letters, or a shadow subscription, receives them.
+//! 2. A redrive is marked as completed only after every retry log has reported its completion.
+
+use std::cmp::Reverse;
+
+use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::share::{DescribeShare, Redrive, RedriveId, RedriveState, SubscriptionKind};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_net::http::redrives::{RedriveDescription, RedriveRequest};
+
+use super::Service;
+use crate::randomness::random_id;
+
+impl Service {
+    /// Freezes the scope of a redrive and starts it.
+    pub async fn create_redrive(&self, group: &str, request: RedriveRequest) -> Result<RedriveDescription, DetailedRejection> {
+        self.require_group(GroupAccess::Read, group)?;
+        let scope = self.dead_letter_scope(group, &request.selection, true).await?;
+        let dead_letter_topic = scope.topic.ok_or_else(|| {
+            let detail = format!("there are no dead letters to redrive: topic {} does not exist", scope.topic_name);
+            DetailedRejection::new(Rejection::UnknownTopicOrPartition, detail)
+        })?;
+        let receiver = match request.shadow_group.as_deref() {
+            Some(shadow) if shadow == group => {
+                let detail = format!("shadow_group must be a group other than {group}");
+                return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
+            }
+            Some(shadow) => self.subscribe(shadow, scope.source, SubscriptionKind::Shadow, None).await?,
+            None if scope.kind == SubscriptionKind::Consumer => {
+                let detail = format!("consumer group {group} cannot receive a redrive; set shadow_group and consume that share group");
+                return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
+            }
+            None => scope.retry_topic,
+        };
+        let redrive = Redrive {
+            id: RedriveId(u128::from_le_bytes(random_id()) as u64),
+            origin: scope.retry_topic,
+            dead_letter_topic,
+            ranges: scope.ranges,
+            filter: request.selection.filter,
+            rate_per_s: request.rate_per_s,
+            state: RedriveState::Running,
+            created_ms: self.shard.now().wall.0,
+        };
+        let description = RedriveDescription {
+            redrive,
+            topic: request.selection.topic,
+            receiving_group: request.shadow_group.unwrap_or_else(|| group.to_owned()),
+            dead_letter_topic: Some(scope.topic_name),
+            partitions: vec![Some(Default::default()); self.partition_ids(receiver).len()],
+        };
+        let propose = async || self.propose_redrive(receiver, description.redrive.clone()).await;
+        let resource = self.redrive_audit_name(group, &description);
+        self.audited("create_redrive", resource, self.with_redrive_capacity(receiver, propose)).await?;
+        Ok(description)
+    }
+
+    /// The recent redrives of a group's dead letters that the principal may see, oldest first.
+    pub async fn list_redrives(&self, group: &str) -> Result<Vec<RedriveDescription>, Rejection> {
+        self.require_group(GroupAccess::Describe, group)?;
+        let mut found = self.redrives_of(group, None);
+        // A filter may contain a message key.
+        found.retain(|(_, it)| {
+            self.permits(Action::Topic(TopicAccess::Read, &it.topic)) && self.permits(Action::Group(GroupAccess::Describe, &it.receiving_group))
+        });
+        self.add_progress(&mut found).await;
+        found.sort_by_key(|(_, it)| it.redrive.created_ms);
+        Ok(found.into_iter().map(|(_, it)| it).collect())
+    }
+
+    /// Returns a redrive and its progress.
+    pub async fn describe_redrive(&self, group: &str, id: RedriveId) -> Result<RedriveDescription, Rejection> {
+        Ok(self.find_redrive(GroupAccess::Describe, group, id).await?.1)
+    }
+
+    /// Pauses, resumes or cancels a redrive. One that has completed stays unchanged.
+    pub async fn change_redrive(&self, group: &str, id: RedriveId, state: RedriveState) -> Result<RedriveDescription, DetailedRejection> {
+        let (receiver, mut description) = self.find_redrive(GroupAccess::Read, group, id).await?;
+        if description.state() != RedriveState::Completed {
+            let operation = match state {
+                RedriveState::Running => "resume_redrive",
+                RedriveState::Paused => "pause_redrive",
+                RedriveState::Canceled | RedriveState::Completed => "cancel_redrive",
+            };
+            let propose = async || self.propose_redrive_state(receiver, id, state).await;
+            let resource = self.redrive_audit_name(group, &description);
+            self.audited(operation, resource, self.with_redrive_capacity(receiver, propose)).await?;
+            description.redrive.state = state;
+        }
+        Ok(description)
+    }
+
+    async fn find_redrive(&self, access: GroupAccess, group: &str, id: RedriveId) -> Result<Found, Rejection> {
+        self.require_group(access, group)?;
+        let mut found = self.redrives_of(group, Some(id)).pop().ok_or(Rejection::UnknownRedrive)?;
+        self.authorize(Action::Topic(TopicAccess::Read, &found.1.topic))?;
+        self.require_group(access, &found.1.receiving_group)?;
+        self.add_progress(std::slice::from_mut(&mut found)).await;
+        Ok(found)
+    }
+
+    fn redrives_of(&self, group: &str, id: Option<RedriveId>) -> Vec<Found> {
+        self.select_redrives(|redrive, origin| origin == Some(group) && id.is_none_or(|id| id == redrive.id))
+    }
+
+    /// Selects redrives of the tenant by their definition and the group that produced the dead letters.
+    fn select_redrives(&self, matches: impl Fn(&Redrive, Option<&str>) -> bool) -> Vec<Found> {
+        self.shard.image(|image| {
+            let name = |id| image.topic(id).map(|it| it.name.clone());
+            let topics = image.retry_topics_in(&self.principal.tenant);
+            let mut found = Vec::new();
+            for (receiver, subscription) in topics.filter_map(|it| Some((it.id, it.subscription.as_ref()?))) {
+                for redrive in &subscription.redrives {
+                    if matches(redrive, image.subscription(redrive.origin).map(|it| it.group.as_str())) {
+                        let description = RedriveDescription {
+                            redrive: redrive.clone(),
+                            topic: name(subscription.source).unwrap_or_default(),
+                            receiving_group: subscription.group.clone(),
+                            dead_letter_topic: name(redrive.dead_letter_topic),
+                            partitions: Vec::new(),
+                        };
+                        found.push((receiver, description));
+                    }
+                }
+            }
+            found
+        })
+    }
+
+    async fn add_progress(&self, found: &mut [Found]) {
+        for redrives in found.chunk_by_mut(|a, b| a.0 == b.0) {
+            let logs = self.partition_ids(redrives[0].0);
+            let statuses = self.call_shares(logs.into_iter().map(|log| (log, DescribeShare))).await;
+            for (_, description) in redrives {
+                let progress = statuses.iter().map(|status| {
+                    let mut started = status.as_ref().ok()?.redrives.iter();
+                    Some(started.find(|it| it.id == description.redrive.id).cloned().unwrap_or_default())
+                });
+                description.partitions = progress.collect();
+            }
+        }
+    }
+
+    /// Proposes a change. While it exceeds the number of redrives or the tenant's rate, frees capacity
+    /// by marking completed redrives, and proposes it again.
+    async fn with_redrive_capacity(&self, receiver: TopicId, propose: impl AsyncFn() -> Result<(), DetailedRejection>) -> Result<(), DetailedRejection> {
+        let is_at_limit = |result: &Result<(), DetailedRejection>| result.as_ref().is_err_and(|it| it.rejection == Rejection::MetadataLimitReached);
+        let mut result = propose().await;
+        if !is_at_limit(&result) {
+            return result;
+        }
+        let mut candidates = self.select_redrives(|it, _| !it.state.is_final());
+        candidates.sort_by_key(|(id, it)| (*id != receiver, Reverse(it.redrive.rate_per_s)));
+        for mut candidate in candidates {
+            self.add_progress(std::slice::from_mut(&mut candidate)).await;
+            if candidate.1.state() == RedriveState::Completed {
+                self.propose_redrive_state(candidate.0, candidate.1.redrive.id, RedriveState::Completed).await?;
+                result = propose().await;
+            }
+            if !is_at_limit(&result) {
+                break;
+            }
+        }
+        result
+    }
+
+    fn redrive_audit_name(&self, group: &str, description: &RedriveDescription) -> String {
+        let RedriveDescription { redrive, topic, receiving_group, .. } = description;
+        let (id, tenant) = (redrive.id.0, &self.principal.tenant);
+        format!("redrive {id:016x} of topic {tenant}/{topic} from group {group} to group {receiving_group}")
+    }
+}
+
+/// A redrive, and the retry topic that receives its messages.
+type Found = (TopicId, RedriveDescription);
