@@ -205,8 +205,11 @@ impl Message {
 
     /// The first id in the message's headers that is valid UTF-8.
     pub fn id(&self) -> Option<&str> {
-        let mut ids = self.headers.refs().filter(|it| it.key == headers::MESSAGE_ID.as_bytes());
-ids.find_map(|it| str::from_utf8(it.value?).ok())
+        let mut ids = self
+            .headers
+            .refs()
+            .filter(|it| it.key == headers::MESSAGE_ID.as_bytes());
+        ids.find_map(|it| str::from_utf8(it.value?).ok())
     }
 
     /// The header with the derived id, if the message has no id of its own.

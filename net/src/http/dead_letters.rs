@@ -80,16 +80,28 @@ macro_rules! with_selection {
 }
 pub(super) use with_selection;
 
-pub(super) fn decode_key(text: Option<&str>, base64: Option<&str>) -> Result<Option<Vec<u8>>, Problem> {
+pub(super) fn decode_key(
+    text: Option<&str>,
+    base64: Option<&str>,
+) -> Result<Option<Vec<u8>>, Problem> {
     match (text, base64) {
         (text, None) => Ok(text.map(Vec::from)),
-        (None, Some(encoded)) => BASE64.decode(encoded).map(Some).map_err(|_| Problem::invalid("message_key_base64 is not valid base64")),
-        _ => Err(Problem::invalid("specify either message_key or message_key_base64, not both")),
+        (None, Some(encoded)) => BASE64
+            .decode(encoded)
+            .map(Some)
+            .map_err(|_| Problem::invalid("message_key_base64 is not valid base64")),
+        _ => Err(Problem::invalid(
+            "specify either message_key or message_key_base64, not both",
+        )),
     }
 }
 
 pub(super) fn validate_time(ms: u64) -> Result<u64, Problem> {
-    i64::try_from(ms).map(|_| ms).map_err(|_| Problem::invalid(format!("from_ms and to_ms must be at most 2^63 - 1, got {ms}")))
+    i64::try_from(ms).map(|_| ms).map_err(|_| {
+        Problem::invalid(format!(
+            "from_ms and to_ms must be at most 2^63 - 1, got {ms}"
+        ))
+    })
 }
 
 with_selection! {
@@ -117,23 +129,48 @@ pub struct DeadLetterQuery {
     pub page_size: usize,
 }
 
-impl FromTarget for Box<DeadLetterQuery> {
+/// The unparsed query of `GET dead-letters`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeadLetterQueryString(String);
+
+impl FromTarget for DeadLetterQueryString {
     fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
-        let parameters: DeadLetterParameters = query::parse(target.take_query())?;
+        Ok(Self(target.take_query().to_owned()))
+    }
+}
+
+impl DeadLetterQueryString {
+    /// Parses and validates the query.
+    ///
+    /// # Errors
+    /// 400 if `topic` is missing, or a parameter is unknown or invalid.
+    pub fn validate(&self) -> Result<DeadLetterQuery, Problem> {
+        let parameters: DeadLetterParameters = query::parse(&self.0)?;
         let page_size = parameters.page_size.unwrap_or(PAGE_SIZE_DEFAULT);
         if !(1..=PAGE_SIZE_MAX).contains(&page_size) {
-            return Err(Problem::invalid(format!("page_size must be between 1 and {PAGE_SIZE_MAX}, got {page_size}")));
+            return Err(Problem::invalid(format!(
+                "page_size must be between 1 and {PAGE_SIZE_MAX}, got {page_size}"
+            )));
         }
         let start = parameters.page_token.as_deref().map(|token| {
-            parse_token(token).ok_or_else(|| Problem::invalid("page_token must be the next_page_token of the previous page"))
+            parse_token(token).ok_or_else(|| {
+                Problem::invalid("page_token must be the next_page_token of the previous page")
+            })
         });
-        Ok(Self::new(DeadLetterQuery { selection: parameters.selection()?, start: start.transpose()?, page_size }))
+        Ok(DeadLetterQuery {
+            selection: parameters.selection()?,
+            start: start.transpose()?,
+            page_size,
+        })
     }
 }
 
 fn parse_token(token: &str) -> Option<PagePosition> {
     let (partition, offset) = token.split_once('-')?;
-    Some((PartitionIndex(partition.parse().ok()?), Offset::from_wire(offset.parse().ok()?)?))
+    Some((
+        PartitionIndex(partition.parse().ok()?),
+        Offset::from_wire(offset.parse().ok()?)?,
+    ))
 }
 
 /// One page of dead letters.
@@ -204,7 +241,13 @@ struct AttemptView {
 
 impl DeadLetterView {
     fn new(topic: &str, entry: DeadLetterEntry) -> Self {
-        let DeadLetter { position, partition, is_content_omitted, message, .. } = entry.dead_letter;
+        let DeadLetter {
+            position,
+            partition,
+            is_content_omitted,
+            message,
+            ..
+        } = entry.dead_letter;
         let (message_id, headers) = split_message_id(&message.headers);
         let last = message.history.last_failure();
         let history = message.history.failures.iter().map(|it| AttemptView {
@@ -223,6 +266,7 @@ impl DeadLetterView {
                 message_id,
                 headers,
                 payload: message.value,
+                delivery: None,
             },
             attempts: message.history.attempts,
             first_seen_ms: message.history.first_seen_ms,
@@ -243,8 +287,14 @@ impl DeadLetterView {
 pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse {
     let list = DeadLetterList {
         dead_letter_topic: page.dead_letter_topic,
-        dead_letters: page.entries.into_iter().map(|it| DeadLetterView::new(topic, it)).collect(),
-        next_page_token: page.next.map(|(partition, offset)| format!("{partition}-{offset}")),
+        dead_letters: page
+            .entries
+            .into_iter()
+            .map(|it| DeadLetterView::new(topic, it))
+            .collect(),
+        next_page_token: page
+            .next
+            .map(|(partition, offset)| format!("{partition}-{offset}")),
     };
     HttpResponse::json(200, &list)
 }
@@ -287,7 +337,10 @@ impl DeadLetterBody {
     pub fn validate(self) -> Result<DeadLetterRequest, Problem> {
         let error = self.error.unwrap_or_default();
         if error.len() > ERROR_BYTES_MAX {
-            return Err(Problem::invalid(format!("error must be at most {ERROR_BYTES_MAX} bytes long, got {}", error.len())));
+            return Err(Problem::invalid(format!(
+                "error must be at most {ERROR_BYTES_MAX} bytes long, got {}",
+                error.len()
+            )));
         }
         Ok(DeadLetterRequest {
             topic: self.topic,

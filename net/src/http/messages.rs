@@ -334,7 +334,7 @@ pub(super) fn split_message_id(all: &RecordHeaders) -> (Option<String>, HeaderLi
             _ => headers.push((key, value)),
         }
     }
-(message_id, headers)
+    (message_id, headers)
 }
 
 /// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.

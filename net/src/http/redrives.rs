@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::{DeadLetterFilter, Redrive, RedriveId, RedriveProgress, RedriveState, TENANT_REDRIVE_RATE_MAX};
+use corelog_engine::share::{
+    DeadLetterFilter, Redrive, RedriveId, RedriveProgress, RedriveState, TENANT_REDRIVE_RATE_MAX,
+};
 use serde::{Deserialize, Serialize};
 
 use super::body::{BASE64, json_enum};
@@ -53,7 +55,9 @@ impl RedriveBody {
     pub fn validate(self) -> Result<RedriveRequest, Problem> {
         let rate_per_s = self.rate_per_s.unwrap_or(RATE_DEFAULT);
         if !(1..=RATE_MAX).contains(&rate_per_s.into()) {
-            return Err(Problem::invalid(format!("rate_per_s must be between 1 and {RATE_MAX}, got {rate_per_s}")));
+            return Err(Problem::invalid(format!(
+                "rate_per_s must be between 1 and {RATE_MAX}, got {rate_per_s}"
+            )));
         }
         Ok(RedriveRequest {
             selection: self.selection()?,
@@ -75,7 +79,9 @@ pub struct EmptyBody {}
 /// # Errors
 /// 404 if it is not a hexadecimal number.
 pub fn parse_redrive_id(text: &str) -> Result<RedriveId, Rejection> {
-    u64::from_str_radix(text, 16).map(RedriveId).map_err(|_| Rejection::UnknownRedrive)
+    u64::from_str_radix(text, 16)
+        .map(RedriveId)
+        .map_err(|_| Rejection::UnknownRedrive)
 }
 
 /// A redrive with its names and its progress.
@@ -96,8 +102,12 @@ pub struct RedriveDescription {
 impl RedriveDescription {
     /// The effective state. The metadata records a completion only when its capacity is needed.
     pub fn state(&self) -> RedriveState {
-        let is_complete = |it: &Option<RedriveProgress>| it.as_ref().is_some_and(|it| it.is_complete);
-        match !self.redrive.state.is_final() && !self.partitions.is_empty() && self.partitions.iter().all(is_complete) {
+        let is_complete =
+            |it: &Option<RedriveProgress>| it.as_ref().is_some_and(|it| it.is_complete);
+        match !self.redrive.state.is_final()
+            && !self.partitions.is_empty()
+            && self.partitions.iter().all(is_complete)
+        {
             true => RedriveState::Completed,
             false => self.redrive.state,
         }
@@ -125,12 +135,18 @@ struct ScopeRange {
 impl RedriveScope {
     /// `ranges` has the start and end offset of each partition.
     pub fn new(dead_letter_topic: Option<String>, ranges: &[(Offset, Offset)]) -> Self {
-        let ranges = ranges.iter().zip(0..).map(|((start, end), partition)| ScopeRange {
-            partition,
-            start_offset: start.get(),
-            end_offset: end.get(),
-        });
-        Self { dead_letter_topic, ranges: ranges.collect() }
+        let ranges = ranges
+            .iter()
+            .zip(0..)
+            .map(|((start, end), partition)| ScopeRange {
+                partition,
+                start_offset: start.get(),
+                end_offset: end.get(),
+            });
+        Self {
+            dead_letter_topic,
+            ranges: ranges.collect(),
+        }
     }
 }
 
@@ -216,7 +232,8 @@ struct ProgressView {
 impl ProgressView {
     fn new(partitions: &[Option<RedriveProgress>]) -> Self {
         let known = || partitions.iter().flatten();
-        let total = |count: fn(&RedriveProgress) -> u64| known().map(count).fold(0, u64::saturating_add);
+        let total =
+            |count: fn(&RedriveProgress) -> u64| known().map(count).fold(0, u64::saturating_add);
         // Several retry logs read the same partition of the dead-letter topic.
         let mut expired = BTreeMap::new();
         for (partition, &count) in known().flat_map(|it| &it.expired) {
@@ -266,6 +283,9 @@ pub fn redrive_response(status: u16, group: &str, description: RedriveDescriptio
 
 /// Builds the response to `GET redrives`.
 pub fn redrives_response(group: &str, descriptions: Vec<RedriveDescription>) -> HttpResponse {
-    let redrives = descriptions.into_iter().map(|it| RedriveView::new(group, it)).collect();
+    let redrives = descriptions
+        .into_iter()
+        .map(|it| RedriveView::new(group, it))
+        .collect();
     HttpResponse::json(200, &RedriveList { redrives })
 }

@@ -3,7 +3,7 @@
 
 use corelog_engine::ids::{Offset, PartitionIndex};
 
-use super::dead_letters::DeadLetterQuery;
+use super::dead_letters::DeadLetterQueryString;
 use super::head::{JSON, OCTET_STREAM, TEXT_PLAIN};
 use super::limits::{BODY_BYTES_MAX, PUBLISH_BODY_BYTES_MAX};
 use super::paused::PausedQuery;
@@ -256,7 +256,7 @@ routes! {
 
     /// List dead letters with their history.
     list_dead_letters: GET "/v1/groups/{group}/dead-letters"
-    => ListDeadLetters { group: String, query: Box<DeadLetterQuery> }, NO_BODY,
+    => ListDeadLetters { group: String, query: DeadLetterQueryString }, NO_BODY,
     [query::<dead_letters::DeadLetterParameters>().response::<dead_letters::DeadLetterList>(200)
         .forwarded().errors(&[404])];
 

@@ -1,49 +1,94 @@
 //! Dead letters and redrives, under `/v1/groups/{group}/`.
 
 use corelog_engine::share::RedriveState;
-use corelog_net::http::dead_letters::{DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response};
-use corelog_net::http::redrives::{EmptyBody, RedriveBody, parse_redrive_id, redrive_response, redrives_response};
+use corelog_net::http::dead_letters::{
+    DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response,
+};
+use corelog_net::http::redrives::{
+    EmptyBody, RedriveBody, parse_redrive_id, redrive_response, redrives_response,
+};
 use corelog_net::http::{HttpResponse, Problem, parse_body};
 
 use super::context::{RequestContext, offload_if_large};
 
 /// Returns a page of dead letters.
-pub(super) async fn list(context: &mut RequestContext, group: &str, query: &DeadLetterQuery) -> Result<HttpResponse, Problem> {
+pub(super) async fn list(
+    context: &mut RequestContext,
+    group: &str,
+    query: &DeadLetterQuery,
+) -> Result<HttpResponse, Problem> {
     let (page, reservation) = context.service.list_dead_letters(group, query).await?;
     context.response_reservation = Some(reservation);
-    let bytes = page.entries.iter().map(|it| it.dead_letter.message.bytes()).sum();
+    let bytes = page
+        .entries
+        .iter()
+        .map(|it| it.dead_letter.message.bytes())
+        .sum();
     let topic = query.selection.topic.clone();
-    Ok(offload_if_large(&context.service, bytes, move || dead_letters_response(&topic, page)).await)
+    Ok(offload_if_large(&context.service, bytes, move || {
+        dead_letters_response(&topic, page)
+    })
+    .await)
 }
 
 /// Dead-letters a message for a consumer group.
-pub(super) async fn create(context: &mut RequestContext, group: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn create(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
     let request = parse_body::<DeadLetterBody>(&context.read_body(1).await?)?.validate()?;
-    Ok(dead_letter_response(context.service.dead_letter(group, request).await?))
+    Ok(dead_letter_response(
+        context.service.dead_letter(group, request).await?,
+    ))
 }
 
 /// Starts a redrive, or counts its dead letters in a dry run.
-pub(super) async fn create_redrive(context: &mut RequestContext, group: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn create_redrive(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
     let request = parse_body::<RedriveBody>(&context.read_body(1).await?)?.validate()?;
     let service = &context.service;
     Ok(match request.dry_run {
-        true => HttpResponse::json(200, &service.preview_redrive(group, &request.selection).await?),
+        true => HttpResponse::json(
+            200,
+            &service.preview_redrive(group, &request.selection).await?,
+        ),
         false => redrive_response(201, group, service.create_redrive(group, request).await?),
     })
 }
 
-pub(super) async fn list_redrives(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
-    Ok(redrives_response(group, context.service.list_redrives(group).await?))
+pub(super) async fn list_redrives(
+    context: &RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    Ok(redrives_response(
+        group,
+        context.service.list_redrives(group).await?,
+    ))
 }
 
-pub(super) async fn describe_redrive(context: &RequestContext, group: &str, id: &str) -> Result<HttpResponse, Problem> {
-    let described = context.service.describe_redrive(group, parse_redrive_id(id)?);
+pub(super) async fn describe_redrive(
+    context: &RequestContext,
+    group: &str,
+    id: &str,
+) -> Result<HttpResponse, Problem> {
+    let described = context
+        .service
+        .describe_redrive(group, parse_redrive_id(id)?);
     Ok(redrive_response(200, group, described.await?))
 }
 
 /// Pauses, resumes or cancels a redrive.
-pub(super) async fn change_redrive(context: &mut RequestContext, group: &str, id: &str, state: RedriveState) -> Result<HttpResponse, Problem> {
+pub(super) async fn change_redrive(
+    context: &mut RequestContext,
+    group: &str,
+    id: &str,
+    state: RedriveState,
+) -> Result<HttpResponse, Problem> {
     parse_body::<EmptyBody>(&context.read_body(1).await?)?;
-    let changed = context.service.change_redrive(group, parse_redrive_id(id)?, state);
+    let changed = context
+        .service
+        .change_redrive(group, parse_redrive_id(id)?, state);
     Ok(redrive_response(200, group, Box::pin(changed).await?))
 }

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use corelog_engine::rejection::Rejection;
-use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_engine::share::RedriveState;
+use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_net::http::{
     HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
     openapi_response, options_response, parse_body, route,
@@ -22,8 +22,8 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
-    cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, producers, publish, share, tenants,
-    throttle, topics, users,
+    cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, producers, publish,
+    share, tenants, throttle, topics, users,
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -216,13 +216,25 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::ChangeGroupSettings { group } => groups::change_settings(context, group).await,
         Route::DeleteGroup { group } => groups::delete(context, group).await,
         Route::DeadLetter { group } => Box::pin(dead_letters::create(context, group)).await,
-        Route::ListDeadLetters { group, query } => Box::pin(dead_letters::list(context, group, query)).await,
-        Route::CreateRedrive { group } => Box::pin(dead_letters::create_redrive(context, group)).await,
+        Route::ListDeadLetters { group, query } => {
+            Box::pin(dead_letters::list(context, group, &query.validate()?)).await
+        }
+        Route::CreateRedrive { group } => {
+            Box::pin(dead_letters::create_redrive(context, group)).await
+        }
         Route::ListRedrives { group } => dead_letters::list_redrives(context, group).await,
-        Route::DescribeRedrive { group, id } => dead_letters::describe_redrive(context, group, id).await,
-        Route::PauseRedrive { group, id } => dead_letters::change_redrive(context, group, id, RedriveState::Paused).await,
-        Route::ResumeRedrive { group, id } => dead_letters::change_redrive(context, group, id, RedriveState::Running).await,
-        Route::CancelRedrive { group, id } => dead_letters::change_redrive(context, group, id, RedriveState::Canceled).await,
+        Route::DescribeRedrive { group, id } => {
+            dead_letters::describe_redrive(context, group, id).await
+        }
+        Route::PauseRedrive { group, id } => {
+            dead_letters::change_redrive(context, group, id, RedriveState::Paused).await
+        }
+        Route::ResumeRedrive { group, id } => {
+            dead_letters::change_redrive(context, group, id, RedriveState::Running).await
+        }
+        Route::CancelRedrive { group, id } => {
+            dead_letters::change_redrive(context, group, id, RedriveState::Canceled).await
+        }
         Route::WhoAmI => users::whoami(context),
         Route::ListTenants(page) => tenants::list(context, page),
         Route::CreateTenant => tenants::create(context).await,

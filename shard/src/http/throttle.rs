@@ -22,7 +22,9 @@ pub(super) async fn admit<'a>(
 ) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
     let kind = service.quota_kind(match route {
         Route::Publish { .. } => RequestKind::Publish,
-        Route::Fetch { .. } | Route::ReadMessage { .. } | Route::ListDeadLetters { .. } => RequestKind::Fetch,
+        Route::Fetch { .. } | Route::ReadMessage { .. } | Route::ListDeadLetters { .. } => {
+            RequestKind::Fetch
+        }
         Route::InitProducer => RequestKind::InitProducer,
         Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => {
             RequestKind::Essential

@@ -16,10 +16,13 @@ use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, FetchRejection, OffsetFetch, Sync};
 use corelog_engine::share::{
-    ConsumerFailure, Contract, DeadLetter, DeadLetterFilter, DeliveryEncoder, DescribeShare, FindRedriven, Message, Settled, Stall, SubscriptionKind,
+    ConsumerFailure, Contract, DeadLetter, DeadLetterFilter, DeliveryEncoder, DescribeShare,
+    FindRedriven, Message, Settled, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
-use corelog_net::http::dead_letters::{DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection};
+use corelog_net::http::dead_letters::{
+    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection,
+};
 use corelog_net::http::redrives::{RedrivePreview, RedriveScope};
 use corelog_runtime::{sleep, timeout};
 use corelog_wire::consumer_protocol::decode_assignment;
@@ -58,23 +61,38 @@ pub(super) struct Scope {
 impl Scope {
     /// The first position at or after `from` that has a record.
     fn seek(&self, from: PagePosition) -> Option<PagePosition> {
-        self.ranges.iter().zip(0..).find_map(|(&(start, end), index)| {
-            let position = from.max((PartitionIndex(index), start));
-            (position < (PartitionIndex(index), end)).then_some(position)
-        })
+        self.ranges
+            .iter()
+            .zip(0..)
+            .find_map(|(&(start, end), index)| {
+                let position = from.max((PartitionIndex(index), start));
+                (position < (PartitionIndex(index), end)).then_some(position)
+            })
     }
 }
 
 impl Service {
     /// Returns a page of dead letters, and the memory reserved for it.
-    pub async fn list_dead_letters(&self, group: &str, query: &DeadLetterQuery) -> Result<(DeadLetterPage, Reservation), DetailedRejection> {
-        let scope = self.dead_letter_scope(group, &query.selection, query.start.is_none()).await?;
+    pub async fn list_dead_letters(
+        &self,
+        group: &str,
+        query: &DeadLetterQuery,
+    ) -> Result<(DeadLetterPage, Reservation), DetailedRejection> {
+        let scope = self
+            .dead_letter_scope(group, &query.selection, query.start.is_none())
+            .await?;
         let start = query.start.unwrap_or_default();
-        Ok(self.read_page(&scope, &query.selection.filter, start, query.page_size).await?)
+        Ok(self
+            .read_page(&scope, &query.selection.filter, start, query.page_size)
+            .await?)
     }
 
     /// Counts the dead letters that a redrive would select.
-    pub async fn preview_redrive(&self, group: &str, selection: &Selection) -> Result<RedrivePreview, DetailedRejection> {
+    pub async fn preview_redrive(
+        &self,
+        group: &str,
+        selection: &Selection,
+    ) -> Result<RedrivePreview, DetailedRejection> {
         let scope = self.dead_letter_scope(group, selection, true).await?;
         let mut preview = RedrivePreview {
             dry_run: true,
@@ -84,7 +102,9 @@ impl Service {
         let deadline = self.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
         let mut next = Some(PagePosition::default());
         while let Some(start) = next.filter(|_| self.shard.now().monotonic < deadline) {
-            let (page, _reservation) = self.read_page(&scope, &selection.filter, start, usize::MAX).await?;
+            let (page, _reservation) = self
+                .read_page(&scope, &selection.filter, start, usize::MAX)
+                .await?;
             for entry in &page.entries {
                 preview.matched += 1;
                 preview.already_redriven += usize::from(entry.is_redriven == Some(true));
@@ -97,7 +117,12 @@ impl Service {
     }
 
     /// Authorizes reading the selected dead letters and freezes their scope.
-    pub(super) async fn dead_letter_scope(&self, group: &str, selection: &Selection, waits_for_outboxes: bool) -> Result<Scope, DetailedRejection> {
+    pub(super) async fn dead_letter_scope(
+        &self,
+        group: &str,
+        selection: &Selection,
+        waits_for_outboxes: bool,
+    ) -> Result<Scope, DetailedRejection> {
         self.require_group(GroupAccess::Describe, group)?;
         let source = self.topic_for(TopicAccess::Read, &selection.topic, |topic| topic.id)?;
         if let Some(partition) = selection.filter.partition {
@@ -105,65 +130,120 @@ impl Service {
         }
         let scope = self.shard.image(|image| {
             let retry_topic = image.retry_topic(group, source)?.id;
-            let (subscription, policy) = (image.subscription(retry_topic)?, image.retry_policy(retry_topic)?);
+            let (subscription, policy) = (
+                image.subscription(retry_topic)?,
+                image.retry_policy(retry_topic)?,
+            );
             Some(Scope {
                 source,
                 retry_topic,
                 kind: subscription.kind,
                 secret: subscription.secret,
-                topic_name: selection.dead_letter_topic.clone().unwrap_or(policy.dead_letter_topic),
+                topic_name: selection
+                    .dead_letter_topic
+                    .clone()
+                    .unwrap_or(policy.dead_letter_topic),
                 topic: None,
                 ranges: Vec::new(),
             })
         });
         let mut scope = scope.ok_or_else(|| {
-            let detail = format!("group {group} has neither leased nor dead-lettered messages of topic {}", selection.topic);
+            let detail = format!(
+                "group {group} has neither leased nor dead-lettered messages of topic {}",
+                selection.topic
+            );
             DetailedRejection::new(Rejection::GroupIdNotFound, detail)
         })?;
         if waits_for_outboxes {
-            timeout(OUTBOX_WAIT, self.until_outboxes_drain(scope.retry_topic)).await;
+            timeout(OUTBOX_WAIT, self.until_outboxes_drain(&scope)).await;
         }
         match self.topic_for(TopicAccess::Read, &scope.topic_name, |topic| topic.id) {
             Ok(topic) => {
                 scope.topic = Some(topic);
                 for log in self.describe_partitions(&self.partition_ids(topic)).await {
-                    scope.ranges.push(log.map(|it| (it.log_start_offset, it.high_watermark))?);
+                    scope
+                        .ranges
+                        .push(log.map(|it| (it.log_start_offset, it.high_watermark))?);
                 }
             }
-            Err(error) if error.rejection == Rejection::UnknownTopicOrPartition && selection.dead_letter_topic.is_none() => {}
+            Err(error)
+                if error.rejection == Rejection::UnknownTopicOrPartition
+                    && selection.dead_letter_topic.is_none() => {}
             Err(error) => return Err(error),
         }
         Ok(scope)
     }
 
     /// A nack completes before its dead letter is published, but a client expects to find it afterward.
-    async fn until_outboxes_drain(&self, retry_topic: TopicId) {
-        let mut logs = self.partition_ids(retry_topic);
+    async fn until_outboxes_drain(&self, scope: &Scope) {
+        let (mut logs, mut has_dead_letters) = (self.partition_ids(scope.retry_topic), false);
         loop {
-            let mut statuses = self.call_shares(logs.iter().map(|log| (*log, DescribeShare))).await.into_iter();
-            logs.retain(|_| matches!(statuses.next(), Some(Ok(it)) if it.dead_letters_pending > 0 && it.stall != Some(Stall::DeadLetterTopic)));
+            let statuses = self
+                .call_shares(logs.iter().map(|log| (*log, DescribeShare)))
+                .await;
+            has_dead_letters |= statuses
+                .iter()
+                .flatten()
+                .any(|it| it.totals.dead_lettered > 0);
+            let mut draining = statuses.into_iter().map(|status| {
+                status.is_ok_and(|it| {
+                    it.dead_letters_pending > 0 && it.stall != Some(Stall::DeadLetterTopic)
+                })
+            });
+            logs.retain(|_| draining.next() == Some(true));
             if logs.is_empty() {
-                return;
+                break;
             }
             sleep(RETRY_DELAY).await;
+        }
+        if has_dead_letters
+            && self.shard.image(|image| {
+                image
+                    .topic_named(&self.principal.tenant, &scope.topic_name)
+                    .is_none()
+            })
+        {
+            // Another broker may have just created the topic.
+            _ = self.refresh_metadata().await;
         }
     }
 
     pub(super) fn partition_ids(&self, topic: TopicId) -> Vec<PartitionId> {
-        self.shard.image(|image| image.topic(topic).into_iter().flat_map(Topic::iter).map(|(id, _)| id).collect())
+        self.shard.image(|image| {
+            image
+                .topic(topic)
+                .into_iter()
+                .flat_map(Topic::iter)
+                .map(|(id, _)| id)
+                .collect()
+        })
     }
 
-    async fn read_page(&self, scope: &Scope, filter: &DeadLetterFilter, start: PagePosition, size: usize) -> Result<(DeadLetterPage, Reservation), Rejection> {
+    async fn read_page(
+        &self,
+        scope: &Scope,
+        filter: &DeadLetterFilter,
+        start: PagePosition,
+        size: usize,
+    ) -> Result<(DeadLetterPage, Reservation), Rejection> {
         let (mut entries, mut next) = (Vec::new(), scope.seek(start));
-        let (mut retained_bytes, mut reservation) = (0, Reservation::new(&self.shard, Pool::Responses));
+        let (mut retained_bytes, mut reservation) =
+            (0, Reservation::new(&self.shard, Pool::Responses));
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
-            let Some((topic, (partition, offset))) = scope.topic.zip(next).filter(|_| has_capacity) else {
+            let Some((topic, (partition, offset))) = scope.topic.zip(next).filter(|_| has_capacity)
+            else {
                 break;
             };
-            let (read, _read_reservation) = match self.read_batches(PartitionId { topic, partition }, offset, READ_BYTES).await {
+            let (read, _read_reservation) = match self
+                .read_batches(PartitionId { topic, partition }, offset, READ_BYTES)
+                .await
+            {
                 Ok(read) => read,
-                Err(FetchRejection { log_start_offset: Some(log_start), .. }) if log_start > offset => {
+                Err(FetchRejection {
+                    log_start_offset: Some(log_start),
+                    ..
+                }) if log_start > offset => {
                     next = scope.seek((partition, log_start));
                     continue;
                 }
@@ -171,7 +251,10 @@ impl Service {
                 Err(error) => return Err(error.rejection),
             };
             let secret = scope.secret;
-            let (mut found, read_end, bytes) = self.meter.offload(move || DeadLetter::read_fetched(&read, secret, 2 * READ_BYTES)).await;
+            let (mut found, read_end, bytes) = self
+                .meter
+                .offload(move || DeadLetter::read_fetched(&read, secret, 2 * READ_BYTES))
+                .await;
             let unread = offset..scope.ranges[partition.get() as usize].1;
             found.retain(|it| unread.contains(&it.position) && filter.matches(it));
             let remaining = size - entries.len();
@@ -179,32 +262,69 @@ impl Service {
             next = scope.seek((partition, end.unwrap_or(offset)));
             if !found.is_empty() {
                 retained_bytes += bytes;
-                reservation = Reservation::charged(&self.shard, Pool::Responses, 2 * retained_bytes);
+                reservation =
+                    Reservation::charged(&self.shard, Pool::Responses, 2 * retained_bytes);
             }
-            entries.extend(found.into_iter().take(remaining).map(|dead_letter| DeadLetterEntry { stored_in: partition, dead_letter, is_redriven: None }));
+            entries.extend(
+                found
+                    .into_iter()
+                    .take(remaining)
+                    .map(|dead_letter| DeadLetterEntry {
+                        stored_in: partition,
+                        dead_letter,
+                        is_redriven: None,
+                    }),
+            );
         }
         self.mark_redriven(scope.retry_topic, &mut entries).await;
-        Ok((DeadLetterPage { dead_letter_topic: scope.topic_name.clone(), entries, next }, reservation))
+        Ok((
+            DeadLetterPage {
+                dead_letter_topic: scope.topic_name.clone(),
+                entries,
+                next,
+            },
+            reservation,
+        ))
     }
 
     async fn mark_redriven(&self, topic: TopicId, entries: &mut [DeadLetterEntry]) {
         let mut logs: BTreeMap<PartitionId, Vec<&mut DeadLetterEntry>> = BTreeMap::new();
         for entry in entries {
             let partition = PartitionIndex(entry.dead_letter.partition);
-            logs.entry(PartitionId { topic, partition }).or_default().push(entry);
+            logs.entry(PartitionId { topic, partition })
+                .or_default()
+                .push(entry);
         }
-        let lookups = logs.iter().map(|(log, entries)| (*log, FindRedriven(entries.iter().map(|it| it.dead_letter.sequence).collect())));
+        let lookups = logs.iter().map(|(log, entries)| {
+            (
+                *log,
+                FindRedriven(entries.iter().map(|it| it.dead_letter.sequence).collect()),
+            )
+        });
         let results = self.call_shares(lookups).await;
         for (entries, result) in logs.into_values().zip(results) {
             let redriven = result.ok().map(BTreeSet::from_iter);
             for entry in entries {
-                entry.is_redriven = redriven.as_ref().map(|it| it.contains(&entry.dead_letter.sequence));
+                entry.is_redriven = redriven
+                    .as_ref()
+                    .map(|it| it.contains(&entry.dead_letter.sequence));
             }
         }
     }
 
-    async fn read_batches(&self, partition: PartitionId, offset: Offset, bytes_max: usize) -> Result<(Vec<Bytes>, Reservation), FetchRejection> {
-        let requested = FetchPartition { partition, offset, bytes_max, leader_epoch: None, last_fetched_epoch: None };
+    async fn read_batches(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        bytes_max: usize,
+    ) -> Result<(Vec<Bytes>, Reservation), FetchRejection> {
+        let requested = FetchPartition {
+            partition,
+            offset,
+            bytes_max,
+            leader_epoch: None,
+            last_fetched_epoch: None,
+        };
         let parameters = FetchParameters {
             bytes_min: 1,
             bytes_max,
@@ -214,14 +334,22 @@ impl Service {
             delivery: Delivery::Decoded,
         };
         let mut result = self.fetch(&[Ok(requested)], &parameters).await;
-        Ok((result.partitions.swap_remove(0)?.batches, result.reservation))
+        Ok((
+            result.partitions.swap_remove(0)?.batches,
+            result.reservation,
+        ))
     }
 
     /// Durably queues a message of a consumer group for its dead-letter topic.
-    pub async fn dead_letter(&self, group: &str, request: DeadLetterRequest) -> Result<Settled, DetailedRejection> {
+    pub async fn dead_letter(
+        &self,
+        group: &str,
+        request: DeadLetterRequest,
+    ) -> Result<Settled, DetailedRejection> {
         self.require_group(GroupAccess::Read, group)?;
         let (name, offset) = (&request.topic, request.offset);
-        let contract = self.topic_for(TopicAccess::Read, name, |topic| topic.settings.contract())?;
+        let contract =
+            self.topic_for(TopicAccess::Read, name, |topic| topic.settings.contract())?;
         if contract.is_ordered() {
             return Err(invalid(format!(
                 "topic {name} has corelog.on_failure={}, so later messages must not overtake a failed one; \
@@ -231,28 +359,71 @@ impl Service {
         }
         let source = self.require_partition(name, request.partition.get())?;
         self.fenced_position(group, &request, source).await?;
-        let (read, _reservation) = self.read_batches(source, offset, 1).await.map_err(|it| it.rejection)?;
-        let batch = self.meter.offload(move || extract_message(read, source, offset)).await;
-        let batch = batch.ok_or_else(|| invalid(format!("partition {name}-{} has no message at offset {offset}", source.partition)))?;
-        let topic = self.subscribe(group, source.topic, SubscriptionKind::Consumer, None).await?;
+        let (read, _reservation) = self
+            .read_batches(source, offset, 1)
+            .await
+            .map_err(|it| it.rejection)?;
+        let batch = self
+            .meter
+            .offload(move || extract_message(read, source, offset))
+            .await;
+        let batch = batch.ok_or_else(|| {
+            invalid(format!(
+                "partition {name}-{} has no message at offset {offset}",
+                source.partition
+            ))
+        })?;
+        let topic = self
+            .subscribe(group, source.topic, SubscriptionKind::Consumer, None)
+            .await?;
         // The member may have lost the partition while the message was read.
         let committed = self.fenced_position(group, &request, source).await?;
-        let failure = ConsumerFailure { offset, batch, error: request.error, committed };
-        Ok(self.call_share(PartitionId { topic, ..source }, failure).await??)
+        let failure = ConsumerFailure {
+            offset,
+            batch,
+            error: request.error,
+            committed,
+        };
+        Ok(self
+            .call_share(PartitionId { topic, ..source }, failure)
+            .await??)
     }
 
     /// The group's committed offset, provided that the caller may commit to the partition.
-    async fn fenced_position(&self, group: &str, request: &DeadLetterRequest, source: PartitionId) -> Result<Offset, DetailedRejection> {
-        let offsets = OffsetFetch { fence: request.fence.clone(), partitions: Some(vec![source]) };
+    async fn fenced_position(
+        &self,
+        group: &str,
+        request: &DeadLetterRequest,
+        source: PartitionId,
+    ) -> Result<Offset, DetailedRejection> {
+        let offsets = OffsetFetch {
+            fence: request.fence.clone(),
+            partitions: Some(vec![source]),
+        };
         let committed = self.call_group(group, offsets).await?;
         if let Some(fence) = request.fence.clone() {
-            let sync = Sync { fence, protocol_type: None, protocol: None, assignments: Vec::new() };
+            let sync = Sync {
+                fence,
+                protocol_type: None,
+                protocol: None,
+                assignments: Vec::new(),
+            };
             let assignment = self.call_group(group, sync).await?.assignment;
             let mut topics = decode_assignment(&assignment).into_iter().flatten();
-            if !topics.any(|(topic, partitions)| topic == request.topic && partitions.contains(&source.partition.get())) {
-                return Err(invalid(format!("partition {}-{} is not assigned to this member", request.topic, source.partition)));
+            if !topics.any(|(topic, partitions)| {
+                topic == request.topic && partitions.contains(&source.partition.get())
+            }) {
+                return Err(invalid(format!(
+                    "partition {}-{} is not assigned to this member",
+                    request.topic, source.partition
+                )));
             }
-        } else if !self.call_group(group, DescribeGroup).await?.members.is_empty() {
+        } else if !self
+            .call_group(group, DescribeGroup)
+            .await?
+            .members
+            .is_empty()
+        {
             let detail = format!("group {group} has members; specify member_id and generation");
             return Err(DetailedRejection::new(Rejection::UnknownMember, detail));
         }

@@ -6,24 +6,40 @@
 //! 2. A redrive is marked as completed only after every retry log has reported its completion.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::{DescribeShare, Redrive, RedriveId, RedriveState, SubscriptionKind};
+use corelog_engine::request::{Request, Response};
+use corelog_engine::share::{
+    DescribeShare, Redrive, RedriveId, RedriveState, ShareAction, ShareOperation, SubscriptionKind,
+};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::redrives::{RedriveDescription, RedriveRequest};
+use corelog_runtime::timeout;
 
 use super::Service;
+use super::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_TIMEOUT_MS, fan_out};
+use crate::forwarding::Origin;
 use crate::randomness::random_id;
 
 impl Service {
     /// Freezes the scope of a redrive and starts it.
-    pub async fn create_redrive(&self, group: &str, request: RedriveRequest) -> Result<RedriveDescription, DetailedRejection> {
+    pub async fn create_redrive(
+        &self,
+        group: &str,
+        request: RedriveRequest,
+    ) -> Result<RedriveDescription, DetailedRejection> {
         self.require_group(GroupAccess::Read, group)?;
-        let scope = self.dead_letter_scope(group, &request.selection, true).await?;
+        let scope = self
+            .dead_letter_scope(group, &request.selection, true)
+            .await?;
         let dead_letter_topic = scope.topic.ok_or_else(|| {
-            let detail = format!("there are no dead letters to redrive: topic {} does not exist", scope.topic_name);
+            let detail = format!(
+                "there are no dead letters to redrive: topic {} does not exist",
+                scope.topic_name
+            );
             DetailedRejection::new(Rejection::UnknownTopicOrPartition, detail)
         })?;
         let receiver = match request.shadow_group.as_deref() {
@@ -31,9 +47,14 @@ impl Service {
                 let detail = format!("shadow_group must be a group other than {group}");
                 return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
             }
-            Some(shadow) => self.subscribe(shadow, scope.source, SubscriptionKind::Shadow, None).await?,
+            Some(shadow) => {
+                self.subscribe(shadow, scope.source, SubscriptionKind::Shadow, None)
+                    .await?
+            }
             None if scope.kind == SubscriptionKind::Consumer => {
-                let detail = format!("consumer group {group} cannot receive a redrive; set shadow_group and consume that share group");
+                let detail = format!(
+                    "consumer group {group} cannot receive a redrive; set shadow_group and consume that share group"
+                );
                 return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
             }
             None => scope.retry_topic,
@@ -55,9 +76,17 @@ impl Service {
             dead_letter_topic: Some(scope.topic_name),
             partitions: vec![Some(Default::default()); self.partition_ids(receiver).len()],
         };
-        let propose = async || self.propose_redrive(receiver, description.redrive.clone()).await;
+        let propose = async || {
+            self.propose_redrive(receiver, description.redrive.clone())
+                .await
+        };
         let resource = self.redrive_audit_name(group, &description);
-        self.audited("create_redrive", resource, self.with_redrive_capacity(receiver, propose)).await?;
+        self.audited(
+            "create_redrive",
+            resource,
+            self.with_redrive_capacity(receiver, propose),
+        )
+        .await?;
         Ok(description)
     }
 
@@ -67,7 +96,8 @@ impl Service {
         let mut found = self.redrives_of(group, None);
         // A filter may contain a message key.
         found.retain(|(_, it)| {
-            self.permits(Action::Topic(TopicAccess::Read, &it.topic)) && self.permits(Action::Group(GroupAccess::Describe, &it.receiving_group))
+            self.permits(Action::Topic(TopicAccess::Read, &it.topic))
+                && self.permits(Action::Group(GroupAccess::Describe, &it.receiving_group))
         });
         self.add_progress(&mut found).await;
         found.sort_by_key(|(_, it)| it.redrive.created_ms);
@@ -75,12 +105,21 @@ impl Service {
     }
 
     /// Returns a redrive and its progress.
-    pub async fn describe_redrive(&self, group: &str, id: RedriveId) -> Result<RedriveDescription, Rejection> {
+    pub async fn describe_redrive(
+        &self,
+        group: &str,
+        id: RedriveId,
+    ) -> Result<RedriveDescription, Rejection> {
         Ok(self.find_redrive(GroupAccess::Describe, group, id).await?.1)
     }
 
     /// Pauses, resumes or cancels a redrive. One that has completed stays unchanged.
-    pub async fn change_redrive(&self, group: &str, id: RedriveId, state: RedriveState) -> Result<RedriveDescription, DetailedRejection> {
+    pub async fn change_redrive(
+        &self,
+        group: &str,
+        id: RedriveId,
+        state: RedriveState,
+    ) -> Result<RedriveDescription, DetailedRejection> {
         let (receiver, mut description) = self.find_redrive(GroupAccess::Read, group, id).await?;
         if description.state() != RedriveState::Completed {
             let operation = match state {
@@ -90,15 +129,32 @@ impl Service {
             };
             let propose = async || self.propose_redrive_state(receiver, id, state).await;
             let resource = self.redrive_audit_name(group, &description);
-            self.audited(operation, resource, self.with_redrive_capacity(receiver, propose)).await?;
+            self.audited(
+                operation,
+                resource,
+                self.with_redrive_capacity(receiver, propose),
+            )
+            .await?;
             description.redrive.state = state;
         }
         Ok(description)
     }
 
-    async fn find_redrive(&self, access: GroupAccess, group: &str, id: RedriveId) -> Result<Found, Rejection> {
+    async fn find_redrive(
+        &self,
+        access: GroupAccess,
+        group: &str,
+        id: RedriveId,
+    ) -> Result<Found, Rejection> {
         self.require_group(access, group)?;
-        let mut found = self.redrives_of(group, Some(id)).pop().ok_or(Rejection::UnknownRedrive)?;
+        if self.redrives_of(group, Some(id)).is_empty() {
+            // Another broker may have just created it.
+            self.refresh_metadata().await.map_err(|it| it.rejection)?;
+        }
+        let mut found = self
+            .redrives_of(group, Some(id))
+            .pop()
+            .ok_or(Rejection::UnknownRedrive)?;
         self.authorize(Action::Topic(TopicAccess::Read, &found.1.topic))?;
         self.require_group(access, &found.1.receiving_group)?;
         self.add_progress(std::slice::from_mut(&mut found)).await;
@@ -106,7 +162,9 @@ impl Service {
     }
 
     fn redrives_of(&self, group: &str, id: Option<RedriveId>) -> Vec<Found> {
-        self.select_redrives(|redrive, origin| origin == Some(group) && id.is_none_or(|id| id == redrive.id))
+        self.select_redrives(|redrive, origin| {
+            origin == Some(group) && id.is_none_or(|id| id == redrive.id)
+        })
     }
 
     /// Selects redrives of the tenant by their definition and the group that produced the dead letters.
@@ -115,9 +173,16 @@ impl Service {
             let name = |id| image.topic(id).map(|it| it.name.clone());
             let topics = image.retry_topics_in(&self.principal.tenant);
             let mut found = Vec::new();
-            for (receiver, subscription) in topics.filter_map(|it| Some((it.id, it.subscription.as_ref()?))) {
+            for (receiver, subscription) in
+                topics.filter_map(|it| Some((it.id, it.subscription.as_ref()?)))
+            {
                 for redrive in &subscription.redrives {
-                    if matches(redrive, image.subscription(redrive.origin).map(|it| it.group.as_str())) {
+                    if matches(
+                        redrive,
+                        image
+                            .subscription(redrive.origin)
+                            .map(|it| it.group.as_str()),
+                    ) {
                         let description = RedriveDescription {
                             redrive: redrive.clone(),
                             topic: name(subscription.source).unwrap_or_default(),
@@ -136,11 +201,18 @@ impl Service {
     async fn add_progress(&self, found: &mut [Found]) {
         for redrives in found.chunk_by_mut(|a, b| a.0 == b.0) {
             let logs = self.partition_ids(redrives[0].0);
-            let statuses = self.call_shares(logs.into_iter().map(|log| (log, DescribeShare))).await;
+            let statuses = self
+                .call_shares(logs.into_iter().map(|log| (log, DescribeShare)))
+                .await;
             for (_, description) in redrives {
                 let progress = statuses.iter().map(|status| {
                     let mut started = status.as_ref().ok()?.redrives.iter();
-                    Some(started.find(|it| it.id == description.redrive.id).cloned().unwrap_or_default())
+                    Some(
+                        started
+                            .find(|it| it.id == description.redrive.id)
+                            .cloned()
+                            .unwrap_or_default(),
+                    )
                 });
                 description.partitions = progress.collect();
             }
@@ -149,18 +221,32 @@ impl Service {
 
     /// Proposes a change. While it exceeds the number of redrives or the tenant's rate, frees capacity
     /// by marking completed redrives, and proposes it again.
-    async fn with_redrive_capacity(&self, receiver: TopicId, propose: impl AsyncFn() -> Result<(), DetailedRejection>) -> Result<(), DetailedRejection> {
-        let is_at_limit = |result: &Result<(), DetailedRejection>| result.as_ref().is_err_and(|it| it.rejection == Rejection::MetadataLimitReached);
+    async fn with_redrive_capacity(
+        &self,
+        receiver: TopicId,
+        propose: impl AsyncFn() -> Result<(), DetailedRejection>,
+    ) -> Result<(), DetailedRejection> {
+        let is_at_limit = |result: &Result<(), DetailedRejection>| {
+            result
+                .as_ref()
+                .is_err_and(|it| it.rejection == Rejection::MetadataLimitReached)
+        };
         let mut result = propose().await;
         if !is_at_limit(&result) {
             return result;
         }
         let mut candidates = self.select_redrives(|it, _| !it.state.is_final());
         candidates.sort_by_key(|(id, it)| (*id != receiver, Reverse(it.redrive.rate_per_s)));
-        for mut candidate in candidates {
-            self.add_progress(std::slice::from_mut(&mut candidate)).await;
-            if candidate.1.state() == RedriveState::Completed {
-                self.propose_redrive_state(candidate.0, candidate.1.redrive.id, RedriveState::Completed).await?;
+        for (topic, RedriveDescription { redrive, .. }) in candidates {
+            if timeout(
+                Duration::from_millis(RETRY_TIMEOUT_MS),
+                self.has_completed(topic, redrive.id),
+            )
+            .await
+                == Some(true)
+            {
+                self.propose_redrive_state(topic, redrive.id, RedriveState::Completed)
+                    .await?;
                 result = propose().await;
             }
             if !is_at_limit(&result) {
@@ -170,10 +256,48 @@ impl Service {
         result
     }
 
+    /// Uses the broker's authority, because a group that the principal cannot see may hold the
+    /// tenant's rate. The responses do not reach the client.
+    async fn has_completed(&self, receiver: TopicId, id: RedriveId) -> bool {
+        let reports = fan_out(
+            IN_FLIGHT_REQUESTS_MAX,
+            self.partition_ids(receiver),
+            |log| {
+                let (origin, request) = (
+                    Origin::Broker(self.principal.tenant_id),
+                    Request::Share(log, ShareAction::Describe),
+                );
+                let sent = self
+                    .route(log)
+                    .map(|owner| self.shard.send_from(origin, owner, request));
+                async move {
+                    let Response::Share(response) = sent.ok()?.await.ok()? else {
+                        return None;
+                    };
+                    Some(
+                        DescribeShare::response(*response)?
+                            .redrives
+                            .iter()
+                            .find(|it| it.id == id)?
+                            .is_complete,
+                    )
+                }
+            },
+        );
+        reports.await.iter().all(|it| *it == Some(true))
+    }
+
     fn redrive_audit_name(&self, group: &str, description: &RedriveDescription) -> String {
-        let RedriveDescription { redrive, topic, receiving_group, .. } = description;
+        let RedriveDescription {
+            redrive,
+            topic,
+            receiving_group,
+            ..
+        } = description;
         let (id, tenant) = (redrive.id.0, &self.principal.tenant);
-        format!("redrive {id:016x} of topic {tenant}/{topic} from group {group} to group {receiving_group}")
+        format!(
+            "redrive {id:016x} of topic {tenant}/{topic} from group {group} to group {receiving_group}"
+        )
     }
 }
 

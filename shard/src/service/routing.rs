@@ -248,7 +248,10 @@ fn is_read_only(request: &Request) -> bool {
         ),
         Request::ShareFetch(fetch) => fetch.lease.is_none(),
         Request::Share(_, action) => {
-            matches!(action, ShareAction::Describe | ShareAction::ListPaused(..))
+            matches!(
+                action,
+                ShareAction::Describe | ShareAction::ListPaused(..) | ShareAction::FindRedriven(_)
+            )
         }
         Request::Publish(_) | Request::DeleteRecords(..) => false,
     }

@@ -32,16 +32,21 @@ impl<'a> Group<'a> {
     /// Publishes messages whose key and payload are a number, and fails them permanently.
     #[track_caller]
     fn fail(&self, numbers: std::ops::Range<usize>) {
-        let message = |it: usize| json!({ "message_key": it.to_string(), "payload": it.to_string() });
-        self.0.publish_json(self.1, numbers.clone().map(message).collect());
-        self.0.nack(self.1, &self.lease(numbers.len()), "permanent", "invalid");
+        let message =
+            |it: usize| json!({ "message_key": it.to_string(), "payload": it.to_string() });
+        self.0
+            .publish_json(self.1, numbers.clone().map(message).collect());
+        self.0
+            .nack(self.1, &self.lease(numbers.len()), "permanent", "invalid");
     }
 
     #[track_caller]
     fn list(&self, query: &str) -> Vec<Value> {
         let (mut all, mut token) = (Vec::new(), String::new());
         loop {
-            let page = self.0.get(&self.path(&format!("dead-letters?topic={}{query}{token}", self.1)));
+            let page = self
+                .0
+                .get(&self.path(&format!("dead-letters?topic={}{query}{token}", self.1)));
             all.extend_from_slice(page["dead_letters"].as_array().unwrap());
             match page["next_page_token"].as_str() {
                 Some(next) => token = format!("&page_token={next}"),
@@ -52,13 +57,17 @@ impl<'a> Group<'a> {
 
     #[track_caller]
     fn wait_listed(&self, count: usize) -> Vec<Value> {
-        wait::for_state(|| self.list(""), |it| it.len() == count)
+        wait::for_state(|| self.list(""), |it| it.len() == count);
+        self.list("")
     }
 
     #[track_caller]
     fn wait_stalled(&self) {
-        let share = || self.0.get(&format!("/v1/groups/{}", self.1))["partitions"][0]["share"].take();
-        wait::for_state(share, |it| it["stall"] == "dead_letter_topic" && it["dead_letters_pending"] == 1);
+        let share =
+            || self.0.get(&format!("/v1/groups/{}", self.1))["partitions"][0]["share"].take();
+        wait::for_state(share, |it| {
+            it["stall"] == "dead_letter_topic" && it["dead_letters_pending"] == 1
+        });
     }
 
     /// Returns the path of a new redrive.
@@ -72,7 +81,8 @@ impl<'a> Group<'a> {
     /// Waits for a redrive, and returns its counts `redriven`, `ignored` and `expired`.
     #[track_caller]
     fn finish(&self, path: &str) -> [u64; 3] {
-        let redrive = wait::for_state(|| self.0.get(path), |it| it["state"] == "completed");
+        wait::for_state(|| self.0.get(path), |it| it["state"] == "completed");
+        let redrive = self.0.get(path);
         ["redriven", "ignored", "expired"].map(|name| redrive["progress"][name].as_u64().unwrap())
     }
 
@@ -83,7 +93,10 @@ impl<'a> Group<'a> {
 }
 
 fn numbers(messages: &[Value]) -> Vec<usize> {
-    let mut numbers: Vec<_> = payloads(messages).iter().map(|it| it.parse().unwrap()).collect();
+    let mut numbers: Vec<_> = payloads(messages)
+        .iter()
+        .map(|it| it.parse().unwrap())
+        .collect();
     numbers.sort_unstable();
     numbers
 }
@@ -98,7 +111,15 @@ fn redrive_keeps_identity_history_and_key_order() {
     fixture.nack("g", &first, "transient", "one");
     fixture.nack("g", &group.lease(1), "transient", "two");
     let listed = group.wait_listed(1).remove(0);
-    assert_eq!(json!([listed["attempts"], listed["history"][0]["error"], listed["error"], listed["redriven"]]), json!([2, "one", "two", false]));
+    assert_eq!(
+        json!([
+            listed["attempts"],
+            listed["history"][0]["error"],
+            listed["error"],
+            listed["redriven"]
+        ]),
+        json!([2, "one", "two", false])
+    );
 
     for _ in 0..2 {
         assert_eq!(group.redrive(json!({ "shadow_group": "trial" })), [1, 0, 0]);
@@ -106,7 +127,10 @@ fn redrive_keeps_identity_history_and_key_order() {
         assert_eq!(payloads(&copy), ["poison"]);
         fixture.ack("trial", &copy);
     }
-    let preview = fixture.post(&group.path("redrives"), json!({ "topic": "g", "dry_run": true }));
+    let preview = fixture.post(
+        &group.path("redrives"),
+        json!({ "topic": "g", "dry_run": true }),
+    );
     assert_eq!([&preview["matched"], &preview["already_redriven"]], [1, 0]);
     group.assert_idle();
 
@@ -114,8 +138,20 @@ fn redrive_keeps_identity_history_and_key_order() {
     fixture.nack("g", &group.lease(1), "transient", "three");
     let again = group.lease(1);
     assert_eq!(again[0]["attempt"], 4);
-    for field in ["message_id", "message_key", "payload", "headers", "offset", "timestamp_ms", "first_seen_ms"] {
-        assert_eq!([&listed[field], &again[0][field]], [&first[0][field]; 2], "{field}");
+    for field in [
+        "message_id",
+        "message_key",
+        "payload",
+        "headers",
+        "offset",
+        "timestamp_ms",
+        "first_seen_ms",
+    ] {
+        assert_eq!(
+            [&listed[field], &again[0][field]],
+            [&first[0][field]; 2],
+            "{field}"
+        );
     }
     group.assert_idle();
     fixture.ack("g", &again);
@@ -124,11 +160,20 @@ fn redrive_keeps_identity_history_and_key_order() {
     // A skipped message must not be delivered after its successors.
     fixture.nack("g", &group.lease(1), "permanent", "invalid");
     group.wait_listed(2);
-    fixture.post(&group.path("keys:skip"), json!({ "topic": "g", "message_key": "k" }));
+    fixture.post(
+        &group.path("keys:skip"),
+        json!({ "topic": "g", "message_key": "k" }),
+    );
     assert_eq!(group.redrive(json!({})), [0, 2, 0]);
     group.assert_idle();
     fixture.lease("real", "g", 1);
-    assert_eq!(fixture.error(&group.path("redrives"), json!({ "topic": "g", "shadow_group": "real" })), "wrong_group_type");
+    assert_eq!(
+        fixture.error(
+            &group.path("redrives"),
+            json!({ "topic": "g", "shadow_group": "real" })
+        ),
+        "wrong_group_type"
+    );
 }
 
 #[test]
@@ -139,26 +184,61 @@ fn filters_pages_and_redrive_controls() {
     group.wait_listed(200);
     for (query, expected) in [
         ("&page_size=70", 0..200),
-        ("&from_offset=3&to_offset=6&error_class=permanent&from_ms=1&page_size=1", 3..6),
+        (
+            "&from_offset=3&to_offset=6&error_class=permanent&from_ms=1&page_size=1",
+            3..6,
+        ),
         ("&message_key=7", 7..8),
         ("&message_key_base64=OA&partition=0", 8..9),
         ("&error_class=lease_expired", 0..0),
         ("&to_ms=1", 0..0),
     ] {
-        assert_eq!(numbers(&group.list(query)), Vec::from_iter(expected), "{query}");
+        assert_eq!(
+            numbers(&group.list(query)),
+            Vec::from_iter(expected),
+            "{query}"
+        );
     }
-    let change = |path: &str, verb| fixture.post(&format!("{path}:{verb}"), Value::Null)["state"].take();
+    let change =
+        |path: &str, verb| fixture.post(&format!("{path}:{verb}"), Value::Null)["state"].take();
     let [slow, canceled] = [(); 2].map(|()| group.start(json!({ "rate_per_s": 1 })));
-    assert_eq!(fixture.error(&group.path("redrives"), json!({ "topic": "g", "rate_per_s": 9_999 })), "metadata_limit_reached");
-    assert_eq!([change(&slow, "pause"), change(&canceled, "cancel")], ["paused", "canceled"]);
-    assert_eq!(fixture.error(&format!("{canceled}:resume"), Value::Null), "invalid_request");
-    assert_eq!(fixture.error(&format!("{slow}:cancel").replace("/g/", "/other/"), Value::Null), "unknown_redrive");
+    assert_eq!(
+        fixture.error(
+            &group.path("redrives"),
+            json!({ "topic": "g", "rate_per_s": 9_999 })
+        ),
+        "metadata_limit_reached"
+    );
+    assert_eq!(
+        [change(&slow, "pause"), change(&canceled, "cancel")],
+        ["paused", "canceled"]
+    );
+    assert_eq!(
+        fixture.error(&format!("{canceled}:resume"), Value::Null),
+        "invalid_request"
+    );
+    assert_eq!(
+        fixture.error(
+            &format!("{slow}:cancel").replace("/g/", "/other/"),
+            Value::Null
+        ),
+        "unknown_redrive"
+    );
     // Completed redrives use up neither the tenant's rate nor the group's 16 entries.
     for _ in 0..17 {
         group.redrive(json!({ "rate_per_s": 10_000, "to_offset": 1 }));
     }
-    assert_eq!(fixture.get(&group.path("redrives"))["redrives"].as_array().unwrap().len(), 16);
-    fixture.post("/v1/topics/g.g.dlq/messages:delete", json!({ "offsets": [{ "partition": 0, "offset": 200 }] }));
+    assert_eq!(
+        fixture.get(&group.path("redrives"))["redrives"]
+            .as_array()
+            .unwrap()
+            .len(),
+        16
+    );
+    fixture.post(
+        "/v1/topics/g.g.dlq/messages:delete",
+        json!({ "offsets": [{ "partition": 0, "offset": 200 }] }),
+    );
     change(&slow, "resume");
     let [redriven, ignored, expired] = group.finish(&slow);
     assert!(expired > 0 && redriven + ignored + expired == 200);
@@ -167,8 +247,16 @@ fn filters_pages_and_redrive_controls() {
 #[test]
 fn dead_letters_wait_while_their_topic_is_deleted_or_over_quota() {
     let mut fixture = Fixture::standalone();
-    let create_shared = |fixture: &Fixture| fixture.create_topic("shared", 1, json!({ "max.message.bytes": "200" }));
-    let configure = |group: &Group| group.0.call("PATCH", &group.path("settings"), &json!({ "settings": { "corelog.dead_letter.topic": "shared" } }));
+    let create_shared = |fixture: &Fixture| {
+        fixture.create_topic("shared", 1, json!({ "max.message.bytes": "200" }))
+    };
+    let configure = |group: &Group| {
+        group.0.call(
+            "PATCH",
+            &group.path("settings"),
+            &json!({ "settings": { "corelog.dead_letter.topic": "shared" } }),
+        )
+    };
     let group = Group::create(&fixture, "a", 1, "dead-letter");
     group.fail(0..1);
     group.wait_listed(1);
@@ -191,10 +279,21 @@ fn dead_letters_wait_while_their_topic_is_deleted_or_over_quota() {
     configure(&other);
     fixture.publish("b", &[("3", "3")]);
     let leased = other.lease(1);
-    let set_quota = |bytes: Value| fixture.call("PATCH", "/v1/tenants/default/quotas", &json!({ "stored_bytes": bytes }));
+    let set_quota = |bytes: Value| {
+        fixture.call(
+            "PATCH",
+            "/v1/tenants/default/quotas",
+            &json!({ "stored_bytes": bytes }),
+        )
+    };
     set_quota(json!(1));
     let foreign = json!({ "messages": [{ "payload": "x" }] });
-    wait::until("the quota applies", || fixture.request("POST", "/v1/topics/shared/messages:publish", &foreign).0 >= 400);
+    wait::until("the quota applies", || {
+        fixture
+            .request("POST", "/v1/topics/shared/messages:publish", &foreign)
+            .0
+            >= 400
+    });
     fixture.nack("b", &leased, "permanent", "invalid");
     other.wait_stalled();
     set_quota(Value::Null);
@@ -216,9 +315,15 @@ fn consumer_group_dead_letters_are_fenced_and_idempotent() {
     let anonymous = json!({ "topic": "g", "partition": 0, "offset": 0 });
     assert_eq!(fixture.post(&path, anonymous.clone())["status"], "stored");
     fixture.restart();
-    assert_eq!(fixture.post(&path, anonymous.clone())["status"], "duplicate");
+    assert_eq!(
+        fixture.post(&path, anonymous.clone())["status"],
+        "duplicate"
+    );
 
-    let member = fixture.post("/v1/groups/g/members:join", json!({ "topics": ["g", "ordered"], "session_timeout_ms": 600_000 }));
+    let member = fixture.post(
+        "/v1/groups/g/members:join",
+        json!({ "topics": ["g", "ordered"], "session_timeout_ms": 600_000 }),
+    );
     assert_eq!(fixture.error(&path, anonymous), "unknown_member_id");
     let body = json!({ "topic": "g", "partition": 0, "offset": 1, "error": "bad", "member_id": member["member_id"], "generation": member["generation"] });
     for (field, value, error) in [
@@ -236,10 +341,19 @@ fn consumer_group_dead_letters_are_fenced_and_idempotent() {
     }
     let group = Group(&fixture, "g");
     assert_eq!(group.wait_listed(2)[1]["error"], "bad");
-    assert_eq!(fixture.error(&group.path("redrives"), json!({ "topic": "g" })), "wrong_group_type");
-    assert_eq!(group.redrive(json!({ "shadow_group": "repair" })), [2, 0, 0]);
+    assert_eq!(
+        fixture.error(&group.path("redrives"), json!({ "topic": "g" })),
+        "wrong_group_type"
+    );
+    assert_eq!(
+        group.redrive(json!({ "shadow_group": "repair" })),
+        [2, 0, 0]
+    );
     assert_eq!(numbers(&fixture.lease("repair", "g", 2)), [0, 1]);
-    assert_eq!(fixture.error("/v1/groups/repair/messages:dead-letter", body), "wrong_group_type");
+    assert_eq!(
+        fixture.error("/v1/groups/repair/messages:dead-letter", body),
+        "wrong_group_type"
+    );
 }
 
 #[test]
@@ -252,7 +366,10 @@ fn zone_failures_neither_lose_nor_repeat_dead_letters() {
     fixture.cluster.wait_fully_replicated().unwrap();
     group.fail(20..60);
     fixture.cluster.brokers[0].kill9().unwrap();
-    assert_eq!(numbers(&Group(&fixture, "g").wait_listed(60)), Vec::from_iter(0..60));
+    assert_eq!(
+        numbers(&Group(&fixture, "g").wait_listed(60)),
+        Vec::from_iter(0..60)
+    );
     fixture.cluster.start_stopped().unwrap();
     fixture.cluster.wait_fully_replicated().unwrap();
 

@@ -5,6 +5,7 @@ mod native_client;
 mod kafka;
 mod http;
 mod tenants;
+mod dead_letters;
 mod subscriptions;
 mod sqlite_examples;
 

@@ -4,6 +4,8 @@ mod outbox;
 mod record;
 mod redrives;
 mod sequence_set;
+#[cfg(test)]
+mod tests;
 
 pub use outbox::{OUTBOX_BATCH_BYTES, Outbox, OutboxEntry, OutboxState};
 pub use record::DeadLetter;

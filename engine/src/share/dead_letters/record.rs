@@ -59,11 +59,23 @@ impl DeadLetter {
 
     /// Like [`Self::read_batch`], for the batches of a fetch. Stops after about `bytes_max` bytes of
     /// messages. Also returns the offset after the last batch read, and the retained memory in bytes.
-    pub fn read_fetched(fetched: &[Bytes], secret: (u64, u64), bytes_max: usize) -> (Vec<Self>, Option<Offset>, usize) {
+    pub fn read_fetched(
+        fetched: &[Bytes],
+        secret: (u64, u64),
+        bytes_max: usize,
+    ) -> (Vec<Self>, Option<Offset>, usize) {
         let (mut found, mut end, mut bytes) = (Vec::new(), None, 0);
-        for (header, batch) in fetched.iter().cloned().flat_map(corelog_batch::batches).map_while(Result::ok) {
+        for (header, batch) in fetched
+            .iter()
+            .cloned()
+            .flat_map(corelog_batch::batches)
+            .map_while(Result::ok)
+        {
             let dead_letters = Self::read_batch(&batch, secret);
-            bytes += dead_letters.iter().map(|it| it.message.bytes()).sum::<usize>();
+            bytes += dead_letters
+                .iter()
+                .map(|it| it.message.bytes())
+                .sum::<usize>();
             found.extend(dead_letters);
             end = Offset::from_wire(header.next_offset());
             if bytes > bytes_max {

@@ -301,9 +301,13 @@ impl Redrives {
             }
             Err(_) => return None,
         };
-        let (mut found, read_end, bytes) = DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
-        found.retain(|it| it.partition == self.log.partition.get() && unread.contains(&it.position));
-        cursor.oldest_failure = cursor.oldest_failure.or(found.first().map(|it| it.sequence));
+        let (mut found, read_end, bytes) =
+            DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
+        found
+            .retain(|it| it.partition == self.log.partition.get() && unread.contains(&it.position));
+        cursor.oldest_failure = cursor
+            .oldest_failure
+            .or(found.first().map(|it| it.sequence));
         found.retain(|it| redrive.filter.matches(it));
         (scan.buffer, scan.buffer_bytes) = (found.into(), bytes);
         read_end

@@ -20,10 +20,14 @@ use crate::metadata::Image;
 use crate::metadata::tests::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::producer::{ProducerTable, SequenceCheck, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::request::{FetchRejection, Fetched, FetchedPartition, Publish, Request, RequestResult, Response};
+use crate::request::{
+    FetchRejection, Fetched, FetchedPartition, Publish, Request, RequestResult, Response,
+};
 use crate::share::message::messages;
 use crate::share::{
-    Contract, DeadLetterFilter, DeliveryEncoder, ErrorClass, Message, Redrive, RedriveId, RedriveState, RetryPolicy, ShareContext, ShareEffect, ShareSettings, Subscription, SubscriptionKind,
+    Contract, DeadLetterFilter, DeliveryEncoder, ErrorClass, Message, Redrive, RedriveId,
+    RedriveState, RetryPolicy, ShareContext, ShareEffect, ShareSettings, Subscription,
+    SubscriptionKind,
 };
 use crate::time::Now;
 
@@ -53,12 +57,26 @@ impl World {
         let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
         create(&mut image, &request("orders", 1), &mut ids);
         let source = image.topic_named("default", "orders").unwrap().id;
-        let request = SubscriptionRequest { group: "g".into(), source, kind: SubscriptionKind::Share, start_offsets: Vec::new() };
-        let records = controller::subscribe(&image, &request, &TopicDefaults::default(), DiskLevel::Normal, &mut ids);
+        let request = SubscriptionRequest {
+            group: "g".into(),
+            source,
+            kind: SubscriptionKind::Share,
+            start_offsets: Vec::new(),
+        };
+        let records = controller::subscribe(
+            &image,
+            &request,
+            &TopicDefaults::default(),
+            DiskLevel::Normal,
+            &mut ids,
+        );
         apply_all(&mut image, &records.unwrap());
         let topic = image.retry_topic("g", source).unwrap().id;
         Self {
-            log: PartitionId { topic, partition: PartitionIndex::ZERO },
+            log: PartitionId {
+                topic,
+                partition: PartitionIndex::ZERO,
+            },
             subscription: image.subscription(topic).unwrap().clone(),
             policy: image.retry_policy(topic).unwrap(),
             image,
@@ -93,13 +111,16 @@ impl World {
     }
 
     fn delete_topic(&mut self, topic: TopicId) {
-        let record = controller::delete_topic(&self.image, topic, None).unwrap();
-        self.image.apply(&record).unwrap();
+        let records = controller::delete_topic(&self.image, topic, None).unwrap();
+        apply_all(&mut self.image, &records);
     }
 
     fn submit(&mut self, outbox: &mut Outbox, queue: &[Message]) -> (Option<OutboxEntry>, Publish) {
         let intent = self.after(2_000, |cx| outbox.submit(queue, cx));
-        assert!(self.effects.is_empty(), "published before the intent was logged");
+        assert!(
+            self.effects.is_empty(),
+            "published before the intent was logged"
+        );
         self.after(0, |cx| outbox.poll(cx));
         match self.effects.pop() {
             Some(ShareEffect::Call(_, _, Request::Publish(publish))) => (intent, publish),
@@ -136,11 +157,16 @@ impl World {
 
     fn stored(&self, topic: TopicId) -> Vec<DeadLetter> {
         let batches = self.topics[&topic].batches.iter();
-        batches.flat_map(|(_, batch)| DeadLetter::read_batch(batch, self.subscription.secret)).collect()
+        batches
+            .flat_map(|(_, batch)| DeadLetter::read_batch(batch, self.subscription.secret))
+            .collect()
     }
 
     fn offsets(&self, topic: TopicId) -> Vec<u64> {
-        self.stored(topic).iter().map(|it| it.message.offset.get()).collect()
+        self.stored(topic)
+            .iter()
+            .map(|it| it.message.offset.get())
+            .collect()
     }
 
     fn with_dead_letters(queue: &[Message]) -> (Self, TopicId, Outbox) {
@@ -156,7 +182,10 @@ impl World {
             origin: self.log.topic,
             dead_letter_topic: topic,
             ranges: vec![(self.topics[&topic].start, self.topics[&topic].end)],
-            filter: DeadLetterFilter { error_class, ..DeadLetterFilter::default() },
+            filter: DeadLetterFilter {
+                error_class,
+                ..DeadLetterFilter::default()
+            },
             rate_per_s,
             state: RedriveState::Running,
             created_ms: 0,
@@ -169,18 +198,38 @@ impl World {
         for _ in 0..ms / 10 {
             self.after(10, |cx| {
                 while let Some(message) = redrives.peek(cx) {
-                    assert_eq!((message.history.attempts, message.history.attempts_used()), (1, 0));
+                    assert_eq!(
+                        (message.history.attempts, message.history.attempts_used()),
+                        (1, 0)
+                    );
                     offsets.push(message.offset.get());
                     entries.extend(redrives.advance(true, cx));
                 }
                 entries.extend(redrives.poll(cx));
             });
-            if let Some(ShareEffect::Call(_, partition, Request::Fetch(fetch))) = self.effects.pop() {
+            if let Some(ShareEffect::Call(_, partition, Request::Fetch(fetch))) = self.effects.pop()
+            {
                 let (log, offset) = (&self.topics[&partition.topic], fetch.partitions[0].offset);
-                let batches = log.batches.iter().filter(|it| it.0 > offset).map(|it| it.1.clone()).take(2).collect();
+                let batches = log
+                    .batches
+                    .iter()
+                    .filter(|it| it.0 > offset)
+                    .map(|it| it.1.clone())
+                    .take(2)
+                    .collect();
                 let result = match offset < log.start {
-                    true => Err(FetchRejection { rejection: Rejection::OffsetOutOfRange(None), log_start_offset: Some(log.start), high_watermark: None }),
-                    false => Ok(Fetched { high_watermark: log.end, log_start_offset: log.start, batches, diverging: None, preferred_replica: None }),
+                    true => Err(FetchRejection {
+                        rejection: Rejection::OffsetOutOfRange(None),
+                        log_start_offset: Some(log.start),
+                        high_watermark: None,
+                    }),
+                    false => Ok(Fetched {
+                        high_watermark: log.end,
+                        log_start_offset: log.start,
+                        batches,
+                        diverging: None,
+                        preferred_replica: None,
+                    }),
                 };
                 let response = Response::Fetched(vec![FetchedPartition { partition, result }]);
                 self.after(0, |cx| redrives.on_response(Ok(response), cx));
@@ -193,9 +242,15 @@ impl World {
 /// Messages that failed once: transiently at even offsets, and permanently at odd ones.
 fn failed(offsets: impl IntoIterator<Item = u64>) -> Vec<Message> {
     let message = |offset| {
-        let mut message = Message { offset: Offset(offset), key: Some("k".into()), ..Message::default() };
+        let mut message = Message {
+            offset: Offset(offset),
+            key: Some("k".into()),
+            ..Message::default()
+        };
         let class = [ErrorClass::Transient, ErrorClass::Permanent][offset as usize % 2];
-        message.history.record_failure(1, 10, 20, class, "no such\nuser");
+        message
+            .history
+            .record_failure(1, 10, 20, class, "no such\nuser");
         message
     };
     offsets.into_iter().map(message).collect()
@@ -205,29 +260,54 @@ fn failed(offsets: impl IntoIterator<Item = u64>) -> Vec<Message> {
 fn history_keeps_the_first_and_the_latest_failures() {
     let mut message = failed([0]).remove(0);
     for attempt in 2..=20 {
-        message.history.record_failure(attempt, 99, 30, ErrorClass::Transient, &"€".repeat(500));
+        message
+            .history
+            .record_failure(attempt, 99, 30, ErrorClass::Transient, &"€".repeat(500));
     }
     let attempts = Vec::from_iter(message.history.failures.iter().map(|it| it.attempt));
-    assert_eq!((attempts, message.history.first_seen_ms), (vec![1, 14, 15, 16, 17, 18, 19, 20], 10));
+    assert_eq!(
+        (attempts, message.history.first_seen_ms),
+        (vec![1, 14, 15, 16, 17, 18, 19, 20], 10)
+    );
     assert_eq!(decode::<Message>(&encode(&message, 0)).unwrap(), message);
 }
 
 #[test]
 fn deliveries_keep_source_offsets_and_replace_forged_headers() {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    let forged = [headers::VERSION, headers::REDRIVES, "own"].map(|name| HeaderRef { key: name.as_bytes(), value: Some(b"9") });
+    let forged = [headers::VERSION, headers::REDRIVES, "own"].map(|name| HeaderRef {
+        key: name.as_bytes(),
+        value: Some(b"9"),
+    });
     builder.append(0, None, None, &forged).unwrap();
     let mut sent = failed([3, 700, 1 << 40]);
-    sent[1].headers = Message::find(&builder.build().unwrap().freeze(), Offset::ZERO).unwrap().headers;
+    sent[1].headers = Message::find(&builder.build().unwrap().freeze(), Offset::ZERO)
+        .unwrap()
+        .headers;
     assert_eq!(decode::<Vec<Message>>(&encode(&sent, 0)).unwrap(), sent);
     let mut encoder = DeliveryEncoder::new(World::new().log, Contract::ConvergeByVersion);
     sent.iter().for_each(|it| encoder.push(it));
     let batches = encoder.finish();
-    let ends = batches.iter().map(|it| corelog_batch::verify_stored_batch(it).unwrap().last_offset());
+    let ends = batches.iter().map(|it| {
+        corelog_batch::verify_stored_batch(it)
+            .unwrap()
+            .last_offset()
+    });
     assert_eq!(Vec::from_iter(ends), [700, 1 << 40]);
     let received = Message::find(&batches[0], Offset(700)).unwrap();
-    let values = |name: &str| Vec::from_iter(received.headers.iter().filter(|it| it.key == name).filter_map(|it| it.value));
-    assert_eq!([headers::VERSION, headers::ATTEMPT, "own"].map(values), [["0:700"], ["2"], ["9"]]);
+    let values = |name: &str| {
+        Vec::from_iter(
+            received
+                .headers
+                .iter()
+                .filter(|it| it.key == name)
+                .filter_map(|it| it.value),
+        )
+    };
+    assert_eq!(
+        [headers::VERSION, headers::ATTEMPT, "own"].map(values),
+        [["0:700"], ["2"], ["9"]]
+    );
     assert!(values(headers::REDRIVES).is_empty());
     assert!(received.id().unwrap().ends_with("-0-700"));
 }
@@ -235,28 +315,56 @@ fn deliveries_keep_source_offsets_and_replace_forged_headers() {
 #[test]
 fn dead_letter_of_a_dead_letter_keeps_the_inner_headers() {
     let (mut world, topic, mut outbox) = World::with_dead_letters(&failed([7]));
-    let mut inner = messages(&world.topics[&topic].batches[0].1).unwrap().next().unwrap();
+    let mut inner = messages(&world.topics[&topic].batches[0].1)
+        .unwrap()
+        .next()
+        .unwrap();
     assert_eq!(inner.history.attempts, 0);
-    inner.history.record_failure(3, 40, 50, ErrorClass::LeaseExpired, "");
+    inner
+        .history
+        .record_failure(3, 40, 50, ErrorClass::LeaseExpired, "");
     world.drain(&mut outbox, core::slice::from_ref(&inner));
-    assert_eq!(world.stored(topic)[0].message.history, failed([7])[0].history);
+    assert_eq!(
+        world.stored(topic)[0].message.history,
+        failed([7])[0].history
+    );
     assert_eq!(world.stored(topic)[1].message, inner);
 }
 
 #[test]
 fn copied_altered_and_foreign_records_are_not_dead_letters() {
     let (world, topic, _) = World::with_dead_letters(&failed([7]));
-    let (batch, secret) = (&world.topics[&topic].batches[0].1, world.subscription.secret);
+    let (batch, secret) = (
+        &world.topics[&topic].batches[0].1,
+        world.subscription.secret,
+    );
     let record = messages(batch).unwrap().next().unwrap();
     let accepted = |producer_id, key: &[u8], secret| {
-        let mut builder = BatchBuilder::new(BatchOptions { producer_id, producer_epoch: 0, ..BatchOptions::default() });
-        builder.append_with(0, Some(key), None, record.headers.refs()).unwrap();
+        let mut builder = BatchBuilder::new(BatchOptions {
+            producer_id,
+            producer_epoch: 0,
+            ..BatchOptions::default()
+        });
+        builder
+            .append_with(0, Some(key), None, record.headers.refs())
+            .unwrap();
         DeadLetter::read_batch(&builder.build().unwrap().freeze(), secret).len()
     };
     let id = BatchHeader::parse(batch).unwrap().producer_id;
-    assert_eq!([accepted(id, b"k", secret), accepted(1, b"k", secret), accepted(id, b"x", secret), accepted(id, b"k", (1, 2))], [1, 0, 0, 0]);
+    assert_eq!(
+        [
+            accepted(id, b"k", secret),
+            accepted(1, b"k", secret),
+            accepted(id, b"x", secret),
+            accepted(id, b"k", (1, 2))
+        ],
+        [1, 0, 0, 0]
+    );
     let from_client = BatchValidator::new(batch.clone(), PublishRules::PERMISSIVE).step(usize::MAX);
-    assert_eq!(from_client.unwrap_err().rejection, Rejection::UnknownProducer);
+    assert_eq!(
+        from_client.unwrap_err().rejection,
+        Rejection::UnknownProducer
+    );
 }
 
 #[test]
@@ -270,12 +378,18 @@ fn crash_and_stale_leader_leave_one_dead_letter_per_failure() {
         // The queue has grown and the group has another dead-letter topic, but the intent still applies.
         let second = world.use_topic("other");
         let mut outbox = Outbox::new(world.log);
-        assert_eq!(outbox.apply(&decode(&encode(&intent.unwrap(), 0)).unwrap()), 0);
+        assert_eq!(
+            outbox.apply(&decode(&encode(&intent.unwrap(), 0)).unwrap()),
+            0
+        );
         world.drain(&mut outbox, &failed(1..5));
         world.policy.dead_letter_topic = "dlq".into();
         world.drain(&mut outbox, &failed([5]));
         let _ = world.store(&stale);
-        assert_eq!((world.offsets(first), world.offsets(second)), (vec![0, 1, 2, 5], vec![3, 4]));
+        assert_eq!(
+            (world.offsets(first), world.offsets(second)),
+            (vec![0, 1, 2, 5], vec![3, 4])
+        );
     }
 }
 
@@ -283,22 +397,42 @@ fn crash_and_stale_leader_leave_one_dead_letter_per_failure() {
 fn outbox_outlasts_an_unavailable_and_deleted_topic() {
     let (mut world, topic, mut outbox) = World::with_dead_letters(&[]);
     for attempt in 0..10 {
-        assert_eq!(world.submit(&mut outbox, &failed([1])).0.is_some(), attempt == 0);
-        assert_eq!(world.after(0, |cx| (outbox.on_response(Err(Rejection::RequestTimedOut), cx), outbox.wanted(cx))), (None, None));
+        assert_eq!(
+            world.submit(&mut outbox, &failed([1])).0.is_some(),
+            attempt == 0
+        );
+        assert_eq!(
+            world.after(0, |cx| (
+                outbox.on_response(Err(Rejection::RequestTimedOut), cx),
+                outbox.wanted(cx)
+            )),
+            (None, None)
+        );
     }
     assert!(outbox.is_failing());
     world.delete_topic(topic);
     assert_eq!(world.after(2_000, |cx| outbox.wanted(cx)), None);
-    assert!(matches!(world.effects.pop(), Some(ShareEffect::CreateDeadLetterTopic)));
+    assert!(matches!(
+        world.effects.pop(),
+        Some(ShareEffect::CreateDeadLetterTopic)
+    ));
     let topic = world.use_topic("dlq");
     world.drain(&mut outbox, &failed([1]));
-    assert_eq!((world.offsets(topic), outbox.is_failing()), (vec![1], false));
+    assert_eq!(
+        (world.offsets(topic), outbox.is_failing()),
+        (vec![1], false)
+    );
 }
 
 #[test]
 fn outbox_changes_its_producer_after_the_topic_lost_data() {
     let (mut world, topic, mut outbox) = World::with_dead_letters(&failed([0]));
-    world.topics.get_mut(&topic).unwrap().producers.truncate(Offset::ZERO);
+    world
+        .topics
+        .get_mut(&topic)
+        .unwrap()
+        .producers
+        .truncate(Offset::ZERO);
     world.drain(&mut outbox, &failed([1]));
     assert_eq!(world.offsets(topic), [0, 1]);
 }
@@ -311,16 +445,25 @@ fn oversized_messages_do_not_block_the_outbox() {
     let (world, topic, _) = World::with_dead_letters(&queue);
     let stored = world.stored(topic);
     assert!(stored[0].message.value == queue[0].value);
-    assert_eq!(Vec::from_iter(stored.iter().map(|it| it.is_content_omitted)), [false, true, false]);
+    assert_eq!(
+        Vec::from_iter(stored.iter().map(|it| it.is_content_omitted)),
+        [false, true, false]
+    );
 }
 
 #[test]
 fn producer_state_of_an_outbox_outlives_its_last_batch() {
     let (world, topic, _) = World::with_dead_letters(&failed(0..2));
     let live = world.topics[&topic].producers.clone();
-    for mut table in [ProducerTable::restore(&live.snapshot(SnapshotFormat::Replicated)).unwrap(), live] {
+    for mut table in [
+        ProducerTable::restore(&live.snapshot(SnapshotFormat::Replicated)).unwrap(),
+        live,
+    ] {
         assert!(!table.evict_idle(u64::MAX));
-        assert_eq!(table.expire(u64::MAX) + table.expire_outboxes(u64::MAX, Offset(1)), 0);
+        assert_eq!(
+            table.expire(u64::MAX) + table.expire_outboxes(u64::MAX, Offset(1)),
+            0
+        );
         assert_eq!(table.expire_outboxes(u64::MAX, Offset(2)), 1);
     }
 }
@@ -341,7 +484,10 @@ fn overlapping_redrives_deliver_their_scope_once_across_failovers() {
     }
     delivered.sort_unstable();
     assert_eq!(delivered, Vec::from_iter(0..40));
-    let totals = durable.progress().into_iter().map(|it| (it.is_complete, it.redriven + it.ignored));
+    let totals = durable
+        .progress()
+        .into_iter()
+        .map(|it| (it.is_complete, it.redriven + it.ignored));
     assert_eq!(Vec::from_iter(totals), [(true, 20), (true, 40)]);
 }
 
@@ -352,7 +498,10 @@ fn redrive_respects_rates_pauses_and_congestion() {
     world.start_redrive(topic, 10, None);
     assert_eq!(world.redrive(redrives, 1_000).0.len(), 10);
     world.is_congested = true;
-    assert_eq!((world.redrive(redrives, 1_000).0.len(), redrives.next_wake()), (0, None));
+    assert_eq!(
+        (world.redrive(redrives, 1_000).0.len(), redrives.next_wake()),
+        (0, None)
+    );
     (world.is_congested, world.subscription.redrives[0].state) = (false, RedriveState::Paused);
     assert_eq!(world.redrive(redrives, 1_000).0.len(), 0);
     world.start_redrive(topic, 10_000, None);
@@ -369,7 +518,10 @@ fn redrive_reports_records_lost_to_retention_or_deletion() {
     world.start_redrive(topic, 100, None);
     world.delete_topic(topic);
     world.redrive(redrives, 200);
-    let expired = redrives.progress().into_iter().map(|it| (it.is_complete, it.expired[&PartitionIndex::ZERO]));
+    let expired = redrives
+        .progress()
+        .into_iter()
+        .map(|it| (it.is_complete, it.expired[&PartitionIndex::ZERO]));
     assert_eq!(Vec::from_iter(expired), [(true, 3), (true, 2)]);
 }
 

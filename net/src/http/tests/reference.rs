@@ -3,7 +3,6 @@
 use super::super::acls::{CreateAclsBody, DeleteAclsBody};
 use super::super::cluster::ClusterChange;
 use super::super::dead_letters::DeadLetterBody;
-use super::super::redrives::RedriveBody;
 use super::super::deletion::DeleteMessagesBody;
 use super::super::fetch::FetchBody;
 use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
@@ -12,6 +11,7 @@ use super::super::offsets::CommitBody;
 use super::super::paused::SkipBody;
 use super::super::producers::ProducerBody;
 use super::super::publish::PublishBody;
+use super::super::redrives::RedriveBody;
 use super::super::reset::ResetBody;
 use super::super::share::{AckBody, ExtendBody, NackBody};
 use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
@@ -87,6 +87,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         }
         Route::Heartbeat { .. } => parse_body::<HeartbeatBody>(body)?.fence().map(drop),
         Route::LeaveGroup { .. } => parse_body::<LeaveBody>(body)?.member().map(drop),
+        Route::ListDeadLetters { query, .. } => query.validate().map(drop),
         Route::DeadLetter { .. } => parse_body::<DeadLetterBody>(body)?.validate().map(drop),
         Route::CreateRedrive { .. } => parse_body::<RedriveBody>(body)?.validate().map(drop),
         Route::CreateTenant => parse_body::<CreateTenantBody>(body)?.settings().map(drop),

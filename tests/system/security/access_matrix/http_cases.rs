@@ -73,6 +73,19 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             json!({ "member_id": target.member_id, "generation": target.generation }),
         ),
         "leave_group" => (member, json!({ "member_id": target.member_id })),
+        "dead_letter" => (
+            consumer,
+            json!({ "topic": "failing", "partition": 0, "offset": 0 }),
+        ),
+        "list_dead_letters" | "describe_redrive" => {
+            (Acls(&[("group", "describe"), ("topic", "read")]), Null)
+        }
+        "list_redrives" => (Acls(&[("group", "describe")]), Null),
+        "create_redrive" => (
+            consumer,
+            json!({ "topic": "failing", "shadow_group": "repair" }),
+        ),
+        "pause_redrive" | "resume_redrive" | "cancel_redrive" => (consumer, Null),
         "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),
         "list_tenants" | "describe_tenant" | "describe_quotas" => {
@@ -106,6 +119,10 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             ("{group}", "heartbeat" | "leave_group") => "members",
             ("{group}", "ack" | "nack" | "extend" | "list_paused_keys" | "skip_key") => "leased",
             ("paused-keys", _) => "paused-keys?topic=leased",
+            ("{group}", label) if label.contains("dead_letter") || label.contains("redrive") => {
+                "failing"
+            }
+            ("dead-letters", _) => "dead-letters?topic=failing",
             ("{group}", _) => "billing",
             ("{tenant}", "delete_tenant") => "spare",
             ("{tenant}", _) => "shop",
@@ -115,6 +132,12 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     Case {
         name: route.label,
         needs,
-        call: Call::Http(route.method, Vec::from_iter(segments).join("/"), body),
+        call: Call::Http(
+            route.method,
+            Vec::from_iter(segments)
+                .join("/")
+                .replace("{id}", &target.redrive_id),
+            body,
+        ),
     }
 }

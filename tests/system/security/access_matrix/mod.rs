@@ -161,6 +161,8 @@ impl<'a> Caller<'a> {
 /// The identifiers that the broker generated for `shop`.
 struct Target {
     topic_id: String,
+    /// A completed redrive of the group `failing`.
+    redrive_id: String,
     /// The only member of the group `members`.
     member_id: String,
     generation: i32,
@@ -224,6 +226,28 @@ impl Target {
                     .any(|topic| topic.partitions[0].error_code.is_none())
             })
         });
+        let redrives = "/v1/groups/failing/redrives";
+        if is_missing("/v1/topics/failing") {
+            secured.create_topic(OWNER, "failing", 1);
+            post(
+                "/v1/topics/failing/messages:publish",
+                json!({ "messages": [{ "payload": "hidden" }] }),
+            );
+            post(
+                "/v1/groups/failing/messages:dead-letter",
+                json!({ "topic": "failing", "partition": 0, "offset": 0 }),
+            );
+            wait::until("the dead-letter topic exists", || {
+                !is_missing("/v1/topics/failing.failing.dlq")
+            });
+            post(
+                redrives,
+                json!({ "topic": "failing", "shadow_group": "hidden-shadow" }),
+            );
+            secured.wait_everywhere(OWNER, redrives, |it| {
+                it["redrives"][0]["state"] == "completed"
+            });
+        }
         let find = FindCoordinatorRequest {
             key: "billing".into(),
             ..Default::default()
@@ -236,6 +260,10 @@ impl Target {
         let leader = secured.leader(OWNER, "orders", 0);
         Self {
             topic_id: secured.get(OWNER, "/v1/topics/orders")["id"]
+                .as_str()
+                .unwrap()
+                .into(),
+            redrive_id: secured.get(OWNER, redrives)["redrives"][0]["id"]
                 .as_str()
                 .unwrap()
                 .into(),
@@ -334,6 +362,7 @@ fn state(secured: &Secured) -> Value {
         "groups/billing/settings",
         "groups/members",
         "groups/leased",
+        "groups/failing/redrives",
     ];
     let registry = ["/v1/tenants", "/v1/users", ACLS];
     let mut state = json!([
@@ -560,6 +589,7 @@ fn every_api_and_route_enforces_its_permission() {
             "delete_offsets",
             "reset_offsets",
             "skip_message",
+            "create_redrive",
             "reassign",
             "cordon",
             "create_tenant",
