@@ -86,7 +86,7 @@ pub struct History {
     #[cbor(n(5), decode_with = "bounded::<FAILURES_MAX, _, _>")]
     pub failures: Vec<FailedAttempt>,
     /// Whether the content was too large to be copied into the retry log.
-    #[n(6)]
+    #[cbor(n(6), default)]
     pub is_content_omitted: bool,
 }
 

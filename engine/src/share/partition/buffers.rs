@@ -128,9 +128,8 @@ impl Buffers {
         let first_run = window
             .first_unparked()
             .map_or(state.progress.frontier, |it| it.0);
-        let cursor = state.backlogs.oldest().map(|it| it.1.cursor);
         source.release_below(
-            [cursor, needs.rescan, ready]
+            [needs.rescan, ready]
                 .into_iter()
                 .flatten()
                 .fold(first_run, u64::min),

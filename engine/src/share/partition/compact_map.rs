@@ -16,6 +16,8 @@ const CHUNK_OVERHEAD_BYTES: usize = 80;
 pub(super) struct CompactMap<K, V> {
     chunks: BTreeMap<K, Vec<(K, V)>>,
     len: usize,
+    /// The total capacity of the chunks, in entries.
+    capacity: usize,
 }
 
 impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
@@ -24,8 +26,7 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let chunks = self.chunks.len();
-        (self.len + chunks * GROWTH_ENTRIES) * size_of::<(K, V)>() + chunks * CHUNK_OVERHEAD_BYTES
+        self.capacity * size_of::<(K, V)>() + self.chunks.len() * CHUNK_OVERHEAD_BYTES
     }
 
     pub fn get(&self, key: K) -> Option<V> {
@@ -48,8 +49,10 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
             self.chunks
                 .insert(key.min(K::default()), [(key, value)].into());
             self.len += 1;
+            self.capacity += 1;
             return;
         };
+        self.capacity -= chunk.capacity();
         match chunk.binary_search_by_key(&key, |it| it.0) {
             Ok(index) => chunk[index].1 = value,
             Err(index) => {
@@ -63,7 +66,10 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
         if chunk.len() == CHUNK_ENTRIES_MAX {
             let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
             chunk.shrink_to_fit();
+            self.capacity += chunk.capacity() + upper.capacity();
             self.chunks.insert(upper[0].0, upper);
+        } else {
+            self.capacity += chunk.capacity();
         }
     }
 
@@ -72,10 +78,14 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
         let index = chunk.binary_search_by_key(&key, |it| it.0).ok()?;
         let (_, value) = chunk.remove(index);
         self.len -= 1;
+        self.capacity -= chunk.capacity();
         if chunk.is_empty() {
             self.chunks.remove(&bound);
-        } else if chunk.capacity() > chunk.len() + GROWTH_ENTRIES {
-            chunk.shrink_to_fit();
+        } else {
+            if chunk.capacity() > chunk.len() + GROWTH_ENTRIES {
+                chunk.shrink_to_fit();
+            }
+            self.capacity += chunk.capacity();
         }
         Some(value)
     }

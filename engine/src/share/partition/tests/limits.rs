@@ -150,6 +150,7 @@ fn delayed_messages_and_paused_keys_take_little_memory() {
         "{}",
         world.peak_memory_bytes
     );
+    std::println!("peak memory: {} bytes", world.peak_memory_bytes);
     world.sleep(500);
     assert_eq!(world.drain(Outcome::Ack).len(), 500);
 }

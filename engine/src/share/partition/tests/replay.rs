@@ -286,7 +286,7 @@ fn seeds(count: u64) -> impl Iterator<Item = u64> {
 
 #[test]
 fn replay_equals_the_live_state_and_every_message_finishes_in_order() {
-    let mut truncated = 0;
+    let (mut truncated, mut redriven, mut expired) = (0, 0, 0);
     for seed in seeds(100) {
         let mut workload = Workload::new(seed);
         for step in 0..800 {
@@ -298,7 +298,10 @@ fn replay_equals_the_live_state_and_every_message_finishes_in_order() {
         }
         truncated += u32::from(workload.world.log.start > 0);
         workload.finish();
+        redriven += workload.world.status().totals.redriven;
+        expired += workload.world.status().totals.expired;
     }
+    assert!(redriven > 0 && expired > 0);
     assert!(truncated > 50, "only {truncated} runs truncated the log");
 }
 

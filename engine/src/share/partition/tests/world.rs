@@ -7,7 +7,7 @@ use core::mem;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HeaderRef, headers};
 
 use super::*;
-use crate::ids::{PartitionIndex, TopicId};
+use crate::ids::PartitionIndex;
 use crate::metadata::Image;
 use crate::metadata::tests::{create, image_with_broker, request, sequential_ids};
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, Request, Response};
@@ -16,11 +16,6 @@ use crate::share::{
     DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareEffect, Subscription,
 };
 use crate::time::{Now, Wall};
-
-const LOG: PartitionId = PartitionId {
-    topic: TopicId([9; 16]),
-    partition: PartitionIndex::ZERO,
-};
 
 #[derive(Default)]
 pub struct Log {
@@ -120,6 +115,7 @@ pub struct World {
     pub calls: Vec<(CallToken, PartitionId, Request)>,
     pub peak_memory_bytes: usize,
     image: Image,
+    log_id: PartitionId,
     dead_letters: Log,
     /// The record count of each stored batch of dead letters, by producer id and sequence.
     published: BTreeMap<(i64, i32), i32>,
@@ -130,6 +126,7 @@ impl World {
         let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
         create(&mut image, &request("orders", 1), &mut ids);
         create(&mut image, &request("dlq", 1), &mut ids);
+        create(&mut image, &request("retries", 1), &mut ids);
         Self {
             partition: None,
             settings: ShareSettings::default(),
@@ -174,6 +171,10 @@ impl World {
             publish_error: None,
             calls: Vec::new(),
             peak_memory_bytes: 0,
+            log_id: PartitionId {
+                topic: image.topic_named("default", "retries").unwrap().id,
+                partition: PartitionIndex::ZERO,
+            },
             image,
             dead_letters: Log::default(),
             published: BTreeMap::new(),
@@ -197,7 +198,7 @@ impl World {
     pub fn load(&self, indexes: Range<usize>) -> Result<SharePartition, String> {
         let mut effects = Vec::new();
         let (cx, batches) = (&mut self.context(&mut effects), &self.log.batches[indexes]);
-        let mut partition = SharePartition::new(LOG, cx);
+        let mut partition = SharePartition::new(self.log_id, cx);
         batches
             .iter()
             .try_for_each(|it| partition.replay(&it.1, cx))?;
@@ -249,7 +250,7 @@ impl World {
     pub fn execute(&mut self, target: PartitionId, request: &Request) -> Option<RequestResult> {
         let now = self.now.monotonic;
         match request {
-            Request::Fetch(fetch) if target == LOG => self.log.fetch(fetch, now),
+            Request::Fetch(fetch) if target == self.log_id => self.log.fetch(fetch, now),
             Request::Fetch(fetch) if target.topic == self.subscription.source => {
                 self.source.fetch(fetch, now)
             }
@@ -461,7 +462,7 @@ impl World {
                     .first()
                     .map_or(0, |it| it.id.0 + 1),
             ),
-            origin: LOG.topic,
+            origin: self.log_id.topic,
             dead_letter_topic: self.image.topic_named("default", "dlq").unwrap().id,
             ranges: vec![(Offset::ZERO, Offset(self.dead_letters.end))],
             filter: Default::default(),
