@@ -104,12 +104,15 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         topic,
         connection,
     } = &arguments.subscription;
-    let body = json!({
-        "topic": topic,
-        "message_key": arguments.key,
-        "message_key_base64": arguments.key_base64,
-        "partition": arguments.partition,
-    });
+    let mut body = json!({ "topic": topic, "partition": arguments.partition });
+    for (field, key) in [
+        ("message_key", &arguments.key),
+        ("message_key_base64", &arguments.key_base64),
+    ] {
+        if let Some(key) = key {
+            body[field] = json!(key);
+        }
+    }
     let response: Value = connection
         .discover()?
         .post_json(&group_path(group, "/keys:skip"), &body)?;
