@@ -308,7 +308,7 @@ impl SharePartition {
         if !cx.is_congested {
             failures::park_failed(state, source, copies, &mut self.rescan, parking, cx);
         }
-        let has_expired = retention::expire(state, source, expiring, cx);
+        let has_expired = retention::expire(state, source, &mut self.rescan, expiring, cx);
         admin::redrive(&mut self.redrives, state, redriving, cx);
         let has_more_work = self.fill_window(cx) || has_expired;
         self.submit_dead_letters(cx);

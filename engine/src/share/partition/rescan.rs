@@ -55,6 +55,12 @@ impl Rescan {
             state.write(Entry::RunRemoved(offset, 1));
         }
         state.write(Entry::Backlog(key, backlog));
+        self.exclude(key);
+    }
+
+    /// Must be called when a cursor moves outside of a pass, which may have ignored messages of that key
+    /// after the new cursor (invariant 1).
+    pub fn exclude(&mut self, key: KeyHash) {
         if let Some(pass) = &mut self.pass {
             pass.excluded.insert(key);
         }

@@ -2,7 +2,7 @@
 
 use super::Budget;
 use super::entry::{Backlog, Entry, Run};
-use super::rescan::write_backlog;
+use super::rescan::{Rescan, write_backlog};
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::share::ShareContext;
@@ -11,6 +11,7 @@ use crate::share::ShareContext;
 pub(super) fn expire(
     state: &mut State,
     source: &SourceCache,
+    rescan: &mut Rescan,
     budget: &mut Budget,
     cx: &mut ShareContext,
 ) -> bool {
@@ -27,6 +28,7 @@ pub(super) fn expire(
         } else if let Some((key, backlog)) = state.backlogs.oldest()
             && backlog.cursor < source.log_start
         {
+            rescan.exclude(key);
             write_backlog(
                 state,
                 key,

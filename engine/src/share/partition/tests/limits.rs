@@ -124,15 +124,19 @@ fn message_that_cannot_be_copied_is_dead_lettered_without_content() {
     );
 }
 
-/// A tenth of the documented capacity: a million delayed messages and 100,000 paused keys in 128 MB.
+/// A million delayed messages and 100,000 paused keys, or a tenth of them without `CORELOG_LONG`.
 #[test]
 fn delayed_messages_and_paused_keys_take_little_memory() {
+    let delayed: u64 = if std::env::var_os("CORELOG_LONG").is_some() {
+        1_000_000
+    } else {
+        100_000
+    };
     let mut world = World::new(Contract::PauseKey);
-    world.memory_bytes_max = 12_800_000;
-    for batch in 0..100 {
+    for batch in 0..delayed / 1_000 {
         world.publish_delayed((0..200).map(|it| (format!("paused-{batch}-{}", it / 2), 0)));
         let keys = (0..1_000).map(|it| batch * 1_000 + it);
-        world.publish_delayed(keys.map(|key: u64| (key.to_string(), 1 + key * 7_919 % 100_000)));
+        world.publish_delayed(keys.map(|key| (key.to_string(), 1 + key * 7_919 % delayed)));
     }
     world.drain(reject());
     let status = world.status();
@@ -143,14 +147,21 @@ fn delayed_messages_and_paused_keys_take_little_memory() {
             status.unfinished,
             status.stall
         ),
-        (100_000, 10_000, 120_000, None)
+        (delayed, delayed / 10, delayed / 10 * 12, None)
     );
-    assert!(
-        world.peak_memory_bytes < world.memory_bytes_max,
-        "{}",
+    // The buffers do not grow with the number of messages. The full test has a limit of 128 MB.
+    let bytes_max = 120 * delayed as usize + 8_000_000;
+    let tables = world
+        .partition
+        .as_ref()
+        .unwrap()
+        .state
+        .message_memory_bytes();
+    std::println!(
+        "tables: {tables} bytes, peak: {} bytes",
         world.peak_memory_bytes
     );
-    std::println!("peak memory: {} bytes", world.peak_memory_bytes);
+    assert!(tables < 115 * delayed as usize && world.peak_memory_bytes < bytes_max);
     world.sleep(500);
     assert_eq!(world.drain(Outcome::Ack).len(), 500);
 }

@@ -152,3 +152,28 @@ fn reset_voids_receipts_retries_and_pauses_but_keeps_dead_letters() {
         (vec![1], 1)
     );
 }
+
+#[test]
+fn retention_during_a_rescan_does_not_drop_retained_messages_of_another_key() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.read_bytes = 1;
+    for keys in ["ab", "a", "b", "a", ".", "ab"] {
+        world.publish(keys);
+    }
+    world.drain(reject());
+    world.fail_over();
+    world.skip("b").unwrap();
+    world.call(SharePartition::availability);
+    // The pass for `b` starts after the cursor of `a`, and so ignores offset 4.
+    while world.partition.as_ref().unwrap().rescan.position() != Some(5) {
+        let (token, target, request) = world.calls.remove(0);
+        if let Some(result) = world.execute(target, &request) {
+            world.call(|it, cx| it.on_response(token, result, cx));
+        }
+    }
+    world.source.start = 3;
+    assert_eq!(world.drain(Outcome::Ack), [3, 7]);
+    world.skip("a").unwrap();
+    assert_eq!(world.drain(Outcome::Ack), [4, 6]);
+    assert_eq!(world.status().totals.expired, 1);
+}
