@@ -130,7 +130,7 @@ pub struct DeadLetterQuery {
 }
 
 /// The unparsed query of `GET dead-letters`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeadLetterQueryString(String);
 
 impl FromTarget for DeadLetterQueryString {

@@ -89,6 +89,89 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             Route::LeaveGroup { group: group() },
         ),
         (
+            "POST",
+            "/v1/groups/billing/messages:ack",
+            Route::Ack { group: group() },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/messages:nack",
+            Route::Nack { group: group() },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/messages:extend",
+            Route::Extend { group: group() },
+        ),
+        (
+            "GET",
+            "/v1/groups/billing/paused-keys",
+            Route::ListPausedKeys {
+                group: group(),
+                query: Default::default(),
+            },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/keys:skip",
+            Route::SkipKey { group: group() },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/messages:dead-letter",
+            Route::DeadLetter { group: group() },
+        ),
+        (
+            "GET",
+            "/v1/groups/billing/dead-letters",
+            Route::ListDeadLetters {
+                group: group(),
+                query: Default::default(),
+            },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/redrives",
+            Route::CreateRedrive { group: group() },
+        ),
+        (
+            "GET",
+            "/v1/groups/billing/redrives",
+            Route::ListRedrives { group: group() },
+        ),
+        (
+            "GET",
+            "/v1/groups/billing/redrives/1f",
+            Route::DescribeRedrive {
+                group: group(),
+                id: "1f".into(),
+            },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/redrives/1f:pause",
+            Route::PauseRedrive {
+                group: group(),
+                id: "1f".into(),
+            },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/redrives/1f:resume",
+            Route::ResumeRedrive {
+                group: group(),
+                id: "1f".into(),
+            },
+        ),
+        (
+            "POST",
+            "/v1/groups/billing/redrives/1f:cancel",
+            Route::CancelRedrive {
+                group: group(),
+                id: "1f".into(),
+            },
+        ),
+        (
             "GET",
             "/v1/groups/billing/settings",
             Route::DescribeGroupSettings { group: group() },

@@ -65,7 +65,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "list_paused_keys" => (Acls(&[("group", "describe"), ("topic", "read")]), Null),
         "skip_key" => (consumer, json!({ "topic": "leased", "message_key": "d" })),
         "join_group" => (
-            member,
+            Acls(&[("group", "read"), ("topic", "describe")]),
             json!({ "topics": ["orders"], "instance_id": "one" }),
         ),
         "heartbeat" => (
