@@ -7,7 +7,9 @@ use std::time::UNIX_EPOCH;
 
 use corelog_batch::headers::DELIVER_AT;
 use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef};
+use corelog_tests::broker::{Broker, Options};
 use corelog_tests::wait;
+use corelog_tests::zones::TestCluster;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
@@ -380,6 +382,13 @@ fn lag_is_reported_for_both_group_types(fixture: &Fixture) {
         let queue = Queue::create(fixture, name, 1, "dead-letter");
         let old = json!({ "payload": "x".repeat(100), "created_at_ms": now_ms() - 6 * DAY_MS });
         fixture.publish_json(name, json!(vec![old; 10]));
+        // A scrape uses the local replica, so a follower that is behind would first observe no lag.
+        let end = format!(
+            "corelog_partition_high_watermark{{tenant=\"default\",topic=\"{name}\",partition=\"0\"}}"
+        );
+        for broker in &fixture.cluster.brokers {
+            wait::until(&end, || broker.counter(&end).unwrap() == 10);
+        }
         for offset in [2, 4] {
             match name {
                 "lag-share" => fixture.ack(name, &fixture.lease(name, name, 2)),
@@ -459,12 +468,21 @@ fn workers_on_one_broker() {
 
 #[test]
 fn workers_on_three_zones() {
-    run_cases(&Fixture::zones());
+    let fixture = Fixture::zones();
+    fixture.cluster.wait_fully_replicated().unwrap();
+    run_cases(&fixture);
 }
 
 #[test]
 fn state_survives_a_crash_and_settlements_work_on_a_full_disk() {
-    state_survives(&mut Fixture::standalone(), |fixture| {
+    // `corelog dev` has no flags for the disk levels.
+    let broker = Broker::start(Options {
+        is_cluster_member: true,
+        ..Options::default()
+    })
+    .unwrap();
+    let cluster = TestCluster::standalone(broker);
+    state_survives(&mut Fixture { cluster }, |fixture| {
         let broker = &mut fixture.cluster.brokers[0];
         broker.set_argument("--disk-low-free-bytes", &(1_u64 << 51).to_string());
         broker.set_argument("--disk-full-free-bytes", &(1_u64 << 50).to_string());
