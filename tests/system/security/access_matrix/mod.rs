@@ -82,6 +82,8 @@ impl Case {
                 _,
             ) => false,
             (Call::Http(_, path, _), _) if path == "/v1/producers" => false,
+            // The caller joins a group of its own tenant, and may subscribe to a missing topic.
+            _ if self.name == "join_group" => false,
             (Call::Http(_, path, _), _) if path.contains("/shop") || path.contains("/target") => {
                 true
             }
