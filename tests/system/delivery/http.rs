@@ -430,7 +430,7 @@ fn run_cases(fixture: &Fixture) {
     });
 }
 
-/// Checks that acknowledgments, pauses, backoffs and leases are intact after `fault`.
+/// Checks that acknowledgments, pauses, backoffs and leases are intact after `fault`. Leaves three retries pending.
 fn state_survives(fixture: &mut Fixture, fault: impl FnOnce(&mut Fixture)) {
     let queue = Queue::create(fixture, "fault", 3, "pause-key");
     let names = ["a1", "a2", "b1", "b2", "c1", "c2", "d1", "d2"];
@@ -448,8 +448,8 @@ fn state_survives(fixture: &mut Fixture, fault: impl FnOnce(&mut Fixture)) {
     let queue = Queue(fixture, "fault");
     let next = queue.expect(&["a2"; 3]);
     fixture.ack("fault", &heads[9..]);
+    queue.expect(&["d2"; 3]);
     fixture.nack("fault", &next, "transient", "");
-    queue.expect(&[["a2"; 3], ["d2"; 3]].concat());
     assert_eq!(
         queue.paused("")["paused"]
             .as_array()
@@ -482,7 +482,8 @@ fn state_survives_a_crash_and_settlements_work_on_a_full_disk() {
     })
     .unwrap();
     let cluster = TestCluster::standalone(broker);
-    state_survives(&mut Fixture { cluster }, |fixture| {
+    let mut fixture = Fixture { cluster };
+    state_survives(&mut fixture, |fixture| {
         let broker = &mut fixture.cluster.brokers[0];
         broker.set_argument("--disk-low-free-bytes", &(1_u64 << 51).to_string());
         broker.set_argument("--disk-full-free-bytes", &(1_u64 << 50).to_string());
@@ -501,14 +502,25 @@ fn state_survives_a_crash_and_settlements_work_on_a_full_disk() {
             507
         );
     });
+    // A retry needs a copy of the message, which waits for free space.
+    for (flag, bytes) in [
+        ("--disk-low-free-bytes", "2000000"),
+        ("--disk-full-free-bytes", "1000000"),
+    ] {
+        fixture.cluster.brokers[0].set_argument(flag, bytes);
+    }
+    fixture.restart();
+    Queue(&fixture, "fault").expect(&["a2"; 3]);
 }
 
 #[test]
 fn state_survives_a_stalled_zone() {
-    state_survives(&mut Fixture::zones(), |fixture| {
+    let mut fixture = Fixture::zones();
+    state_survives(&mut fixture, |fixture| {
         fixture.cluster.wait_fully_replicated().unwrap();
         fixture.cluster.brokers[2].signal(libc::SIGSTOP).unwrap();
     });
+    Queue(&fixture, "fault").expect(&["a2"; 3]);
 }
 
 #[test]
