@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod clients;
 pub mod container;
 pub mod crash;
+pub mod delivery;
 pub mod fuzz;
 pub mod architecture;
 pub mod http;

@@ -1,0 +1,147 @@
+//! Checks that hold once the faults have stopped and the workers have had enough time.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES, STARVATION, Status,
+};
+use crate::sim::violation::{CheckResult, Violation, ensure};
+
+impl History {
+    /// Checks that only messages behind a dead letter of their own key or partition are unfinished.
+    ///
+    /// # Errors
+    /// The first other unfinished message.
+    pub fn check_progress(&self) -> CheckResult {
+        let has_paused_keys = self.statuses.last().is_some_and(|it| it.paused_keys > 0);
+        let invariant = if has_paused_keys { STARVATION } else { COMPLETION };
+        for offset in self.unfinished_offsets() {
+            let sequence = self.policy.sequence(&self.messages[&offset].content.key);
+            let is_blocked = self.dead_letters.iter().any(|DeadLetter { message, .. }| {
+                message.offset < offset && self.policy.sequence(&message.content.key) == sequence
+            });
+            if sequence.is_none() || !is_blocked {
+                return Err(self.unfinished(invariant, offset));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks all invariants. The last status must be from after the group became idle with no paused
+    /// keys, and the history must have all dead letters.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn check_complete(&self) -> CheckResult {
+        self.check_safety()?;
+        self.check_lag()?;
+        if let Some(offset) = self.unfinished_offsets().next() {
+            return Err(self.unfinished(COMPLETION, offset));
+        }
+        self.check_redrives()?;
+        match self.statuses.last() {
+            Some(status) => self.check_totals(status),
+            None => Err(Violation::new(COUNTS, "the history has no status")),
+        }
+    }
+
+    /// The messages that are certainly not acknowledged, dead-lettered, skipped or expired.
+    fn unfinished_offsets(&self) -> impl Iterator<Item = u64> {
+        let confirmed = self.resets.iter().filter(|it| it.is_confirmed);
+        let reset = confirmed.max_by_key(|it| it.span.start_us);
+        let (start, since_us) = reset.map_or((self.start_offset, 0), |it| (it.offset, it.span.start_us));
+        let offsets = self.messages.range(start..).map(|(offset, _)| *offset);
+        offsets
+            .filter(move |it| !self.policy.is_shadow && self.finished_us(*it, since_us).is_none())
+            .filter(|it| self.dead_letters_of(*it).next().is_none())
+    }
+
+    fn unfinished(&self, invariant: &'static str, offset: u64) -> Violation {
+        let (message, last) = (self.messages.get(&offset), self.deliveries_of(offset).last());
+        let details = format!("offset {offset} is unfinished: {message:?}, last delivery {last:?}");
+        Violation::new(invariant, details)
+    }
+
+    fn check_redrives(&self) -> CheckResult {
+        let complete = self.redrives.iter().filter(|it| it.is_complete);
+        let selected = complete.flat_map(|it| &it.scope).map(|(offset, count)| (*offset, count + 1));
+        let delivered = self.deliveries.iter().map(|it| (it.message.offset, it.message.redrives));
+        for (offset, redrives) in selected.chain(delivered.filter(|(_, count)| *count > 0)) {
+            // A shadow run omits a dead letter while it delivers another one of the same message.
+            let is_match = |count: u32| count == redrives || self.policy.is_shadow;
+            let is_acked =
+                |it: &Delivery| is_match(it.message.redrives) && it.earliest_us(Action::Ack).is_some();
+            if !self.deliveries_of(offset).any(is_acked)
+                && !self.dead_letters_of(offset).any(|it| is_match(it.redrives))
+                && self.skipped_us(offset).is_none()
+                && self.resets.is_empty()
+            {
+                return Err(self.unfinished(REDRIVES, offset));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_lag(&self) -> CheckResult {
+        if self.policy.is_shadow {
+            return Ok(());
+        }
+        let reset_us = self.resets.iter().map(|it| it.span.start_us).min();
+        let messages = self.messages.range(self.start_offset..).map(|(&offset, message)| {
+            let original = self.deliveries_of(offset).filter(|it| it.message.redrives == 0);
+            let original = original.filter(|it| reset_us.is_none_or(|at_us| it.span.end_us < at_us));
+            let last_us = original.map(|it| self.release_us(it)).max().unwrap_or(0);
+            let failed_us = self.dead_letters_of(offset).next().map(|_| last_us);
+            let ends = [self.finished_us(offset, 0), failed_us, reset_us];
+            (offset, message.timestamp_ms, ends.into_iter().flatten().fold(u64::MAX, u64::min))
+        });
+        let messages: Vec<(u64, u64, u64)> = messages.collect();
+        for status in &self.statuses {
+            let unfinished = messages.iter().filter(|(offset, _, until_us)| {
+                *offset < status.end_offset && status.span.end_us < *until_us
+            });
+            let is_included = |(_, timestamp_ms, _): &(u64, u64, u64)| {
+                status.oldest_timestamp_ms.is_some_and(|it| it <= *timestamp_ms)
+            };
+            let is_counted = unfinished.clone().count() as u64 <= status.lag;
+            ensure(is_counted && unfinished.clone().all(is_included), LAG, || {
+                let unfinished: Vec<_> = unfinished.map(|it| (it.0, it.1)).collect();
+                format!("{status:?} omits some of these offsets and timestamps: {unfinished:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn check_totals(&self, status: &Status) -> CheckResult {
+        let check = |invariant, name: &str, total: u64, min: usize, max: usize| {
+            ensure((min..=max).contains(&(total as usize)), invariant, || {
+                format!("{name} is {total}, expected {min} to {max}: {status:?}")
+            })
+        };
+        check(COMPLETION, "the final lag", status.lag, 0, 0)?;
+        let deliveries = self.deliveries.iter();
+        let confirmed = deliveries.clone().filter(|it| it.outcome() == Some(Action::Ack));
+        let possible = deliveries.filter_map(|it| it.earliest_us(Action::Ack));
+        check(COUNTS, "acked", status.acked, confirmed.count(), possible.count())?;
+
+        // A publish with an unknown outcome is repeated in a recreated dead-letter topic.
+        let letters = &self.dead_letters;
+        let failures: BTreeSet<_> = letters.iter().map(|it| (it.message.offset, it.message.redrives)).collect();
+        let is_one_topic = letters.iter().all(|it| it.topic == letters[0].topic);
+        let min = if is_one_topic { letters.len() } else { failures.len() };
+        check(DEAD_LETTERS, "dead_lettered", status.dead_lettered, min, letters.len())?;
+        if self.policy.is_shadow || !self.resets.is_empty() {
+            return Ok(());
+        }
+
+        let skipped = self.skips.values().filter_map(|it| it.offset);
+        check(COUNTS, "skipped", status.skipped, skipped.count(), self.skips.len())?;
+        let deleted = self.log_start_offset.saturating_sub(self.start_offset);
+        check(COUNTS, "expired", status.expired, 0, deleted as usize)?;
+        // A skipped message may also count as dead-lettered.
+        let started = status.end_offset.saturating_sub(self.start_offset) + status.redriven;
+        let ended = (status.acked + status.dead_lettered + status.expired) as usize;
+        let name = "the sum of source and redriven messages";
+        check(COUNTS, name, started, ended, ended + status.skipped as usize)
+    }
+}

@@ -1,0 +1,145 @@
+//! Bounds on the broker's state that follow from a history.
+
+use super::{Action, Delivery, History, Order, Policy, Received, Reply, Reset, Settlement};
+
+/// Brokers round times to milliseconds.
+pub(super) const ROUNDING_US: u64 = 2_000;
+
+impl Policy {
+    /// The shortest time in which a broker's clock can advance by `ms`.
+    pub(super) fn shortest_us(&self, ms: u64) -> u64 {
+        (ms * 100_000 / (100 + self.clock_drift_percent)).saturating_sub(ROUNDING_US)
+    }
+
+    /// The longest time in which a broker's clock can advance by `ms`.
+    pub(super) fn longest_us(&self, ms: u64) -> u64 {
+        ms * 100_000 / (100 - self.clock_drift_percent) + ROUNDING_US
+    }
+
+    /// Identifies the ordered sequence of a message with this key, if it belongs to one.
+    pub(super) fn sequence<'a>(&self, key: &'a Option<String>) -> Option<&'a str> {
+        match self.order {
+            Order::Unordered => None,
+            Order::Key => key.as_deref(),
+            Order::Partition => Some(""),
+        }
+    }
+}
+
+impl Settlement {
+    pub(super) fn is_confirmed(&self) -> bool {
+        matches!(self.reply, Reply::Applied | Reply::Duplicate)
+    }
+
+    pub(super) fn ends_lease(&self) -> bool {
+        !matches!(self.action, Action::Extend(_) | Action::Forge)
+    }
+}
+
+impl Delivery {
+    /// The settlements that may have taken effect.
+    pub(super) fn possible(&self) -> impl Iterator<Item = &Settlement> + Clone {
+        let all = self.settlements.iter();
+        all.filter(|it| it.is_confirmed() || it.reply == Reply::Unknown)
+    }
+
+    /// When `action` can first have taken effect.
+    pub(super) fn earliest_us(&self, action: Action) -> Option<u64> {
+        let matching = self.possible().filter(|it| it.action == action);
+        matching.map(|it| it.span.start_us).min()
+    }
+
+    /// The confirmed action that ended the lease.
+    pub(super) fn outcome(&self) -> Option<Action> {
+        let found = self.possible().find(|it| it.is_confirmed() && it.ends_lease());
+        found.map(|it| it.action)
+    }
+
+    /// The latest time at which the broker still accepted the receipt.
+    pub(super) fn accepted_until_us(&self) -> u64 {
+        let applied = self.possible().filter(|it| it.reply == Reply::Applied);
+        applied.map(|it| it.span.start_us).max().unwrap_or(0)
+    }
+}
+
+impl History {
+    pub(super) fn deliveries_of(&self, offset: u64) -> impl Iterator<Item = &Delivery> + Clone {
+        self.deliveries.iter().filter(move |it| it.message.offset == offset)
+    }
+
+    pub(super) fn dead_letters_of(&self, offset: u64) -> impl Iterator<Item = &Received> + Clone {
+        let all = self.dead_letters.iter().map(|it| &it.message);
+        all.filter(move |it| it.offset == offset)
+    }
+
+    /// The resets that may have taken effect at or after `from_us`.
+    pub(super) fn resets_since(&self, from_us: u64) -> impl Iterator<Item = &Reset> {
+        self.resets.iter().filter(move |it| it.span.end_us >= from_us)
+    }
+
+    /// Whether a reset or another shadow run may have restarted the attempts of a message.
+    pub(super) fn may_restart(&self, offset: u64) -> bool {
+        self.policy.is_shadow || self.resets.iter().any(|it| it.offset <= offset)
+    }
+
+    /// The earliest time at which a lease can have ended.
+    pub(super) fn release_us(&self, delivery: &Delivery) -> u64 {
+        let start_us = delivery.span.start_us;
+        let extensions = delivery.possible().filter_map(|it| match it.action {
+            Action::Extend(ms) => Some((it, it.span.start_us + self.policy.shortest_us(ms))),
+            _ => None,
+        });
+        // An extension can also shorten the lease, so each one counts that may have been the last.
+        let applied = extensions.clone().filter(|(it, _)| it.reply == Reply::Applied);
+        let extended_us = applied.map(|(it, _)| it.span.start_us).max();
+        let extensions = extensions.filter(|(it, _)| Some(it.span.end_us) >= extended_us);
+        let duration_ms = match extended_us {
+            Some(_) => self.policy.lease_total_ms_max,
+            None => self.policy.lease_total_ms_max.min(delivery.lease_ms),
+        };
+        let settlements = delivery.possible().filter(|it| it.ends_lease());
+        extensions
+            .map(|(_, expiry_us)| expiry_us)
+            .chain(settlements.map(|it| it.span.start_us))
+            .chain(self.resets_since(start_us).map(|it| it.span.start_us))
+            .fold(start_us + self.policy.shortest_us(duration_ms), u64::min)
+            .max(start_us)
+    }
+
+    /// When an operator can first have skipped a message.
+    pub(super) fn skipped_us(&self, offset: u64) -> Option<u64> {
+        let key = &self.messages.get(&offset)?.content.key;
+        let matching = self.skips.values().filter(|skip| match skip.offset {
+            Some(skipped) => skipped == offset,
+            None => self.policy.sequence(&skip.key) == self.policy.sequence(key),
+        });
+        matching.map(|it| it.span.start_us).min()
+    }
+
+    /// When a message can first have been acknowledged, skipped or expired. Considers only the
+    /// acknowledgments and resets that may follow `since_us`.
+    pub(super) fn finished_us(&self, offset: u64, since_us: u64) -> Option<u64> {
+        let deliveries = self.deliveries_of(offset).filter(|it| it.span.end_us >= since_us);
+        // A failed message is copied to the retry log, so retention does not delete it.
+        let is_parked = |it: &Delivery| {
+            matches!(it.outcome(), Some(Action::Nack(..)))
+                && self.resets_since(it.span.start_us).next().is_none()
+        };
+        if offset < self.log_start_offset && !deliveries.clone().any(is_parked) {
+            return Some(0);
+        }
+        let resets = self.resets_since(since_us).filter(|it| it.offset > offset);
+        deliveries
+            .filter_map(|it| it.earliest_us(Action::Ack))
+            .chain(resets.map(|it| it.span.start_us))
+            .chain(self.skipped_us(offset))
+            .min()
+    }
+
+    /// The number of attempts before the latest redrive of a message.
+    pub(super) fn attempts_before_redrive(&self, message: &Received) -> u32 {
+        let mut letters = self.dead_letters_of(message.offset);
+        let previous = letters.find(|it| it.redrives + 1 == message.redrives);
+        previous.map_or(0, |it| it.attempt)
+    }
+}

@@ -1,0 +1,236 @@
+//! Checks that hold at any point of a history.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+use super::inference::ROUNDING_US;
+use super::{
+    ADMISSION, ATTEMPTS, Action, Cause, DEAD_LETTERS, DURABILITY, DeadLetter, Delivery, History,
+    IDENTITY, KEY_ORDER, LEASES, MEMORY, RECEIPTS, REDRIVES, Received, Reply,
+};
+use crate::sim::violation::{CheckResult, ensure};
+
+impl History {
+    /// Checks the invariants that do not require the group to be idle.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn check_safety(&self) -> CheckResult {
+        ensure(self.memory_bytes <= self.memory_bytes_max, MEMORY, || {
+            format!("{} of {} bytes", self.memory_bytes, self.memory_bytes_max)
+        })?;
+        self.check_contents()?;
+        for (index, delivery) in self.deliveries.iter().enumerate() {
+            self.check_settlements(delivery)?;
+            for other in &self.deliveries[..index] {
+                self.check_pair(other, delivery)?;
+            }
+            self.check_delivery(delivery)?;
+        }
+        self.check_predecessors()?;
+        self.dead_letters.iter().try_for_each(|it| self.check_dead_letter(it))
+    }
+
+    fn check_contents(&self) -> CheckResult {
+        let (mut ids, mut offsets) = (BTreeMap::new(), BTreeMap::new());
+        let delivered = self.deliveries.iter().map(|it| &it.message);
+        for received in delivered.chain(self.dead_letters.iter().map(|it| &it.message)) {
+            let offset = received.offset;
+            let source = self.messages.get(&offset);
+            let is_equal = source.is_some_and(|source| {
+                source.content == received.content && (source.id.is_none() || source.id == received.id)
+            });
+            let has_own_id = match &received.id {
+                Some(id) => {
+                    *ids.entry(offset).or_insert(id) == id
+                        && *offsets.entry(id).or_insert(offset) == offset
+                }
+                None => received.last_error.is_none(),
+            };
+            ensure(is_equal && has_own_id, IDENTITY, || {
+                format!("{received:?} was published as {source:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn check_settlements(&self, delivery: &Delivery) -> CheckResult {
+        let details = || format!("{delivery:?}");
+        let endings = delivery.possible().filter(|it| it.is_confirmed() && it.ends_lease());
+        let outcome = delivery.outcome().as_ref().map(discriminant);
+        let is_settled_once = endings.clone().all(|it| {
+            Some(discriminant(&it.action)) == outcome && delivery.accepted_until_us() <= it.span.end_us
+        });
+        let applied = endings.filter(|it| it.reply == Reply::Applied).count();
+        let is_void = self.resets.iter().any(|reset| {
+            reset.is_confirmed
+                && delivery.span.end_us < reset.span.start_us
+                && reset.span.end_us < delivery.accepted_until_us()
+        });
+        ensure(is_settled_once && applied <= 1 && !is_void, RECEIPTS, details)?;
+        let limit_us = delivery.span.end_us + self.policy.longest_us(self.policy.lease_total_ms_max);
+        for settlement in &delivery.settlements {
+            let span = settlement.span;
+            match (settlement.action, settlement.reply) {
+                (_, Reply::Throttled) => ensure(false, ADMISSION, details)?,
+                (Action::Forge, _) => ensure(!settlement.is_confirmed(), RECEIPTS, details)?,
+                (_, Reply::Stale) => ensure(self.release_us(delivery) <= span.end_us, LEASES, details)?,
+                (Action::Extend(_), Reply::Applied) if !self.policy.has_clock_steps => {
+                    ensure(span.start_us <= limit_us, ATTEMPTS, details)?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_delivery(&self, delivery: &Delivery) -> CheckResult {
+        let (policy, message) = (&self.policy, &delivery.message);
+        let (offset, end_us) = (message.offset, delivery.span.end_us);
+        let details = || format!("{delivery:?}");
+        let has_version = !policy.has_versions || delivery.version == Some((0, offset));
+        let has_history = message.last_error.is_some() == (message.attempt > 1);
+        ensure(has_version && has_history, IDENTITY, details)?;
+        let is_due = self.messages[&offset].due_us <= end_us + ROUNDING_US;
+        ensure(is_due || policy.has_clock_steps, ATTEMPTS, details)?;
+        if message.redrives > 0 || policy.is_shadow {
+            let letter = (offset, message.redrives.wrapping_sub(1));
+            let runs = self.redrives.iter();
+            let mut runs = runs.filter(|it| it.scope.contains(&letter));
+            ensure(runs.any(|it| it.start_us <= end_us), REDRIVES, details)?;
+        }
+        if self.may_restart(offset) {
+            return Ok(());
+        }
+        // The expiry of a lease on several messages grants each of them one more attempt.
+        let extra = u32::from(message.last_error == Some(Cause::LeaseExpired));
+        let used = message.attempt.saturating_sub(self.attempts_before_redrive(message));
+        let is_permitted = (1..=policy.attempts_max + extra).contains(&used);
+        ensure(is_permitted && offset >= self.start_offset, ATTEMPTS, details)
+    }
+
+    /// Checks two deliveries that must not overlap. One of their two orders must be valid.
+    fn check_pair(&self, a: &Delivery, b: &Delivery) -> CheckResult {
+        let sequence = self.policy.sequence(&a.message.content.key);
+        if a.message.offset != b.message.offset
+            && (sequence.is_none() || sequence != self.policy.sequence(&b.message.content.key))
+        {
+            return Ok(());
+        }
+        let result = self.check_succession(a, b);
+        result.or_else(|violation| self.check_succession(b, a).map_err(|_| violation))
+    }
+
+    /// Checks that `next` can have been leased after `first`.
+    fn check_succession(&self, first: &Delivery, next: &Delivery) -> CheckResult {
+        let details = || format!("{first:?} is followed by {next:?}");
+        let (old, new, end_us) = (&first.message, &next.message, next.span.end_us);
+        ensure(self.release_us(first) <= end_us, LEASES, details)?;
+        ensure(first.accepted_until_us() <= end_us, RECEIPTS, details)?;
+        let mut resets = self.resets_since(first.span.start_us);
+        if self.policy.is_shadow || resets.any(|it| it.span.start_us <= end_us) {
+            return Ok(());
+        }
+        if old.offset != new.offset {
+            return ensure(old.offset < new.offset, KEY_ORDER, details);
+        }
+        // A redrive can restore a dead letter from before the reset.
+        if self.may_restart(old.offset) && old.redrives + new.redrives > 0 {
+            return Ok(());
+        }
+        let is_redriven = new.redrives > old.redrives;
+        let is_counted = new.attempt > old.attempt && new.redrives >= old.redrives;
+        let is_returned = first.earliest_us(Action::Return).is_some();
+        let invariant = if old.redrives > 0 { REDRIVES } else { DURABILITY };
+        match first.outcome() {
+            Some(Action::Ack) => ensure(false, invariant, details)?,
+            Some(Action::Nack(..)) => ensure(is_counted, invariant, details)?,
+            _ => ensure(is_counted || is_returned && new.attempt == old.attempt, ATTEMPTS, details)?,
+        }
+        ensure(old.first_seen_ms == new.first_seen_ms || is_returned, IDENTITY, details)?;
+        if new.attempt != old.attempt + 1 || is_returned {
+            return Ok(());
+        }
+        self.check_cause(first, new)?;
+        if is_redriven || new.last_error == Some(Cause::LeaseExpired) {
+            return Ok(());
+        }
+        let is_due = first.possible().any(|it| match it.action {
+            Action::Nack(Cause::Transient, delay_ms) => {
+                let delay_us = self.policy.shortest_us(delay_ms.unwrap_or(self.policy.backoff_ms / 2));
+                self.policy.has_clock_steps || it.span.start_us + delay_us <= end_us
+            }
+            _ => false,
+        });
+        ensure(is_due, ATTEMPTS, details)
+    }
+
+    /// Checks that `reported` has the error class with which `delivery` ended.
+    fn check_cause(&self, delivery: &Delivery, reported: &Received) -> CheckResult {
+        let details = || format!("{delivery:?} is followed by {reported:?}");
+        if reported.last_error == Some(Cause::LeaseExpired) {
+            return ensure(delivery.outcome().is_none(), DURABILITY, details);
+        }
+        let is_reported = delivery.possible().any(|it| {
+            matches!(it.action, Action::Nack(cause, _) if Some(cause) == reported.last_error)
+        });
+        ensure(is_reported, IDENTITY, details)
+    }
+
+    /// Checks key order against the source, which includes messages that were never delivered.
+    fn check_predecessors(&self) -> CheckResult {
+        if self.policy.is_shadow {
+            return Ok(());
+        }
+        // For each sequence, the finish time and the offset of the message that finished last.
+        let mut latest: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+        for (&offset, message) in self.messages.range(self.start_offset..) {
+            let Some(sequence) = self.policy.sequence(&message.content.key) else {
+                continue;
+            };
+            let latest = latest.entry(sequence).or_default();
+            for delivery in self.deliveries_of(offset) {
+                ensure(latest.0 <= delivery.span.end_us, KEY_ORDER, || {
+                    format!("{delivery:?} overtakes offset {}", latest.1)
+                })?;
+            }
+            *latest = (self.finished_us(offset, 0).unwrap_or(u64::MAX), offset).max(*latest);
+        }
+        Ok(())
+    }
+
+    fn check_dead_letter(&self, letter: &DeadLetter) -> CheckResult {
+        let message = &letter.message;
+        if self.may_restart(message.offset) {
+            return Ok(());
+        }
+        let copies = self.dead_letters.iter().filter(|it| {
+            (it.topic, it.message.offset, it.message.redrives)
+                == (letter.topic, message.offset, message.redrives)
+        });
+        let copies = copies.count();
+        ensure(copies == 1, DEAD_LETTERS, || format!("{copies} copies of {letter:?}"))?;
+        let is_final = message.last_error == Some(Cause::Permanent)
+            || message.attempt >= self.attempts_before_redrive(message) + self.policy.attempts_max
+            || self.policy.has_deadline;
+        ensure(is_final, ATTEMPTS, || format!("{letter:?} had attempts left"))?;
+        for delivery in self.deliveries_of(message.offset) {
+            let delivered = &delivery.message;
+            if delivered.redrives != message.redrives {
+                continue;
+            }
+            let details = || format!("{delivery:?} is followed by {letter:?}");
+            ensure(delivery.outcome() != Some(Action::Ack), DURABILITY, details)?;
+            if delivery.earliest_us(Action::Return).is_some() {
+                continue;
+            }
+            let has_history =
+                delivered.attempt <= message.attempt && delivered.first_seen_ms == message.first_seen_ms;
+            ensure(has_history, IDENTITY, details)?;
+            if delivered.attempt == message.attempt {
+                self.check_cause(delivery, message)?;
+            }
+        }
+        Ok(())
+    }
+}
