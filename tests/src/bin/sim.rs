@@ -1,5 +1,7 @@
 //! Command-line runner for the simulator.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +25,9 @@ struct Arguments {
     /// Cluster sizes to run with each seed: 1, 3 or 4.
     #[arg(long, value_delimiter = ',', default_value = "1,3,4")]
     brokers: Vec<usize>,
+    /// Run share groups with workers, retries and redrives, and print how many runs reached each situation.
+    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant"])]
+    delivery: bool,
     /// List the scripted scenarios and their variants, then exit.
     #[arg(long)]
     list: bool,
@@ -50,7 +55,7 @@ struct Arguments {
     /// Enable this mutant in a single broker, which should cause an invariant violation.
     #[arg(long, value_enum)]
     mutant: Option<Mutant>,
-    /// Disable this replication rule in every replica, which should cause an invariant violation.
+    /// Disable this safety rule in every broker, which should cause an invariant violation.
     #[cfg(feature = "broken-rules")]
     #[arg(long, value_parser = parse_rule)]
     broken_rule: Option<Rule>,
@@ -77,6 +82,7 @@ fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
     let Some(name) = &arguments.scenario else {
         let (mode, mutant) = (arguments.mode, arguments.mutant);
         let workload = |brokers: &usize| match brokers {
+            1 | 3 | 4 if arguments.delivery => Ok(Workload::Delivery(*brokers)),
             1 => Ok(Workload::Standalone(mode, mutant)),
             _ if mode.is_some() || mutant.is_some() => Err("--mode and --mutant need --brokers 1"),
             3 | 4 => Ok(Workload::Replicated(*brokers)),
@@ -135,8 +141,12 @@ fn main() -> ExitCode {
         })
     });
     let [done, events, violations] = [0; 3].map(AtomicU64::new);
+    let coverage = Mutex::new(BTreeMap::<&str, u64>::new());
     search(runs, arguments.threads, |run| {
         let outcome = run.execute(arguments.trace);
+        for situation in outcome.trace.coverage() {
+            *coverage.lock().ok()?.entry(situation).or_default() += 1;
+        }
         events.fetch_add(outcome.trace.events(), Ordering::Relaxed);
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
         if done.is_multiple_of(50) && std::io::stderr().is_terminal() {
@@ -153,6 +163,9 @@ fn main() -> ExitCode {
         violations.fetch_add(1, Ordering::Relaxed);
         (!arguments.all).then_some(())
     });
+    for (situation, runs) in coverage.into_inner().unwrap_or_default() {
+        print(&format!("{runs:>8} {situation}"));
+    }
     let [done, events, violations] = [done, events, violations].map(AtomicU64::into_inner);
     print(&format!(
         "{done} runs, {events} events, {violations} violations"

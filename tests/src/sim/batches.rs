@@ -47,6 +47,18 @@ pub struct BatchSizes {
     pub is_compressed: bool,
 }
 
+/// Starts a batch with these idempotence fields.
+pub fn builder(codec: Codec, producer_sequence: Option<ProducerSequence>) -> BatchBuilder {
+    BatchBuilder::new(BatchOptions {
+        codec,
+        batch_bytes_max: 4 << 20,
+        producer_id: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.id),
+        producer_epoch: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.epoch),
+        base_sequence: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.sequence),
+        ..BatchOptions::default()
+    })
+}
+
 /// Builds a batch whose keys and values are derived from the unique `tag`.
 pub fn build(
     tag: u64,
@@ -60,14 +72,7 @@ pub fn build(
         1 if sizes.is_compressed => Codec::Zstd,
         _ => Codec::None,
     };
-    let mut builder = BatchBuilder::new(BatchOptions {
-        codec,
-        batch_bytes_max: 4 << 20,
-        producer_id: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.id),
-        producer_epoch: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.epoch),
-        base_sequence: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.sequence),
-        ..BatchOptions::default()
-    });
+    let mut builder = builder(codec, producer_sequence);
     let count = if rng.one_in(3) { rng.between(2, 9) } else { 1 };
     let mut timestamps = Vec::new();
     for index in 0..count {

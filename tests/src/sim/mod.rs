@@ -16,7 +16,8 @@
 //! stop, one of several brokers may stay down, and the cluster must recover in bounded time.
 //!
 //! [`cluster::invariants`] inspects replicas after every step. [`ledger`] and [`group_ledger`] check
-//! responses to clients. [`mutants`] verify that these checkers detect defects.
+//! responses to clients, and [`cluster::delivery`] checks share groups. [`mutants`]
+//! verify that these checkers detect defects.
 
 pub mod batches;
 pub mod cluster;

@@ -25,6 +25,8 @@ pub enum Workload {
     Standalone(Option<Mode>, Option<Mutant>),
     /// A random run of three or four brokers.
     Replicated(usize),
+    /// A random run of one, three or four brokers with share groups.
+    Delivery(usize),
     /// A variant of a scenario. The seed determines unscripted choices such as latencies.
     Scenario(&'static Scenario, u64),
 }
@@ -72,6 +74,10 @@ impl Run {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 56));
                 Plan::replicated(brokers, &mut rng)
             }
+            Workload::Delivery(brokers) => {
+                rng = Rng::new(self.seed ^ ((brokers as u64) << 48));
+                Plan::delivery(brokers, &mut rng)
+            }
             Workload::Scenario(scenario, _) => (scenario.plan)(),
         };
         plan.steps *= if self.is_long { 10 } else { 1 };
@@ -115,6 +121,7 @@ impl fmt::Display for Run {
                 }
             }
             Workload::Replicated(brokers) => write!(f, " --brokers {brokers}")?,
+            Workload::Delivery(brokers) => write!(f, " --delivery --brokers {brokers}")?,
             Workload::Scenario(scenario, variant) => {
                 write!(f, " --scenario {} --variant {variant}", scenario.name)?
             }

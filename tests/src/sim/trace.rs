@@ -1,11 +1,14 @@
 //! The event trace of a run, as readable lines and as a hash for comparing runs.
 
+use std::collections::BTreeSet;
+
 /// The event trace of a run.
 #[derive(Debug)]
 pub struct Trace {
     hash: u64,
     events: u64,
     lines: Option<Vec<String>>,
+    coverage: BTreeSet<&'static str>,
 }
 
 impl Trace {
@@ -15,6 +18,7 @@ impl Trace {
             hash: 0xcbf2_9ce4_8422_2325,
             events: 0,
             lines: keep_lines.then(Vec::new),
+            coverage: BTreeSet::new(),
         }
     }
 
@@ -34,6 +38,21 @@ impl Trace {
     /// Counts a step of the core.
     pub fn count_step(&mut self) {
         self.events += 1;
+    }
+
+    /// Records that the run reached a situation that a sweep must cover.
+    pub fn cover(&mut self, situation: &'static str) {
+        self.coverage.insert(situation);
+    }
+
+    /// Calls [`Trace::cover`] if `condition` holds.
+    pub fn cover_if(&mut self, condition: bool, situation: &'static str) {
+        self.coverage.extend(condition.then_some(situation));
+    }
+
+    /// Returns the situations that the run reached.
+    pub fn coverage(&self) -> &BTreeSet<&'static str> {
+        &self.coverage
     }
 
     /// Returns the trace hash. Identical runs have the same hash.

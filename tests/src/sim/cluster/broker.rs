@@ -13,7 +13,7 @@ use super::world::SimEvent;
 use crate::sim::volume::Volume;
 
 /// Initial wall-clock time, in milliseconds since the Unix epoch.
-const WALL_BASE_MS: i64 = 1_700_000_000_000;
+pub(super) const WALL_BASE_MS: i64 = 1_700_000_000_000;
 
 /// A part of a broker process that receives metadata records and timer ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +133,8 @@ pub struct Broker {
     pub is_stalled: bool,
     /// Whether segment writes are stalled. Other operations still complete.
     pub has_stalled_batches: bool,
+    /// Whether the cores consider the disk full, although writes succeed.
+    pub has_disk_pressure: bool,
     /// Disk latency multiplier.
     pub disk_slowdown: u64,
     /// Whether automatic restart is disabled.
@@ -157,6 +159,7 @@ impl Broker {
             is_paused: false,
             is_stalled: false,
             has_stalled_batches: false,
+            has_disk_pressure: false,
             disk_slowdown: 1,
             stays_down: false,
             deferred: Vec::new(),

@@ -8,6 +8,7 @@ use corelog_engine::request::RequestId;
 use corelog_engine::tenant::DEFAULT_TENANT;
 
 use super::consumers::Consumer;
+use super::delivery::{Worker, is_dead_letter_topic};
 use super::groups::Member;
 use super::readers::Reader;
 use super::requests::{Outcome, PendingRequest};
@@ -19,6 +20,9 @@ use crate::sim::violation::CheckResult;
 /// Client index for scripted requests, whose outcomes are all recorded.
 pub const SCENARIO_CLIENT: usize = usize::MAX;
 
+/// Client index for the requests of cores.
+pub const BROKER_CLIENT: usize = usize::MAX - 1;
+
 /// One client.
 #[derive(Debug)]
 pub(super) enum Client {
@@ -26,6 +30,8 @@ pub(super) enum Client {
     Consumer(Consumer),
     Reader(Reader),
     Member(Member),
+    Worker(Worker),
+    Operator,
 }
 
 /// All clients.
@@ -107,6 +113,13 @@ impl World {
         for _ in 0..self.plan.readers {
             self.clients.all.push(Client::Reader(Reader::default()));
         }
+        for group in self.plan.delivery.groups {
+            for _ in 0..self.plan.delivery.workers {
+                let worker = Worker::new(group, self.rng.one_in(3));
+                self.clients.all.push(Client::Worker(worker));
+            }
+            self.clients.all.push(Client::Operator);
+        }
         for client in 0..self.clients.all.len() {
             self.schedule(1_000 + client as u64, SimEvent::ClientAction(client));
         }
@@ -119,9 +132,10 @@ impl World {
         (topic.name, partition)
     }
 
-    /// Returns the partitions of all topics except internal ones.
+    /// Returns the partitions of all topics to which clients publish.
     pub(super) fn user_partitions(&self) -> Vec<PartitionId> {
         let topics = self.consensus.image.topics().filter(|it| !it.internal);
+        let topics = topics.filter(|it| !is_dead_letter_topic(&it.name));
         topics.flat_map(|it| it.iter().map(|(id, _)| id)).collect()
     }
 
@@ -166,6 +180,8 @@ impl World {
             Some(Client::Consumer(_)) => self.run_consumer(client),
             Some(Client::Reader(_)) => self.run_reader(client)?,
             Some(Client::Member(_)) => self.run_member(client)?,
+            Some(Client::Worker(_)) => self.run_worker(client)?,
+            Some(Client::Operator) => self.run_operator(client)?,
             None => {}
         }
         Ok(())
@@ -192,7 +208,7 @@ impl World {
             }
             return Ok(());
         }
-        match self.clients.all.get(pending.client) {
+        match self.clients.all.get_mut(pending.client) {
             Some(Client::Producer(_)) => self.on_produced(id, pending, outcome),
             Some(Client::Consumer(_)) => self.on_read(id, pending, outcome),
             Some(Client::Reader(_)) => {
@@ -203,7 +219,11 @@ impl World {
                 self.on_group_response(id, pending, outcome);
                 Ok(())
             }
-            None => Ok(()),
+            Some(Client::Worker(worker)) => {
+                worker.on_outcome(id, &outcome);
+                Ok(())
+            }
+            Some(Client::Operator) | None => Ok(()),
         }
     }
 }

@@ -30,6 +30,8 @@ pub enum Fault {
     SlowDisk,
     /// Disks are full for a while.
     FullDisk,
+    /// Disks have only their reserved space left for a while.
+    DiskPressure,
     /// Some disk operations fail for a while.
     FailingDisk,
     /// Stored data is corrupted.
@@ -173,6 +175,11 @@ impl World {
                     self.report_disk_level(id, DiskLevel::Full)?;
                 }
             }
+            Fault::DiskPressure => {
+                self.broker_mut(id).has_disk_pressure = true;
+                self.schedule(duration_us, SimEvent::Recovery(Recovery::ClearDiskFaults(id)));
+                self.report_disk_level(id, DiskLevel::Full)?;
+            }
             Fault::FailingDisk => {
                 for disk in &mut self.broker_mut(id).disks {
                     disk.faults.failed_one_in = 30;
@@ -308,6 +315,7 @@ impl World {
         let faults = self.plan.disk_faults;
         let broker = self.broker_mut(id);
         broker.disk_slowdown = 1;
+        broker.has_disk_pressure = false;
         for disk in &mut broker.disks {
             disk.is_full = false;
             disk.faults = faults;

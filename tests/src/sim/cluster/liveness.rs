@@ -152,6 +152,7 @@ impl World {
             missing_replicas(&world.consensus.image).is_empty()
         })?;
         self.eventually("all publishes complete", |world| world.publishes_complete())?;
+        self.drain_share_groups()?;
         let partitions = self.consensus.image.partitions();
         let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
         for partition in partitions {

@@ -2,6 +2,8 @@
 
 pub mod requests;
 pub mod broker;
+pub mod calls;
+pub mod delivery;
 mod clients;
 pub mod consensus;
 mod control_plane;

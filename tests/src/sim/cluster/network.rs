@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
+use corelog_engine::request::RequestResult;
 use corelog_engine::time::Wall;
 
+use super::calls::{Call, Caller};
 use crate::sim::rng::Rng;
 
 /// A message in transit between brokers.
@@ -36,6 +38,10 @@ pub enum Payload {
     HeartbeatResponse(IncarnationId, Wall),
     /// A notification from the sender's host that this process has exited.
     ProcessExited(IncarnationId),
+    /// From a core to a partition leader.
+    Call(Box<Call>),
+    /// The leader's response.
+    CallResponse(Caller, Box<RequestResult>),
 }
 
 /// Network latency and fault rates. A rate of zero disables the fault.

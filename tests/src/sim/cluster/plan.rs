@@ -7,6 +7,7 @@ use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::metadata::{OFFSETS_TOPIC, TimestampType, TopicSettings};
 use corelog_engine::request::Durability;
 
+use super::delivery::DeliveryPlan;
 use super::faults::Fault;
 use super::groups::{
     DYNAMIC_GROUP, INCREMENTAL_GROUP, INCREMENTAL_SESSION_MS, SIMPLE_GROUP, STATIC_GROUP,
@@ -117,6 +118,8 @@ pub struct Plan {
     pub expires_groups: bool,
     /// Batch counts of a non-idempotent publish to choose from.
     pub batches_per_publish: &'static [u64],
+    /// The workload of share groups.
+    pub delivery: DeliveryPlan,
 }
 
 const TOPIC_NAMES: [&str; 3] = ["orders", "events", "clicks"];
@@ -170,6 +173,7 @@ impl Plan {
             groups: &[DYNAMIC_GROUP],
             expires_groups: false,
             batches_per_publish: &[1, 1, 2],
+            delivery: DeliveryPlan::default(),
         }
     }
 

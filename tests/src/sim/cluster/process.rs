@@ -7,6 +7,7 @@ use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
 
 use super::broker::{Clock, Component, Core, Incarnation, Listener};
+use super::delivery::is_dead_letter_topic;
 use super::network::Payload;
 use super::trace_format;
 use super::world::{ProcessEvent, SimEvent, World};
@@ -175,9 +176,10 @@ impl World {
                 let settings = &topic.settings;
                 let has_retention =
                     settings.retention_ms.is_some() || settings.retention_bytes.is_some();
+                let is_internal = topic.internal || is_dead_letter_topic(&topic.name);
                 let timestamp_type = settings.timestamp_type;
                 self.ledger
-                    .track_partition(id, topic.internal, has_retention, timestamp_type);
+                    .track_partition(id, is_internal, has_retention, timestamp_type);
             }
         }
     }
@@ -301,6 +303,7 @@ impl World {
             disk.crash(&mut self.rng);
         }
         broker.stopped_cleanly = false;
+        broker.has_disk_pressure = false;
         self.groups.restart();
         broker.is_paused = false;
         // Deferred messages are lost with the process.

@@ -41,6 +41,7 @@ impl World {
         };
         let (topic, number) = (producer.topic, producer.partition_index);
         let target = self.partition_named(topic, number);
+        let may_publish = self.may_publish();
         let Some(producer) = self.clients.producer(client) else {
             return;
         };
@@ -52,7 +53,7 @@ impl World {
         if is_non_idempotent {
             return self.produce_non_idempotent(client, target);
         }
-        if producer.has_fenced_epoch() && !self.in_liveness_phase && self.rng.one_in(20) {
+        if producer.has_fenced_epoch() && may_publish && self.rng.one_in(20) {
             // Publish as a zombie producer with the previous epoch.
             let sequence = producer.fenced_sequence();
             let batch = self.build_batch(target, sequence);
@@ -85,7 +86,7 @@ impl World {
     }
 
     fn fill_window(&mut self, client: usize, target: PartitionId) {
-        if self.in_liveness_phase {
+        if !self.may_publish() {
             return;
         }
         let window_size = self.rng.between(1, WINDOW as u64) as usize;
@@ -103,7 +104,7 @@ impl World {
 
     fn produce_non_idempotent(&mut self, client: usize, target: PartitionId) {
         let route = self.route(target);
-        if let Some(route) = route.filter(|_| !self.in_liveness_phase) {
+        if let Some(route) = route.filter(|_| self.may_publish()) {
             let count = self.rng.pick(self.plan.batches_per_publish);
             let sent: Vec<BatchIndex> =
                 (0..count).map(|_| self.build_batch(target, None)).collect();
@@ -120,7 +121,10 @@ impl World {
         let tag = self.ledger.next_tag();
         let wall_ms = self.brokers[0].now(self.now_us).wall.0;
         let sizes = self.plan.sizes;
-        let built = batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng);
+        let built = match self.plan.delivery.groups {
+            [] => batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng),
+            _ => self.plan.delivery.build_batch(tag, producer_sequence, wall_ms, &mut self.rng),
+        };
         self.ledger.register_batch(target, built)
     }
 

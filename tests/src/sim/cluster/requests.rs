@@ -10,6 +10,8 @@ use corelog_engine::request::{
     PartitionDescription, Published, Request, RequestId, RequestResult, Response,
 };
 
+use super::calls::Call;
+use super::delivery::PendingShareRequest;
 use super::clients::{Route, SCENARIO_CLIENT};
 use super::consumers::PendingFetch;
 use super::groups::PendingGroupRequest;
@@ -36,6 +38,10 @@ pub enum RequestKind {
     Describe,
     /// A group request.
     Group(PendingGroupRequest),
+    /// A request to a retry log.
+    Share(PendingShareRequest),
+    /// A request from a core.
+    Call(Box<Call>),
 }
 
 /// A request that awaits its response.
@@ -124,7 +130,8 @@ impl World {
             self.requests.remove(&id);
             return Ok(());
         }
-        let deadline = target.now(now_us).monotonic.plus_ms(timeout_ms);
+        let now = target.now(now_us).monotonic;
+        let deadline = now.plus_ms(timeout_ms);
         if let Request::Publish(publish) = &mut request
             && let Some(rejection) = self.receive_publish(&pending, publish)
         {
@@ -145,6 +152,7 @@ impl World {
                     .as_ref()
                     .and_then(|it| self.reference_scan(find, it));
             }
+            (Request::ShareFetch(fetch), _) => fetch.wait_until.0 += now.0,
             (Request::Group(group), _) => pending.kind = self.on_group_request(&pending, group),
             _ => {}
         }
@@ -200,7 +208,9 @@ impl World {
         for id in lost {
             // An unknown outcome cannot violate an invariant.
             let _ = self.complete_request(id, Outcome::Unknown);
-            self.requests.remove(&id);
+            if let Some(RequestKind::Call(call)) = self.requests.remove(&id).map(|it| it.kind) {
+                self.respond_to_call(broker, call.caller, Err(Rejection::RequestTimedOut));
+            }
         }
     }
 
@@ -226,7 +236,14 @@ impl World {
                 format!("request {}", id.0)
             });
         };
-        self.check_response(&pending, &response)?;
+        match &pending.kind {
+            RequestKind::Share(share) => self.on_share_response(id, &pending, share, &response)?,
+            RequestKind::Call(call) => {
+                self.observe_call(&pending, call, &response)?;
+                self.respond_to_call(broker, call.caller, response.clone());
+            }
+            _ => self.check_response(&pending, &response)?,
+        }
         // The response may be lost in transit.
         let is_lost = self.rng.one_in(self.plan.lost_response_one_in);
         let outcome = match is_lost {

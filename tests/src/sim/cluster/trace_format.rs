@@ -40,6 +40,8 @@ pub(super) fn payload(payload: &Payload) -> String {
                 abbreviate(&log)
             );
         }
+        Payload::Call(call) => return format!("{:?}: {}", call.caller.id, client_request(&call.request)),
+        Payload::CallResponse(caller, result) => return format!("{:?}: {}", caller.id, response(result)),
         other => return format!("{other:?}"),
     };
     let description = match body {
@@ -135,6 +137,13 @@ pub(super) fn client_request(request: &Request) -> String {
 
 pub(super) fn response(response: &RequestResult) -> String {
     match response {
+        Ok(Response::ShareFetched(parts)) => {
+            let parts = parts.iter().map(|part| match &part.result {
+                Ok(leased) => format!("({}: {:?}, {:?})", part.log, leased.lease, leased.ranges),
+                Err(rejection) => format!("({}: {rejection:?})", part.log),
+            });
+            format!("leased {}", parts.collect::<Vec<_>>().join(" "))
+        }
         Ok(Response::Fetched(parts)) => {
             let parts = parts.iter().map(|part| match &part.result {
                 Ok(fetched) => format!(

@@ -15,6 +15,7 @@ use corelog_engine::request::{Request, RequestId};
 use super::broker::{Broker, Component};
 use super::clients::Clients;
 use super::consensus::Consensus;
+use super::delivery::ShareGroups;
 use super::fault_budget::FaultBudget;
 use super::faults::Recovery;
 use super::invariants::InvariantChecker;
@@ -96,6 +97,7 @@ pub struct World {
     pub(super) clients: Clients,
     pub(super) ledger: Ledger,
     pub(super) groups: GroupLedger,
+    pub(super) shares: ShareGroups,
     pub(super) invariants: InvariantChecker,
     pub(super) fault_budget: FaultBudget,
     pub(super) requests: BTreeMap<RequestId, PendingRequest>,
@@ -133,6 +135,7 @@ impl World {
             clients: Clients::default(),
             ledger: Ledger::default(),
             groups: GroupLedger::default(),
+            shares: ShareGroups::default(),
             invariants: InvariantChecker::default(),
             fault_budget: FaultBudget::default(),
             requests: BTreeMap::new(),
@@ -574,6 +577,8 @@ impl World {
             Payload::Report(partition, log_id, report) => {
                 self.on_replica_report(to, partition, log_id, report)
             }
+            Payload::Call(call) => self.on_call(call),
+            Payload::CallResponse(caller, result) => self.on_call_response(caller, *result),
             Payload::Heartbeat(incarnation_id) => self.on_heartbeat(to, from, incarnation_id),
             Payload::ProcessExited(incarnation_id) => {
                 self.on_process_exit(to, from, incarnation_id)

@@ -1,0 +1,78 @@
+//! The liveness phase of share groups. Workers first finish all messages that no paused key blocks.
+//! The operator then redrives or skips the failed messages, and the groups must become idle.
+
+use corelog_engine::ids::PartitionId;
+use corelog_engine::share::{RedriveState, Stall};
+
+use super::Observed;
+use crate::delivery::COMPLETION;
+use crate::sim::cluster::world::World;
+use crate::sim::violation::{CheckResult, ensure};
+
+/// The interval between checks, in microseconds.
+const POLL_INTERVAL_US: u64 = 500_000;
+
+impl World {
+    /// Checks that all groups finish all messages. Producers must have stopped.
+    pub(in crate::sim::cluster) fn drain_share_groups(&mut self) -> CheckResult {
+        if self.shares.logs.is_empty() {
+            return Ok(());
+        }
+        self.plan.client_pause_us = 100_000;
+        self.plan.lost_response_one_in = 0;
+        self.check_histories(|it| it.history.check_safety())?;
+        self.await_deliveries(|world, _| {
+            world.check_histories(|Observed { history, status, .. }| {
+                // Several paused keys can reach a limit, but the backlog of one key must not.
+                let is_at_limit = status.stall == Some(Stall::StateLimit) && status.paused_keys > 1;
+                if is_at_limit { Ok(()) } else { history.check_progress() }
+            })
+        })?;
+        self.shares.is_draining = true;
+        self.await_deliveries(|world, since_us| {
+            let mut logs = world.shares.logs.iter();
+            let busy = logs.find(|(log, it)| !world.is_idle(**log, it, since_us));
+            let busy = busy.map(|(_, it)| (it.group, it.source));
+            world.check_histories(|it| {
+                ensure(busy != Some((it.group, it.source)), COMPLETION, || "the group is not idle".into())
+            })
+        })?;
+        self.check_histories(|it| it.history.check_complete())
+    }
+
+    /// Runs until `check` passes. It receives the time since which no message was delivered or skipped,
+    /// and the timeout counts from that time.
+    fn await_deliveries(&mut self, check: impl Fn(&mut Self, u64) -> CheckResult) -> CheckResult {
+        let progress = |world: &Self| -> u64 {
+            let totals = world.shares.logs.values().map(|it| &it.status.totals);
+            totals.map(|it| it.delivered + it.skipped).sum()
+        };
+        let mut since_us = self.now_us;
+        let deadline_us = since_us + 10 * self.plan.liveness_timeout_us;
+        while let Err(violation) = check(self, since_us) {
+            if self.now_us > deadline_us.min(since_us + self.plan.liveness_timeout_us) {
+                return self.check_histories(|it| it.history.check_safety()).and(Err(violation));
+            }
+            let (before, until_us) = (progress(self), self.now_us + POLL_INTERVAL_US);
+            while self.now_us < until_us && self.run_next_event()? {}
+            if progress(self) != before {
+                since_us = self.now_us;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a description that was requested after `since_us` shows no remaining work.
+    fn is_idle(&self, log: PartitionId, observed: &Observed, since_us: u64) -> bool {
+        let Observed { history, status, source, .. } = observed;
+        let subscription = self.consensus.image.subscription(log.topic).into_iter();
+        let are_redrives_done = subscription.flat_map(|it| &it.redrives).all(|redrive| {
+            redrive.state == RedriveState::Canceled
+                || status.redrives.iter().any(|it| it.id == redrive.id && it.is_complete)
+        });
+        are_redrives_done
+            && history.statuses.last().is_some_and(|it| it.span.start_us > since_us)
+            && status.unfinished + status.paused_keys + status.dead_letters_pending == 0
+            && (history.policy.is_shadow || status.read_offset.get() >= self.invariants.committed_end(*source))
+    }
+}

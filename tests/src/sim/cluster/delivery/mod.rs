@@ -1,0 +1,248 @@
+//! The workload of share groups. Workers and an operator record a [`History`] per retry log, and
+//! [`crate::delivery`] checks it. Source messages and dead letters are taken from committed batches.
+
+mod liveness;
+mod messages;
+mod operator;
+mod plan;
+mod workers;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::request::{Request, RequestId, RequestResult, Response};
+use corelog_engine::share::{PausedKey, RedriveId, ShareAction, ShareStatus};
+
+pub use plan::DeliveryPlan;
+pub(super) use workers::Worker;
+
+use super::calls::Call;
+use super::clients::Route;
+use super::requests::{PendingRequest, RequestKind};
+use super::world::World;
+use crate::delivery::{DeadLetter, History, IDENTITY, Span};
+use crate::sim::violation::{CheckResult, Violation, ensure};
+
+const SOURCE_TOPIC: &str = "orders";
+
+/// Receives shadow runs of the first group's dead letters.
+const SHADOW_GROUP: &str = "canary";
+
+/// The client's timeout for a request that does not wait for messages, in milliseconds.
+const REQUEST_TIMEOUT_MS: u64 = 1_500;
+
+/// The observations of one retry log.
+#[derive(Debug)]
+struct Observed {
+    group: &'static str,
+    source: PartitionId,
+    history: History,
+    /// The position of each element of `history.dead_letters`.
+    positions: Vec<(PartitionId, u64)>,
+    /// The latest description.
+    status: ShareStatus,
+    /// The latest list of paused keys.
+    paused: Vec<PausedKey>,
+}
+
+/// The observations of all share groups.
+#[derive(Debug, Default)]
+pub(super) struct ShareGroups {
+    logs: BTreeMap<PartitionId, Observed>,
+    /// Existing and deleted dead-letter topics.
+    dead_letter_topics: Vec<TopicId>,
+    /// For each of their partitions, the end of the committed batches that have been recorded.
+    recorded_ends: BTreeMap<PartitionId, u64>,
+    /// Set when the operator must resume all paused keys.
+    is_draining: bool,
+}
+
+impl ShareGroups {
+    fn log(&mut self, log: PartitionId) -> &mut Observed {
+        self.logs.get_mut(&log).unwrap_or_else(|| unreachable!("{log} is not a retry log"))
+    }
+
+    fn logs_of(&self, group: &str) -> Vec<PartitionId> {
+        let matching = self.logs.iter().filter(|(_, it)| it.group == group);
+        matching.map(|(log, _)| *log).collect()
+    }
+}
+
+/// The data needed to record the response to a request to a retry log.
+#[derive(Clone, Debug)]
+pub struct PendingShareRequest {
+    start_us: u64,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Debug)]
+enum Purpose {
+    Fetch(corelog_engine::share::LeaseRequest),
+    /// For each range, its deliveries with the index of their settlement.
+    Settle(Vec<Vec<(workers::Held, usize)>>),
+    Skip,
+    /// The index in `History::resets`.
+    Reset(usize),
+    Other,
+}
+
+/// A redrive's id is its index in `History::redrives`, from 1.
+fn redrive_index(id: RedriveId) -> usize {
+    id.0 as usize - 1
+}
+
+/// Whether brokers, and not clients, publish to this topic.
+pub(super) fn is_dead_letter_topic(name: &str) -> bool {
+    name.ends_with(".dlq")
+}
+
+impl World {
+    fn send_share_request(
+        &mut self,
+        client: usize,
+        (log, route): (PartitionId, Route),
+        request: Request,
+        purpose: Purpose,
+    ) -> RequestId {
+        let start_us = self.now_us;
+        let kind = RequestKind::Share(PendingShareRequest { start_us, purpose });
+        self.send_request(PendingRequest::new(client, route, log, REQUEST_TIMEOUT_MS, kind), request)
+    }
+
+    fn send_action(
+        &mut self,
+        client: usize,
+        target: (PartitionId, Route),
+        action: ShareAction,
+        purpose: Purpose,
+    ) -> RequestId {
+        self.send_share_request(client, target, Request::Share(target.0, action), purpose)
+    }
+
+    /// Records a response when it leaves the broker.
+    pub(super) fn on_share_response(
+        &mut self,
+        id: RequestId,
+        pending: &PendingRequest,
+        share: &PendingShareRequest,
+        result: &RequestResult,
+    ) -> CheckResult {
+        let span = Span::new(share.start_us, self.now_us);
+        if let Err(rejection) = result {
+            ensure(
+                rejection.is_retriable() || matches!(share.purpose, Purpose::Skip),
+                "a valid request succeeds or fails with a retriable error",
+                || format!("{rejection:?} for {pending:?}"),
+            )?;
+        }
+        match &share.purpose {
+            Purpose::Fetch(lease) => self.on_share_fetched(id, pending, span, lease, result)?,
+            Purpose::Settle(ranges) => self.on_settled(pending, ranges, result),
+            purpose => self.on_operator_response(id, pending, span, purpose, result),
+        }
+        Ok(())
+    }
+
+    /// Records the batches of a call. Retention or a topic deletion can remove them from the replicas
+    /// before the simulator inspects those.
+    pub(super) fn observe_call(
+        &mut self,
+        pending: &PendingRequest,
+        call: &Call,
+        result: &RequestResult,
+    ) -> CheckResult {
+        let partition = call.partition;
+        match (&call.request, result) {
+            (Request::Publish(publish), Ok(Response::Published(published))) => {
+                self.trace.cover_if(published.is_duplicate, "duplicate dead-letter publish");
+                self.record_dead_letters(partition, published.first_offset.get(), publish.batches.bytes())
+            }
+            (Request::Fetch(fetch), Ok(Response::Fetched(parts))) => {
+                let log_start = match &parts[0].result {
+                    Ok(fetched) => {
+                        let (from, end) = (fetch.partitions[0].offset.get(), fetched.high_watermark.get());
+                        self.ledger.check_read(partition, from, end, &fetched.batches)?;
+                        fetched.log_start_offset.get()
+                    }
+                    Err(rejection) => rejection.log_start_offset.map_or(0, |it| it.get()),
+                };
+                let is_local = (call.caller.broker, call.caller.core) == (pending.broker, pending.core);
+                let is_only_log = self.shares.logs.len() == 1;
+                for (log, observed) in &mut self.shares.logs {
+                    self.trace.cover_if(*log == partition && log_start > 0, "read of a truncated retry log");
+                    if observed.source == partition {
+                        let history = &mut observed.history;
+                        history.log_start_offset = history.log_start_offset.max(log_start);
+                        let is_rescan = fetch.partitions[0].offset < observed.status.read_offset;
+                        self.trace.cover_if(is_rescan && is_only_log, "source rescan");
+                        self.trace.cover(if is_local { "local source" } else { "remote source" });
+                    }
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn record_dead_letters(&mut self, partition: PartitionId, base: u64, batch: &Bytes) -> CheckResult {
+        let shares = &mut self.shares;
+        let topic = shares.dead_letter_topics.iter().position(|it| *it == partition.topic);
+        for (position, record) in (base..).zip(messages::decode(batch)?) {
+            let parsed = record.to_dead_letter().and_then(|(group, index, message)| {
+                Some((*shares.logs_of(&group).get(index)?, DeadLetter { topic: topic?, message }))
+            });
+            let (log, letter) = parsed.ok_or_else(|| Violation::new(IDENTITY, format!("{record:?}")))?;
+            let observed = shares.log(log);
+            if !observed.positions.contains(&(partition, position)) {
+                self.trace.cover_if(letter.message.redrives > 0, "dead letter after a redrive");
+                self.trace.cover(self.plan.delivery.contract);
+                observed.positions.push((partition, position));
+                observed.history.dead_letters.push(letter);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the newly committed source messages and dead letters to the histories.
+    fn record_committed_messages(&mut self) -> CheckResult {
+        for observed in self.shares.logs.values_mut() {
+            let known = &mut observed.history.messages;
+            let source = self.ledger.history(observed.source).into_iter();
+            for (base, index) in source.flat_map(|it| &it.by_offset) {
+                if !known.contains_key(base) {
+                    let records = messages::decode(&self.ledger.sent(*index).batch.bytes)?;
+                    known.extend((*base..).zip(records.iter().map(messages::Record::to_message)));
+                }
+            }
+        }
+        for (partition, end) in self.shares.recorded_ends.clone() {
+            let committed = self.invariants.committed_from(partition, end);
+            for batch in committed.map(|it| it.batch.clone()).collect::<Vec<_>>() {
+                self.record_dead_letters(partition, batch.base, &batch.bytes)?;
+                self.shares.recorded_ends.insert(partition, batch.end);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies a check to the history of every retry log.
+    fn check_histories(&mut self, check: impl Fn(&Observed) -> CheckResult) -> CheckResult {
+        self.record_committed_messages()?;
+        self.shares.logs.iter().try_for_each(|(log, observed)| {
+            check(observed).map_err(|Violation { invariant, details }| {
+                let Observed { group, status, .. } = observed;
+                let (plan, settings) = (&self.plan.delivery, &self.plan.core.share);
+                let context = format!("group {group}, retry log {log}: {status:?}\n{plan:?}\n{settings:?}");
+                Violation::new(invariant, format!("{details}\n{context}"))
+            })
+        })
+    }
+
+    /// Whether producers may create batches. With share groups, they are spread over the safety phase.
+    pub(super) fn may_publish(&self) -> bool {
+        let (plan, steps) = (&self.plan.delivery, self.plan.steps);
+        let is_due = self.ledger.next_tag() * steps <= plan.batches * (self.trace.events() + steps / 4);
+        !self.in_liveness_phase && (plan.groups.is_empty() || is_due)
+    }
+}
