@@ -8,6 +8,7 @@ mod tenants;
 mod dead_letters;
 mod subscriptions;
 mod sqlite_examples;
+mod zone_failures;
 
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::wait;

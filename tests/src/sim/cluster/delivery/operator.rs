@@ -25,6 +25,9 @@ use crate::sim::violation::CheckResult;
 
 const SHARED_DEAD_LETTER_TOPIC: &str = "failures.dlq";
 
+/// How far a core may exceed its limit, because each retry log can always read and finish one batch.
+const MEMORY_EXCESS_BYTES: u64 = 64 << 20;
+
 impl World {
     pub(in crate::sim::cluster) fn run_operator(&mut self, client: usize) -> CheckResult {
         let plan = self.plan.delivery.clone();
@@ -106,11 +109,12 @@ impl World {
         let request = TopicRequest {
             tenant: DEFAULT_TENANT.into(),
             name: SHARED_DEAD_LETTER_TOPIC.into(),
+partitions: 1, replication_factor: -1,
             ..TopicRequest::default()
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
         let records = create_topic(image, &request, &defaults, DiskLevel::Normal, &mut || self.rng.id());
-        self.commit_decision(records);
+        self.commit_decision(records.map(|it| it.records));
     }
 
     /// Handles a core's request for the default dead-letter topic, which may be lost.
@@ -139,7 +143,7 @@ impl World {
             group: group.into(),
             source: sources[0].topic,
             kind: if is_shadow { SubscriptionKind::Shadow } else { SubscriptionKind::Share },
-            start_offsets: starts.clone(),
+            start_offsets: if is_shadow { Vec::new() } else { starts.clone() },
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
         let records = subscribe(image, &request, &defaults, DiskLevel::Normal, &mut || self.rng.id());
@@ -151,6 +155,7 @@ impl World {
             let history = History {
                 policy: Policy { is_shadow, ..self.plan.delivery.policy },
                 start_offset: start.get(),
+memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES,
                 ..History::default()
             };
             let (positions, status, paused) = Default::default();
@@ -188,7 +193,7 @@ impl World {
         let (origins, targets) = (self.shares.logs_of(origin), self.shares.logs_of(group));
         let from_offset = self.rng.pick(&[0, 0, 0, 10]);
         let state = if self.rng.one_in(4) { RedriveState::Paused } else { RedriveState::Running };
-        let rate_per_s = self.rng.pick(&[5, 1_000]);
+        let rate_per_s = self.rng.pick(&[5, 200]);
         let topic = self.dead_letter_topic(origins.first()?.topic)?;
         let ends = topic.iter().map(|(id, _)| Offset(self.invariants.committed_end(id)));
         let ranges: Vec<_> = ends.map(|end| (Offset(0), end)).collect();
@@ -204,7 +209,7 @@ impl World {
             state,
             created_ms: self.brokers[0].now(self.now_us).wall.0,
         };
-        let records = add_redrive(&self.consensus.image, targets[0].topic, redrive, &[]);
+        let records = add_redrive(&self.consensus.image, targets[0].topic, redrive);
         self.commit_decision(records).then_some(())?;
         for (origin, target) in origins.into_iter().zip(targets) {
             let origin = self.shares.log(origin);
@@ -278,8 +283,10 @@ impl World {
     }
 
     fn record_status(&mut self, pending: &PendingRequest, span: Span, status: &ShareStatus) {
+        let memory_bytes = self.broker(pending.broker).running_cores()[pending.core].state.share_memory_bytes();
         let (observed, totals) = (self.shares.log(pending.partition), &status.totals);
         observed.status = status.clone();
+        observed.history.memory_bytes = observed.history.memory_bytes.max(memory_bytes as u64);
         observed.history.statuses.push(Status {
             span,
             end_offset: status.read_offset.get(),
