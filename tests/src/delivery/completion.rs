@@ -100,11 +100,13 @@ impl History {
             let unfinished = messages.iter().filter(|(offset, _, until_us)| {
                 *offset < status.end_offset && status.span.end_us < *until_us
             });
-            let is_included = |(_, timestamp_ms, _): &(u64, u64, u64)| {
-                status.oldest_timestamp_ms.is_some_and(|it| it <= *timestamp_ms)
+            // Timestamps need not ascend, and an earlier message may also be unfinished.
+            let is_included = |(first, ..): &(u64, u64, u64)| {
+                let mut candidates = self.messages.range(..=first).map(|(_, it)| it.timestamp_ms);
+                status.oldest_timestamp_ms.is_some_and(|oldest| candidates.any(|it| oldest <= it))
             };
             let is_counted = unfinished.clone().count() as u64 <= status.lag;
-            ensure(is_counted && unfinished.clone().all(is_included), LAG, || {
+            ensure(is_counted && unfinished.clone().next().is_none_or(is_included), LAG, || {
                 let unfinished: Vec<_> = unfinished.map(|it| (it.0, it.1)).collect();
                 format!("{status:?} omits some of these offsets and timestamps: {unfinished:?}")
             })?;

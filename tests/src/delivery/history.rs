@@ -235,10 +235,14 @@ pub struct Status {
     pub end_offset: u64,
     /// The number of unfinished messages.
     pub lag: u64,
-    /// A lower bound of the reported timestamp of the oldest unfinished message.
+    /// A lower bound of the reported timestamp of the first unfinished message.
     pub oldest_timestamp_ms: Option<u64>,
     /// The number of paused keys.
     pub paused_keys: u64,
+    /// The number of delayed, retrying and paused messages.
+    pub parked: u64,
+    /// The memory of share groups on the core, in bytes, or zero if it is unknown.
+    pub memory_bytes: u64,
     /// The total of acknowledged messages.
     pub acked: u64,
     /// The total of dead-lettered messages.
@@ -274,8 +278,10 @@ pub struct History {
     pub redrives: Vec<Redrive>,
     /// The descriptions, oldest first.
     pub statuses: Vec<Status>,
-    /// The highest reported memory use, in bytes.
-    pub memory_bytes: u64,
-    /// The limit of `memory_bytes`.
+    /// When a leader loaded the retry log, which restarts the leases.
+    pub failovers_us: Vec<u64>,
+    /// The limit of [`Status::parked`].
+    pub parked_max: u64,
+    /// The limit of [`Status::memory_bytes`].
     pub memory_bytes_max: u64,
 }

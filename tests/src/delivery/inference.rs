@@ -120,9 +120,9 @@ impl History {
     /// acknowledgments and resets that may follow `since_us`.
     pub(super) fn finished_us(&self, offset: u64, since_us: u64) -> Option<u64> {
         let deliveries = self.deliveries_of(offset).filter(|it| it.span.end_us >= since_us);
-        // A failed message is copied to the retry log, so retention does not delete it.
+        // A retried message has a copy in the retry log, so retention does not delete it.
         let is_parked = |it: &Delivery| {
-            matches!(it.outcome(), Some(Action::Nack(..)))
+            it.message.attempt > 1
                 && self.resets_since(it.span.start_us).next().is_none()
         };
         if offset < self.log_start_offset && !deliveries.clone().any(is_parked) {

@@ -16,9 +16,11 @@ impl History {
     /// # Errors
     /// The first violation.
     pub fn check_safety(&self) -> CheckResult {
-        ensure(self.memory_bytes <= self.memory_bytes_max, MEMORY, || {
-            format!("{} of {} bytes", self.memory_bytes, self.memory_bytes_max)
-        })?;
+        for status in &self.statuses {
+            let is_bounded = status.memory_bytes <= self.memory_bytes_max
+                && (status.parked <= self.parked_max || self.policy.is_shadow);
+            ensure(is_bounded, MEMORY, || format!("{status:?}"))?;
+        }
         self.check_contents()?;
         for (index, delivery) in self.deliveries.iter().enumerate() {
             self.check_settlements(delivery)?;
@@ -75,8 +77,9 @@ impl History {
                 (_, Reply::Throttled) => ensure(false, ADMISSION, details)?,
                 (Action::Forge, _) => ensure(!settlement.is_confirmed(), RECEIPTS, details)?,
                 (_, Reply::Stale) => ensure(self.release_us(delivery) <= span.end_us, LEASES, details)?,
-                (Action::Extend(_), Reply::Applied) if !self.policy.has_clock_steps => {
-                    ensure(span.start_us <= limit_us, ATTEMPTS, details)?;
+                (Action::Extend(_), Reply::Applied) if span.start_us > limit_us => {
+                    let lease = delivery.span.start_us..=span.end_us;
+                    ensure(self.failovers_us.iter().any(|it| lease.contains(it)), ATTEMPTS, details)?;
                 }
                 _ => {}
             }

@@ -106,7 +106,7 @@ fn each_invariant_has_a_violating_history() {
     expect(Some(DEAD_LETTERS), |it| it.dead_letters.extend_from_within(..));
     expect(Some(REDRIVES), |it| redeliver(it, 2, 35));
     expect(Some(REDRIVES), |it| it.redrives[0].scope.clear());
-    expect(Some(MEMORY), |it| it.memory_bytes = 1);
+    expect(Some(MEMORY), |it| it.statuses[0].memory_bytes = 1);
     expect(Some(STARVATION), |it| {
         it.deliveries.truncate(2);
         it.statuses[1].paused_keys = 1;

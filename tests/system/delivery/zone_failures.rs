@@ -95,6 +95,7 @@ impl Workload {
                 clock_drift_percent: 1,
                 ..Policy::default()
             };
+history.parked_max = MESSAGES_PER_PARTITION as u64;
             let mut request = fixture.post("/v1/producers", json!({}));
             let timestamp_ms = wall_ms();
             let messages = (0..MESSAGES_PER_PARTITION).map(|offset| {
@@ -228,6 +229,8 @@ impl Workload {
                 skipped: total("skipped")?,
                 expired: total("expired")?,
                 redriven: total("redriven")?,
+parked: total("retrying")? + total("delayed")? + total("paused_keys")?,
+memory_bytes: 0,
             };
             let active = total("leased")? + total("retrying")? + total("dead_letters_pending")?;
             if active == 0 && (status.lag == 0 || status.paused_keys > 0) {

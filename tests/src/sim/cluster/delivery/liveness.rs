@@ -23,8 +23,8 @@ impl World {
         self.check_histories(|it| it.history.check_safety())?;
         self.await_deliveries(|world, _| {
             world.check_histories(|Observed { history, status, .. }| {
-                // Several paused keys can reach a limit, but the backlog of one key must not.
-                let is_at_limit = status.stall == Some(Stall::StateLimit) && status.paused_keys > 1;
+                // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
+                let is_at_limit = status.stall == Some(Stall::StateLimit) && status.paused_keys + status.delayed > 1;
                 if is_at_limit { Ok(()) } else { history.check_progress() }
             })
         })?;

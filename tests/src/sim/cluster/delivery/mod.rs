@@ -170,7 +170,11 @@ impl World {
                 let is_local = (call.caller.broker, call.caller.core) == (pending.broker, pending.core);
                 let is_only_log = self.shares.logs.len() == 1;
                 for (log, observed) in &mut self.shares.logs {
-                    self.trace.cover_if(*log == partition && log_start > 0, "read of a truncated retry log");
+                    // Only the reads of a replay have a leader epoch.
+if *log == partition && fetch.partitions[0].leader_epoch.is_some() {
+    observed.history.failovers_us.push(self.now_us);
+    self.trace.cover_if(log_start > 0, "replay from a snapshot");
+}
                     if observed.source == partition {
                         let history = &mut observed.history;
                         history.log_start_offset = history.log_start_offset.max(log_start);

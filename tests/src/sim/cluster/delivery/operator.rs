@@ -2,12 +2,12 @@
 //! dead-letter topics.
 
 use corelog_engine::controller::{
-    TopicRequest, create_topic, GroupConfigChange, SubscriptionRequest, TopicDefaults, add_redrive, change_group_config,
+    TopicRequest, create_topic, SubscriptionRequest, TopicDefaults, add_redrive, change_group_config,
     create_dead_letter_topic, set_redrive_state, subscribe,
 };
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::metadata::{DetailedRejection, MetadataRecord, Topic};
+use corelog_engine::metadata::{DetailedRejection, GroupConfigChange, MetadataRecord, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult, Response};
 use corelog_engine::share::{
@@ -25,8 +25,8 @@ use crate::sim::violation::CheckResult;
 
 const SHARED_DEAD_LETTER_TOPIC: &str = "failures.dlq";
 
-/// How far a core may exceed its limit, because each retry log can always read and finish one batch.
-const MEMORY_EXCESS_BYTES: u64 = 64 << 20;
+/// How far a core may exceed its limit, for uncommitted appends and the batches that it needs next.
+const MEMORY_EXCESS_BYTES: u64 = 64 << 10;
 
 impl World {
     pub(in crate::sim::cluster) fn run_operator(&mut self, client: usize) -> CheckResult {
@@ -43,7 +43,7 @@ impl World {
         };
         let is_faulty = !self.in_liveness_phase;
         let repair_one_in = match self.shares.is_draining {
-            true if !self.shares.log(log).paused.is_empty() => 2,
+            true if !self.shares.logs[&log].paused.is_empty() => 2,
             _ if is_faulty => plan.repair_one_in,
             _ => 0,
         };
@@ -156,6 +156,8 @@ partitions: 1, replication_factor: -1,
                 policy: Policy { is_shadow, ..self.plan.delivery.policy },
                 start_offset: start.get(),
 memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES,
+// At the limit, the messages of the window can still fail, and a redrive adds one message.
+parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messages_max + 1) as u64,
                 ..History::default()
             };
             let (positions, status, paused) = Default::default();
@@ -284,15 +286,18 @@ memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES
 
     fn record_status(&mut self, pending: &PendingRequest, span: Span, status: &ShareStatus) {
         let memory_bytes = self.broker(pending.broker).running_cores()[pending.core].state.share_memory_bytes();
+        // A redrive reserves more memory for a read than the limits of the simulator allow.
+        let has_redrives = self.shares.logs.values().any(|it| !it.history.redrives.is_empty());
         let (observed, totals) = (self.shares.log(pending.partition), &status.totals);
         observed.status = status.clone();
-        observed.history.memory_bytes = observed.history.memory_bytes.max(memory_bytes as u64);
         observed.history.statuses.push(Status {
             span,
             end_offset: status.read_offset.get(),
             lag: status.unfinished,
             oldest_timestamp_ms: status.oldest_timestamp_ms,
             paused_keys: status.paused_keys,
+parked: status.retrying + status.delayed + status.paused_keys,
+memory_bytes: if has_redrives { 0 } else { memory_bytes as u64 },
             acked: totals.acked,
             dead_lettered: totals.dead_lettered,
             skipped: totals.skipped,
@@ -300,7 +305,7 @@ memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES
             redriven: totals.redriven,
         });
         for progress in &status.redrives {
-            let is_complete = progress.is_complete && progress.deferred + progress.expired == 0;
+            let is_complete = progress.is_complete && progress.deferred == 0 && progress.expired.is_empty();
             observed.history.redrives[redrive_index(progress.id)].is_complete |= is_complete;
             self.trace.cover_if(progress.ignored > 0, "repeated redrive");
         }

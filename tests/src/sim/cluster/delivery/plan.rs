@@ -146,7 +146,26 @@ impl DeliveryPlan {
 
 /// Limits that a run with a hundred messages reaches.
 fn share_settings(rng: &mut Rng) -> ShareSettings {
+    if rng.one_in(8) {
+        return ShareSettings::default();
+    }
     ShareSettings {
-        memory_bytes: rng.pick(&[64 << 10, 16 << 20]),
+        memory_bytes: rng.pick(&[32 << 10, 16 << 20]),
+        window_messages_max: rng.pick(&[2, 6, 64]),
+        key_queue_max: rng.pick(&[1, 4, 32]),
+        ready_messages: rng.pick(&[1, 256]),
+        parked_max: rng.pick(&[3, 8, 1_000, 1_000]),
+        dead_letters_pending_max: rng.pick(&[2, 1_000]),
+        redriven_ready_max: rng.pick(&[1, 1_000]),
+        recent_settlements_max: rng.pick(&[2, 16]),
+        buffer_bytes: rng.pick(&[512, 1 << 20]),
+        read_bytes: rng.pick(&[300, 4 << 10, 4 << 10]),
+        copy_reads_max: rng.pick(&[1, 4]),
+        append_bytes: rng.pick(&[100, 16 << 10, 16 << 10]),
+        snapshot_bytes: rng.pick(&[500, 4 << 10]),
+        work_bytes: rng.pick(&[600, 1 << 20]),
+        scan_records: rng.pick(&[2, 256]),
+        idle_ms: 1_500,
+        ..ShareSettings::default()
     }
 }

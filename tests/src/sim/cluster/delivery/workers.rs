@@ -244,6 +244,7 @@ impl World {
             };
             self.trace.cover(path);
             for &(held, index) in range {
+                let reply = self.attribute(reply, held, range.len());
                 let end_us = self.now_us;
                 let settlement = &mut self.delivery(held).settlements[index];
                 (settlement.span.end_us, settlement.reply) = (end_us, reply);
@@ -252,6 +253,21 @@ impl World {
                     self.worker(pending.client).unsettled.push(held);
                 }
             }
+        }
+    }
+
+    /// Derives the reply for one delivery from the reply for a range of `count` offsets.
+    fn attribute(&self, reply: Reply, held: Held, count: usize) -> Reply {
+        let deliveries = &self.shares.logs[&held.log].history.deliveries;
+        // A duplicate from a session can refer to its earlier delivery of the message.
+        let is_ambiguous = matches!(held.holder, Holder::Session(_))
+            && deliveries[..held.index].iter().any(|it| it.message.offset == held.offset);
+        match reply {
+            Reply::Duplicate if is_ambiguous => Reply::Rejected,
+            // An applied range can contain duplicates.
+            Reply::Applied if count > 1 && is_ambiguous => Reply::Unknown,
+            Reply::Applied if count > 1 && deliveries[held.index].settlements.len() > 1 => Reply::Duplicate,
+            reply => reply,
         }
     }
 
