@@ -1,10 +1,13 @@
-//! Disables each safety rule of the replication protocol in turn, and checks that the simulator
+//! Disables each safety rule of replication and delivery in turn, and checks that the simulator
 //! reports the violation that the rule prevents. A rule is broken for the whole process, so this
 //! binary has a single test.
 
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::{Run, Workload, search};
+use corelog_tests::delivery;
+
+use Runs::{Delivery, Replicated, Scripted};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -15,64 +18,87 @@ const ONE_LEADER: &str = "at most one incarnation leads an epoch";
 const HISTORY: &str = "a follower with the epoch entry has the leader's epoch history";
 const TRUNCATION: &str = "requires truncation at offset";
 
-/// Returns part of the expected violation, and a scenario if random runs rarely cause it.
-fn detection(rule: Rule) -> (&'static str, Option<&'static str>) {
+/// The runs that are searched for a violation.
+enum Runs {
+    Replicated,
+    Delivery,
+    /// A scenario, for a violation that random runs rarely cause.
+    Scripted(&'static str),
+}
+
+/// Returns part of the expected violation, and the runs that cause it.
+fn detection(rule: Rule) -> (&'static str, Runs) {
     match rule {
-        Rule::DurablePromise => ("a promise is durable before the election response", None),
-        Rule::KeptPromise => (TRUNCATION, None),
-        Rule::FencedLeader => (ONE_LEADER, None),
-        Rule::DurableAcknowledgement => (COMPLETENESS, None),
-        Rule::AcknowledgementOfLogId => ("a healthy majority recovers in bounded time", None),
-        Rule::PrecedingHeld => (TRUNCATION, None),
-        Rule::LateAppendNeverTruncates => ("a replica's high watermark never decreases", None),
-        Rule::ProbeMatchesToPreceding => (TRUNCATION, None),
-        Rule::EndInResponse => (COMPLETENESS, None),
-        Rule::ProducersTruncated => ("producer batches are not in offset order", None),
-        Rule::LeadershipOnce => (ONE_LEADER, None),
-        Rule::StaleEntriesRemoved => (HISTORY, None),
-        Rule::EntryOnceDurable => ("an offset commit is visible to all later requests", None),
-        Rule::EntryTruncates => ("epoch entry does not start at the log end", None),
-        Rule::EntryBeforeBatch => ("replicated batch does not match the epoch history", None),
-        Rule::EntriesTruncatedWithLog => ("epoch entry starts before the previous entry", None),
+        Rule::DurablePromise => ("a promise is durable before the election response", Replicated),
+        Rule::KeptPromise => (TRUNCATION, Replicated),
+        Rule::FencedLeader => (ONE_LEADER, Replicated),
+        Rule::DurableAcknowledgement => (COMPLETENESS, Replicated),
+        Rule::AcknowledgementOfLogId => ("a healthy majority recovers in bounded time", Replicated),
+        Rule::PrecedingHeld => (TRUNCATION, Replicated),
+        Rule::LateAppendNeverTruncates => ("a replica's high watermark never decreases", Replicated),
+        Rule::ProbeMatchesToPreceding => (TRUNCATION, Replicated),
+        Rule::EndInResponse => (COMPLETENESS, Replicated),
+        Rule::ProducersTruncated => ("producer batches are not in offset order", Replicated),
+        Rule::LeadershipOnce => (ONE_LEADER, Replicated),
+        Rule::StaleEntriesRemoved => (HISTORY, Replicated),
+        Rule::EntryOnceDurable => ("an offset commit is visible to all later requests", Replicated),
+        Rule::EntryTruncates => ("epoch entry does not start at the log end", Replicated),
+        Rule::EntryBeforeBatch => ("replicated batch does not match the epoch history", Replicated),
+        Rule::EntriesTruncatedWithLog => ("epoch entry starts before the previous entry", Replicated),
         Rule::RecordedPromise => (
             "a log never acts below its promised epoch",
-            Some("disk-silently-loses-promise"),
+            Scripted("disk-silently-loses-promise"),
         ),
-        Rule::AcknowledgementOfEpoch => (COMPLETENESS, Some("late-acknowledgement-from-old-epoch")),
-        Rule::MatchedAcknowledgement => (COMPLETENESS, Some("late-append-after-follower-restart")),
+        Rule::AcknowledgementOfEpoch => (COMPLETENESS, Scripted("late-acknowledgement-from-old-epoch")),
+        Rule::MatchedAcknowledgement => (COMPLETENESS, Scripted("late-append-after-follower-restart")),
         Rule::CompletedWrites => (
             "in-flight writes complete before the election response",
-            Some("stalled-write-across-epochs"),
+            Scripted("stalled-write-across-epochs"),
         ),
-        Rule::EntryInResponse => (COMPLETENESS, Some("epoch-commits-only-older-records")),
-        Rule::EntryBeforeCommit => (COMPLETENESS, Some("partial-tail-reaches-quorum")),
+        Rule::EntryInResponse => (COMPLETENESS, Scripted("epoch-commits-only-older-records")),
+        Rule::EntryBeforeCommit => (COMPLETENESS, Scripted("partial-tail-reaches-quorum")),
         Rule::OwnBatch => (
             "an offset is assigned only once",
-            Some("offset-reused-during-publish"),
+            Scripted("offset-reused-during-publish"),
         ),
         Rule::MatchedHighWatermark => (
             "committed batches are identical on all replicas",
-            Some("high-watermark-before-truncation"),
+            Scripted("high-watermark-before-truncation"),
         ),
-        Rule::EntriesInOrder => (HISTORY, Some("follower-misses-empty-epochs")),
-        Rule::FenceOfEstablished => (COMPLETENESS, Some("election-fences-established-set")),
-        Rule::FenceOfPending => (COMPLETENESS, Some("election-fences-pending-set")),
-        Rule::PickOfAll => (COMPLETENESS, Some("election-compares-all-responses")),
-        Rule::OneChange => (COMPLETENESS, Some("pending-change-blocks-next-change")),
-        Rule::CheckedOnApply => (ONE_LEADER, Some("late-second-leader-assignment")),
-        Rule::PendingThoughWithdrawn => (COMPLETENESS, Some("election-fences-withdrawn-set")),
-        Rule::ResponseOfLogId => (COMPLETENESS, Some("election-ignores-replacement-log")),
+        Rule::EntriesInOrder => (HISTORY, Scripted("follower-misses-empty-epochs")),
+        Rule::FenceOfEstablished => (COMPLETENESS, Scripted("election-fences-established-set")),
+        Rule::FenceOfPending => (COMPLETENESS, Scripted("election-fences-pending-set")),
+        Rule::PickOfAll => (COMPLETENESS, Scripted("election-compares-all-responses")),
+        Rule::OneChange => (COMPLETENESS, Scripted("pending-change-blocks-next-change")),
+        Rule::CheckedOnApply => (ONE_LEADER, Scripted("late-second-leader-assignment")),
+        Rule::PendingThoughWithdrawn => (COMPLETENESS, Scripted("election-fences-withdrawn-set")),
+        Rule::ResponseOfLogId => (COMPLETENESS, Scripted("election-ignores-replacement-log")),
+        Rule::RetryCopied => (delivery::COMPLETION, Delivery),
+        Rule::ExpiryCounted => (delivery::COUNTS, Delivery),
+        Rule::ReceiptOfLease => (delivery::RECEIPTS, Delivery),
+        Rule::CommittedSettlement => (delivery::DURABILITY, Delivery),
+        Rule::ParkedBlocksKey => (delivery::KEY_ORDER, Delivery),
+        Rule::LeaseSurvivesFailover => (delivery::LEASES, Delivery),
+        Rule::LeaseLimit => (delivery::ATTEMPTS, Delivery),
+        Rule::RedriveKeepsHistory => (delivery::IDENTITY, Delivery),
+        Rule::IntentKept => (delivery::DEAD_LETTERS, Delivery),
+        Rule::RedriveMarked => (delivery::REDRIVES, Delivery),
+        Rule::ParkedLimit => (delivery::MEMORY, Delivery),
+        Rule::BacklogBypassed => (delivery::STARVATION, Delivery),
+        Rule::SettlementUsesReserve => (delivery::ADMISSION, Delivery),
+        Rule::LagIncludesParked => (delivery::LAG, Delivery),
     }
 }
 
 fn is_detected(rule: Rule) -> bool {
-    let (expected, scenario) = detection(rule);
-    let (workloads, seeds) = match scenario {
-        Some(name) => {
+    let (expected, runs) = detection(rule);
+    let (workloads, seeds) = match runs {
+        Scripted(name) => {
             let scenario = scenarios::all().filter(|scenario| scenario.name == name);
             (scenario.flat_map(Scenario::workloads).collect(), 200)
         }
-        None => (
+        Delivery => (vec![Workload::Delivery(1), Workload::Delivery(3)], 3_000),
+        Replicated => (
             vec![Workload::Replicated(3), Workload::Replicated(4)],
             3_000,
         ),

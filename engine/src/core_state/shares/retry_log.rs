@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::calls::Calls;
 use super::writer::Writer;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::context::{Context, Environment};
 use crate::disk::DiskLevel;
 use crate::effect::{Effect, Report};
@@ -183,6 +184,7 @@ impl RetryLog {
                     .push_back((cx.now.plus_ms(LOAD_WAIT_MS), id, action));
             }
             Err(rejection) => return cx.reply(id, Err(rejection)),
+Ok(()) if !holds(Rule::SettlementUsesReserve) && cx.env.disk_level == DiskLevel::Full => { return cx.reply(id, Err(Rejection::StorageFull)); }
             Ok(()) => {}
         }
         let response = self.run(cx.env, |it, cx| it.handle(action, cx));
@@ -196,7 +198,8 @@ impl RetryLog {
                 }
             }
         }
-        // An error is withheld too, because it may result from a transition that is not committed.
+        if !holds(Rule::CommittedSettlement) { return cx.reply(id, response.map(|it| Response::Share(Box::new(it)))); }
+// An error is withheld too, because it may result from a transition that is not committed.
         self.writer.withhold(Output::Reply(
             id,
             response.map(|it| Response::Share(Box::new(it))),

@@ -368,7 +368,7 @@ fn each_broken_rule_is_detected() {
     std::panic::set_hook(std::boxed::Box::new(|info| std::println!("  {info}")));
     let is_selected = |rule: &Rule| {
         let name = std::format!("{rule:?}");
-        only.as_ref().is_none_or(|only| *only == name)
+        rule.is_replication() && only.as_ref().is_none_or(|only| *only == name)
     };
     for rule in Rule::ALL.into_iter().filter(is_selected) {
         break_rule(Some(rule));

@@ -1,6 +1,6 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
-//! controller rules.
+//! controller rules, and then the rules behind the invariants of [`crate::share`].
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -95,11 +95,39 @@ pub enum Rule {
     /// Only voters respond to an election, and a response counts only for the log that sent it. If
     /// broken, a broker's replacement log responds for the lost one.
     ResponseOfLogId,
+    /// A failed message is parked for its retry. If broken, it is dropped.
+    RetryCopied,
+    /// Messages that retention deletes are counted. If broken, they are not.
+    ExpiryCounted,
+    /// A receipt settles only its own lease. If broken, it also settles later ones.
+    ReceiptOfLease,
+    /// A settlement is confirmed after its commit. If broken, it is confirmed at once.
+    CommittedSettlement,
+    /// A parked message blocks its key. If broken, its successors are delivered.
+    ParkedBlocksKey,
+    /// A new leader waits for existing leases. If broken, they expire at once.
+    LeaseSurvivesFailover,
+    /// A lease has a maximum total duration. If broken, every extension is granted.
+    LeaseLimit,
+    /// A redrive keeps the time of the first delivery. If broken, it replaces that time.
+    RedriveKeepsHistory,
+    /// A failed dead-letter publish is repeated unchanged. If broken, a new producer repeats it.
+    IntentKept,
+    /// A dead letter is marked as redriven. If broken, each redrive delivers it.
+    RedriveMarked,
+    /// No new messages are read at the limit of parked messages. If broken, there is no limit.
+    ParkedLimit,
+    /// Reading continues past the backlog of a key. If broken, it waits for that key.
+    BacklogBypassed,
+    /// A settlement may use reserved disk space. If broken, it is rejected like a publish.
+    SettlementUsesReserve,
+    /// The lag includes parked messages. If broken, it omits them.
+    LagIncludesParked,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 46] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -132,7 +160,26 @@ impl Rule {
         Self::CheckedOnApply,
         Self::PendingThoughWithdrawn,
         Self::ResponseOfLogId,
+        Self::RetryCopied,
+        Self::ExpiryCounted,
+        Self::ReceiptOfLease,
+        Self::CommittedSettlement,
+        Self::ParkedBlocksKey,
+        Self::LeaseSurvivesFailover,
+        Self::LeaseLimit,
+        Self::RedriveKeepsHistory,
+        Self::IntentKept,
+        Self::RedriveMarked,
+        Self::ParkedLimit,
+        Self::BacklogBypassed,
+        Self::SettlementUsesReserve,
+        Self::LagIncludesParked,
     ];
+
+    /// Whether the rule belongs to the replication protocol, and not to share groups.
+    pub const fn is_replication(self) -> bool {
+        (self as u8) < Self::RetryCopied as u8
+    }
 }
 
 /// Whether the rule is enforced. Always true in this build.

@@ -20,6 +20,7 @@ use minicbor::{Decode, Encode};
 use siphasher::sip::SipHasher24;
 
 use super::record::Encoder;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::encode;
 use crate::ids::{PartitionId, PartitionIndex, ProducerId, Sequence};
@@ -206,6 +207,7 @@ impl Outbox {
             }
             _ => {
                 self.back_off(cx);
+if !holds(Rule::IntentKept) { self.state.target = None; }
                 None
             }
         }

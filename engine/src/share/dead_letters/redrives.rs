@@ -14,6 +14,7 @@ use minicbor::{Decode, Encode};
 
 use super::DeadLetter;
 use super::sequence_set::SequenceSet;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
@@ -387,7 +388,7 @@ impl Redrives {
         } else {
             cursor.progress.ignored = cursor.progress.ignored.saturating_add(1);
         }
-        let is_marked = is_admitted && redrive.origin == self.log.topic;
+        let is_marked = is_admitted && redrive.origin == self.log.topic && holds(Rule::RedriveMarked);
         let entry = RedriveEntry {
             cursor,
             redriven: is_marked.then_some(dead_letter.sequence),

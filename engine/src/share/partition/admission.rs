@@ -17,6 +17,7 @@ use super::journal::COPY_BYTES_MAX;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{Contract, DELAY_MS_MAX, ShareContext};
 
 pub(super) fn key_hash(key: Option<&[u8]>, cx: &ShareContext) -> KeyHash {
@@ -202,7 +203,7 @@ impl Step<'_> {
             .or_else(|| self.state.backlogs.get(key));
         if backlog.is_none() && key_has_capacity(self.state, key, offset, cx) {
             self.state.write(Entry::Run(offset, run));
-        } else if key == KeyHash::PARTITION {
+        } else if key == KeyHash::PARTITION || !holds(Rule::BacklogBypassed) {
             return false;
         } else {
             self.backlogs

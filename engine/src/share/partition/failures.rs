@@ -15,6 +15,7 @@ use super::settlement::prefix;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::Offset;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::Message;
 use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext};
@@ -90,7 +91,8 @@ fn park(
         }));
     }
     if let Some(due_ms) = retry_at_ms {
-        return state.write(Entry::Parked(key, Reason::Retry, due_ms, message));
+        if holds(Rule::RetryCopied) { state.write(Entry::Parked(key, Reason::Retry, due_ms, message)); }
+return;
     }
     state.write(if key.is_ordered() {
         Entry::Paused(key, offset, message.timestamp_ms.max(0) as u64)

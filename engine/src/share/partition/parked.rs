@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 
 use super::compact_map::CompactMap;
 use super::entry::{KeyHash, Reason};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::encoding;
 use crate::share::PausedKey;
 use crate::share::message::Message;
@@ -133,7 +134,7 @@ impl Parked {
     /// The offset of the oldest message of `key`.
     pub fn first_of(&self, key: KeyHash) -> Option<u64> {
         let ((found, offset), ()) = self.keys.iter_from((key, 0)).next()?;
-        (found == key).then_some(offset)
+        (found == key && holds(Rule::ParkedBlocksKey)).then_some(offset)
     }
 
     /// Whether an earlier message of the key is parked.

@@ -9,6 +9,7 @@ use super::Budget;
 use super::copies::Copies;
 use super::entry::{Entry, FailedDelivery, Lease, Phase, Run, SettledRange, SettlementKind};
 use super::state::State;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::{
     DELAY_MS_MAX, ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LEASE_MS, Outcome, SessionEnd,
@@ -189,7 +190,7 @@ fn find_held(
     state: &State,
 ) -> Result<Vec<Held>, Rejection> {
     let is_holder = |lease: &Lease| match settlement.holder {
-        Holder::Receipt(id) => lease.id == id,
+        Holder::Receipt(id) => lease.id == id || (!holds(Rule::ReceiptOfLease) && id < lease.id),
         Holder::Session(session) => lease.session == Some(session),
     };
     let mut offset = settlement.first.0;
@@ -227,7 +228,7 @@ fn extend(lease: &mut Lease, duration_ms: u32, cx: &ShareContext) -> Result<(), 
     let now = cx.now.monotonic;
     let elapsed_ms = lease.total_ms.saturating_sub(lease.deadline.ms_since(now));
     lease.total_ms = elapsed_ms.saturating_add(duration_ms.into());
-    if lease.total_ms > cx.policy.lease_total_ms_max {
+    if lease.total_ms > cx.policy.lease_total_ms_max && holds(Rule::LeaseLimit) {
         return Err(Rejection::LeaseLimitReached);
     }
     lease.duration_ms = duration_ms;

@@ -17,6 +17,7 @@ use super::journal::Journal;
 use super::parked::{CopyRef, Parked, ParkedMessage};
 use super::recent::RecentSettlements;
 use super::window::Window;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{ShareContext, ShareEffect, ShareSettings};
 
 #[derive(Debug, Default)]
@@ -66,7 +67,7 @@ impl State {
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
         self.message_memory_bytes() > cx.memory_bytes_max
-            || self.parked.len() + self.backlogs.len() >= cx.settings.parked_max
+            || (self.parked.len() + self.backlogs.len() >= cx.settings.parked_max && holds(Rule::ParkedLimit))
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
     }
 
@@ -98,7 +99,7 @@ impl State {
 
     pub fn count_expired(&mut self, count: u64) {
         let totals = &mut self.progress.totals;
-        totals.expired = totals.expired.saturating_add(count);
+        if holds(Rule::ExpiryCounted) { totals.expired = totals.expired.saturating_add(count); }
     }
 
     pub fn apply(&mut self, log_offset: u64, entry: Entry) {

@@ -245,7 +245,7 @@ impl World {
             _ => self.check_response(&pending, &response)?,
         }
         // The response may be lost in transit.
-        let is_lost = self.rng.one_in(self.plan.lost_response_one_in);
+        let is_lost = !self.must_be_available && self.rng.one_in(self.plan.lost_response_one_in);
         let outcome = match is_lost {
             true => Outcome::Unknown,
             false => Outcome::Completed(response),

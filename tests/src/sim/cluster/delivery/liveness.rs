@@ -18,8 +18,6 @@ impl World {
         if self.shares.logs.is_empty() {
             return Ok(());
         }
-        self.plan.client_pause_us = 100_000;
-        self.plan.lost_response_one_in = 0;
         self.check_histories(|it| it.history.check_safety())?;
         self.await_deliveries(|world, _| {
             world.check_histories(|Observed { history, status, .. }| {

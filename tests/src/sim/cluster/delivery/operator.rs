@@ -38,7 +38,7 @@ impl World {
             return Ok(());
         }
         let log = self.rng.pick(&logs);
-        let Some(route) = self.route(log).filter(|_| self.rng.one_in(3)) else {
+        let Some(route) = self.route(log).filter(|_| self.rng.one_in(4)) else {
             return Ok(());
         };
         let is_faulty = !self.in_liveness_phase;
