@@ -3,9 +3,9 @@
 //! binary has a single test.
 
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
+use corelog_tests::delivery;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::{Run, Workload, search};
-use corelog_tests::delivery;
 
 use Runs::{Delivery, Replicated, Scripted};
 
@@ -29,28 +29,46 @@ enum Runs {
 /// Returns part of the expected violation, and the runs that cause it.
 fn detection(rule: Rule) -> (&'static str, Runs) {
     match rule {
-        Rule::DurablePromise => ("a promise is durable before the election response", Replicated),
+        Rule::DurablePromise => (
+            "a promise is durable before the election response",
+            Replicated,
+        ),
         Rule::KeptPromise => (TRUNCATION, Replicated),
         Rule::FencedLeader => (ONE_LEADER, Replicated),
         Rule::DurableAcknowledgement => (COMPLETENESS, Replicated),
         Rule::AcknowledgementOfLogId => ("a healthy majority recovers in bounded time", Replicated),
         Rule::PrecedingHeld => (TRUNCATION, Replicated),
-        Rule::LateAppendNeverTruncates => ("a replica's high watermark never decreases", Replicated),
+        Rule::LateAppendNeverTruncates => {
+            ("a replica's high watermark never decreases", Replicated)
+        }
         Rule::ProbeMatchesToPreceding => (TRUNCATION, Replicated),
         Rule::EndInResponse => (COMPLETENESS, Replicated),
         Rule::ProducersTruncated => ("producer batches are not in offset order", Replicated),
         Rule::LeadershipOnce => (ONE_LEADER, Replicated),
         Rule::StaleEntriesRemoved => (HISTORY, Replicated),
-        Rule::EntryOnceDurable => ("an offset commit is visible to all later requests", Replicated),
+        Rule::EntryOnceDurable => (
+            "an offset commit is visible to all later requests",
+            Replicated,
+        ),
         Rule::EntryTruncates => ("epoch entry does not start at the log end", Replicated),
-        Rule::EntryBeforeBatch => ("replicated batch does not match the epoch history", Replicated),
-        Rule::EntriesTruncatedWithLog => ("epoch entry starts before the previous entry", Replicated),
+        Rule::EntryBeforeBatch => (
+            "replicated batch does not match the epoch history",
+            Replicated,
+        ),
+        Rule::EntriesTruncatedWithLog => {
+            ("epoch entry starts before the previous entry", Replicated)
+        }
         Rule::RecordedPromise => (
             "a log never acts below its promised epoch",
             Scripted("disk-silently-loses-promise"),
         ),
-        Rule::AcknowledgementOfEpoch => (COMPLETENESS, Scripted("late-acknowledgement-from-old-epoch")),
-        Rule::MatchedAcknowledgement => (COMPLETENESS, Scripted("late-append-after-follower-restart")),
+        Rule::AcknowledgementOfEpoch => (
+            COMPLETENESS,
+            Scripted("late-acknowledgement-from-old-epoch"),
+        ),
+        Rule::MatchedAcknowledgement => {
+            (COMPLETENESS, Scripted("late-append-after-follower-restart"))
+        }
         Rule::CompletedWrites => (
             "in-flight writes complete before the election response",
             Scripted("stalled-write-across-epochs"),

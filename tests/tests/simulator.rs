@@ -1,7 +1,9 @@
 //! Seed sweeps, scenarios and mutants of the simulator. `CORELOG_LONG=1` selects the long sweeps.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
 use std::process::Command;
+use std::sync::Mutex;
 
 use clap::ValueEnum;
 use corelog_tests::sim::cluster::plan::Mode;
@@ -15,14 +17,19 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const STANDALONE: Workload = Workload::Standalone(None, None);
 
-fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) {
+/// Returns the situations that the runs reached.
+fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) -> BTreeSet<&'static str> {
+    let coverage = Mutex::new(BTreeSet::new());
     let is_long = std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1");
     let seeds = 1..=if is_long { long_seeds } else { seeds };
     let runs = seeds.flat_map(|seed| workloads.iter().map(move |it| Run::new(*it, seed)));
     let failure = search(runs, None, |run| {
-        Some(format!("{}\nreplay: {run}", run.execute(false).violation?))
+        let outcome = run.execute(false);
+        coverage.lock().unwrap().extend(outcome.trace.coverage());
+        Some(format!("{}\nreplay: {run}", outcome.violation?))
     });
     assert!(failure.is_none(), "{}", failure.unwrap_or_default());
+    coverage.into_inner().unwrap()
 }
 
 #[test]
@@ -38,6 +45,46 @@ fn three_brokers_survive_random_faults() {
 #[test]
 fn four_brokers_survive_random_faults() {
     sweep(&[Workload::Replicated(4)], 900, 50_000);
+}
+
+#[test]
+fn share_groups_survive_random_faults() {
+    let coverage = sweep(&[1, 3, 4].map(Workload::Delivery), 50, 5_000);
+    let mut missing = vec![
+        "dead-letter",
+        "converge-by-version",
+        "pause-key",
+        "pause-partition",
+        "local source",
+        "remote source",
+        "delayed message",
+        "expired message",
+        "retry after retention",
+        "isolated delivery",
+        "ended session",
+        "lease limit",
+        "stale receipt",
+        "duplicate settlement",
+        "unknown settlement",
+        "settlement under disk pressure",
+        "skip",
+        "skip of a leased message",
+        "reset",
+        "redriven delivery",
+        "repeated redrive",
+        "resumed redrive",
+        "shadow delivery",
+        "dead letter after a redrive",
+        "duplicate dead-letter publish",
+        "unavailable dead-letter topic",
+        "recreated dead-letter topic",
+        "dead-letter rate limit",
+        "state limit",
+        "source rescan",
+        "replay from a snapshot",
+    ];
+    missing.retain(|situation| !coverage.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
 }
 
 #[test]
@@ -65,7 +112,12 @@ fn every_mutant_is_detected() {
 
 #[test]
 fn same_seed_produces_same_trace() {
-    for workload in [STANDALONE, Workload::Replicated(3), Workload::Replicated(4)] {
+    for workload in [
+        STANDALONE,
+        Workload::Replicated(3),
+        Workload::Replicated(4),
+        Workload::Delivery(3),
+    ] {
         let mut previous_hash = 0;
         for seed in 1..=6 {
             let run = Run::new(workload, seed);
@@ -84,6 +136,7 @@ fn replay_command_reproduces_the_trace() {
     for workload in [
         Workload::Standalone(Some(Mode::Crash), Some(Mutant::LostTick)),
         Workload::Standalone(Some(Mode::Media), None),
+        Workload::Delivery(1),
         Workload::Replicated(4),
         scenarios::all()
             .flat_map(Scenario::workloads)

@@ -17,10 +17,10 @@ use corelog_batch::{
 use minicbor::{Decode, Encode};
 
 use super::{Contract, ERROR_BYTES_MAX, ErrorClass};
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::encoding::{bounded, byte_strings};
 use crate::ids::{Offset, PartitionId};
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
+use crate::partition::protocol::mutations::{Rule, holds};
 
 /// Maximum number of failures in a history: the first one and the most recent ones.
 pub const FAILURES_MAX: usize = 8;
@@ -125,7 +125,9 @@ impl History {
         self.redrives = self.redrives.saturating_add(1);
         self.attempts_before_redrive = self.attempts;
         self.budget_start_ms = at_ms;
-if !holds(Rule::RedriveKeepsHistory) { self.first_seen_ms = at_ms; }
+        if !holds(Rule::RedriveKeepsHistory) {
+            self.first_seen_ms = at_ms;
+        }
     }
 
     /// The number of failed attempts that count toward the attempt limit.

@@ -6,10 +6,12 @@ use super::source::{SourceFile, code_only};
 const FAULTS: &str = "docs/faults.md";
 
 /// The sections whose rows must reference tests.
-const SECTIONS: [&str; 5] = [
+const SECTIONS: [&str; 7] = [
     "Log and disk",
     "Offsets, time, retention",
     "Producers, groups, input",
+    "Share groups",
+    "Dead letters",
     "Quotas",
     "Authentication and authorization",
 ];

@@ -1,9 +1,9 @@
 //! Command-line runner for the simulator.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;

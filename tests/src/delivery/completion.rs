@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES, STARVATION, Status,
+    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES,
+    STARVATION, Status,
 };
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
@@ -14,7 +15,11 @@ impl History {
     /// The first other unfinished message.
     pub fn check_progress(&self) -> CheckResult {
         let has_paused_keys = self.statuses.last().is_some_and(|it| it.paused_keys > 0);
-        let invariant = if has_paused_keys { STARVATION } else { COMPLETION };
+        let invariant = if has_paused_keys {
+            STARVATION
+        } else {
+            COMPLETION
+        };
         for offset in self.unfinished_offsets() {
             let sequence = self.policy.sequence(&self.messages[&offset].content.key);
             let is_blocked = self.dead_letters.iter().any(|DeadLetter { message, .. }| {
@@ -49,7 +54,8 @@ impl History {
     fn unfinished_offsets(&self) -> impl Iterator<Item = u64> {
         let confirmed = self.resets.iter().filter(|it| it.is_confirmed);
         let reset = confirmed.max_by_key(|it| it.span.start_us);
-        let (start, since_us) = reset.map_or((self.start_offset, 0), |it| (it.offset, it.span.start_us));
+        let (start, since_us) =
+            reset.map_or((self.start_offset, 0), |it| (it.offset, it.span.start_us));
         let offsets = self.messages.range(start..).map(|(offset, _)| *offset);
         offsets
             .filter(move |it| !self.policy.is_shadow && self.finished_us(*it, since_us).is_none())
@@ -57,20 +63,29 @@ impl History {
     }
 
     fn unfinished(&self, invariant: &'static str, offset: u64) -> Violation {
-        let (message, last) = (self.messages.get(&offset), self.deliveries_of(offset).last());
+        let (message, last) = (
+            self.messages.get(&offset),
+            self.deliveries_of(offset).last(),
+        );
         let details = format!("offset {offset} is unfinished: {message:?}, last delivery {last:?}");
         Violation::new(invariant, details)
     }
 
     fn check_redrives(&self) -> CheckResult {
         let complete = self.redrives.iter().filter(|it| it.is_complete);
-        let selected = complete.flat_map(|it| &it.scope).map(|(offset, count)| (*offset, count + 1));
-        let delivered = self.deliveries.iter().map(|it| (it.message.offset, it.message.redrives));
+        let selected = complete
+            .flat_map(|it| &it.scope)
+            .map(|(offset, count)| (*offset, count + 1));
+        let delivered = self
+            .deliveries
+            .iter()
+            .map(|it| (it.message.offset, it.message.redrives));
         for (offset, redrives) in selected.chain(delivered.filter(|(_, count)| *count > 0)) {
             // A shadow run omits a dead letter while it delivers another one of the same message.
             let is_match = |count: u32| count == redrives || self.policy.is_shadow;
-            let is_acked =
-                |it: &Delivery| is_match(it.message.redrives) && it.earliest_us(Action::Ack).is_some();
+            let is_acked = |it: &Delivery| {
+                is_match(it.message.redrives) && it.earliest_us(Action::Ack).is_some()
+            };
             if !self.deliveries_of(offset).any(is_acked)
                 && !self.dead_letters_of(offset).any(|it| is_match(it.redrives))
                 && self.skipped_us(offset).is_none()
@@ -87,14 +102,24 @@ impl History {
             return Ok(());
         }
         let reset_us = self.resets.iter().map(|it| it.span.start_us).min();
-        let messages = self.messages.range(self.start_offset..).map(|(&offset, message)| {
-            let original = self.deliveries_of(offset).filter(|it| it.message.redrives == 0);
-            let original = original.filter(|it| reset_us.is_none_or(|at_us| it.span.end_us < at_us));
-            let last_us = original.map(|it| self.release_us(it)).max().unwrap_or(0);
-            let failed_us = self.dead_letters_of(offset).next().map(|_| last_us);
-            let ends = [self.finished_us(offset, 0), failed_us, reset_us];
-            (offset, message.timestamp_ms, ends.into_iter().flatten().fold(u64::MAX, u64::min))
-        });
+        let messages = self
+            .messages
+            .range(self.start_offset..)
+            .map(|(&offset, message)| {
+                let original = self
+                    .deliveries_of(offset)
+                    .filter(|it| it.message.redrives == 0);
+                let original =
+                    original.filter(|it| reset_us.is_none_or(|at_us| it.span.end_us < at_us));
+                let last_us = original.map(|it| self.release_us(it)).max().unwrap_or(0);
+                let failed_us = self.dead_letters_of(offset).next().map(|_| last_us);
+                let ends = [self.finished_us(offset, 0), failed_us, reset_us];
+                (
+                    offset,
+                    message.timestamp_ms,
+                    ends.into_iter().flatten().fold(u64::MAX, u64::min),
+                )
+            });
         let messages: Vec<(u64, u64, u64)> = messages.collect();
         for status in &self.statuses {
             let unfinished = messages.iter().filter(|(offset, _, until_us)| {
@@ -103,13 +128,19 @@ impl History {
             // Timestamps need not ascend, and an earlier message may also be unfinished.
             let is_included = |(first, ..): &(u64, u64, u64)| {
                 let mut candidates = self.messages.range(..=first).map(|(_, it)| it.timestamp_ms);
-                status.oldest_timestamp_ms.is_some_and(|oldest| candidates.any(|it| oldest <= it))
+                status
+                    .oldest_timestamp_ms
+                    .is_some_and(|oldest| candidates.any(|it| oldest <= it))
             };
             let is_counted = unfinished.clone().count() as u64 <= status.lag;
-            ensure(is_counted && unfinished.clone().next().is_none_or(is_included), LAG, || {
-                let unfinished: Vec<_> = unfinished.map(|it| (it.0, it.1)).collect();
-                format!("{status:?} omits some of these offsets and timestamps: {unfinished:?}")
-            })?;
+            ensure(
+                is_counted && unfinished.clone().next().is_none_or(is_included),
+                LAG,
+                || {
+                    let unfinished: Vec<_> = unfinished.map(|it| (it.0, it.1)).collect();
+                    format!("{status:?} omits some of these offsets and timestamps: {unfinished:?}")
+                },
+            )?;
         }
         Ok(())
     }
@@ -122,28 +153,61 @@ impl History {
         };
         check(COMPLETION, "the final lag", status.lag, 0, 0)?;
         let deliveries = self.deliveries.iter();
-        let confirmed = deliveries.clone().filter(|it| it.outcome() == Some(Action::Ack));
+        let confirmed = deliveries
+            .clone()
+            .filter(|it| it.outcome() == Some(Action::Ack));
         let possible = deliveries.filter_map(|it| it.earliest_us(Action::Ack));
-        check(COUNTS, "acked", status.acked, confirmed.count(), possible.count())?;
+        check(
+            COUNTS,
+            "acked",
+            status.acked,
+            confirmed.count(),
+            possible.count(),
+        )?;
 
         // A publish with an unknown outcome is repeated in a recreated dead-letter topic.
         let letters = &self.dead_letters;
-        let failures: BTreeSet<_> = letters.iter().map(|it| (it.message.offset, it.message.redrives)).collect();
+        let failures: BTreeSet<_> = letters
+            .iter()
+            .map(|it| (it.message.offset, it.message.redrives))
+            .collect();
         let is_one_topic = letters.iter().all(|it| it.topic == letters[0].topic);
-        let min = if is_one_topic { letters.len() } else { failures.len() };
-        check(DEAD_LETTERS, "dead_lettered", status.dead_lettered, min, letters.len())?;
+        let min = if is_one_topic {
+            letters.len()
+        } else {
+            failures.len()
+        };
+        check(
+            DEAD_LETTERS,
+            "dead_lettered",
+            status.dead_lettered,
+            min,
+            letters.len(),
+        )?;
         if self.policy.is_shadow || !self.resets.is_empty() {
             return Ok(());
         }
 
         let skipped = self.skips.values().filter_map(|it| it.offset);
-        check(COUNTS, "skipped", status.skipped, skipped.count(), self.skips.len())?;
+        check(
+            COUNTS,
+            "skipped",
+            status.skipped,
+            skipped.count(),
+            self.skips.len(),
+        )?;
         let deleted = self.log_start_offset.saturating_sub(self.start_offset);
         check(COUNTS, "expired", status.expired, 0, deleted as usize)?;
         // A skipped message may also count as dead-lettered.
         let started = status.end_offset.saturating_sub(self.start_offset) + status.redriven;
         let ended = (status.acked + status.dead_lettered + status.expired) as usize;
         let name = "the sum of source and redriven messages";
-        check(COUNTS, name, started, ended, ended + status.skipped as usize)
+        check(
+            COUNTS,
+            name,
+            started,
+            ended,
+            ended + status.skipped as usize,
+        )
     }
 }

@@ -51,7 +51,9 @@ impl Delivery {
 
     /// The confirmed action that ended the lease.
     pub(super) fn outcome(&self) -> Option<Action> {
-        let found = self.possible().find(|it| it.is_confirmed() && it.ends_lease());
+        let found = self
+            .possible()
+            .find(|it| it.is_confirmed() && it.ends_lease());
         found.map(|it| it.action)
     }
 
@@ -64,7 +66,9 @@ impl Delivery {
 
 impl History {
     pub(super) fn deliveries_of(&self, offset: u64) -> impl Iterator<Item = &Delivery> + Clone {
-        self.deliveries.iter().filter(move |it| it.message.offset == offset)
+        self.deliveries
+            .iter()
+            .filter(move |it| it.message.offset == offset)
     }
 
     pub(super) fn dead_letters_of(&self, offset: u64) -> impl Iterator<Item = &Received> + Clone {
@@ -74,7 +78,9 @@ impl History {
 
     /// The resets that may have taken effect at or after `from_us`.
     pub(super) fn resets_since(&self, from_us: u64) -> impl Iterator<Item = &Reset> {
-        self.resets.iter().filter(move |it| it.span.end_us >= from_us)
+        self.resets
+            .iter()
+            .filter(move |it| it.span.end_us >= from_us)
     }
 
     /// Whether a reset or another shadow run may have restarted the attempts of a message.
@@ -90,7 +96,9 @@ impl History {
             _ => None,
         });
         // An extension can also shorten the lease, so each one counts that may have been the last.
-        let applied = extensions.clone().filter(|(it, _)| it.reply == Reply::Applied);
+        let applied = extensions
+            .clone()
+            .filter(|(it, _)| it.reply == Reply::Applied);
         let extended_us = applied.map(|(it, _)| it.span.start_us).max();
         let extensions = extensions.filter(|(it, _)| Some(it.span.end_us) >= extended_us);
         let duration_ms = match extended_us {
@@ -119,11 +127,12 @@ impl History {
     /// When a message can first have been acknowledged, skipped or expired. Considers only the
     /// acknowledgments and resets that may follow `since_us`.
     pub(super) fn finished_us(&self, offset: u64, since_us: u64) -> Option<u64> {
-        let deliveries = self.deliveries_of(offset).filter(|it| it.span.end_us >= since_us);
+        let deliveries = self
+            .deliveries_of(offset)
+            .filter(|it| it.span.end_us >= since_us);
         // A retried message has a copy in the retry log, so retention does not delete it.
         let is_parked = |it: &Delivery| {
-            it.message.attempt > 1
-                && self.resets_since(it.span.start_us).next().is_none()
+            it.message.attempt > 1 && self.resets_since(it.span.start_us).next().is_none()
         };
         if offset < self.log_start_offset && !deliveries.clone().any(is_parked) {
             return Some(0);

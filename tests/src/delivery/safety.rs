@@ -30,7 +30,9 @@ impl History {
             self.check_delivery(delivery)?;
         }
         self.check_predecessors()?;
-        self.dead_letters.iter().try_for_each(|it| self.check_dead_letter(it))
+        self.dead_letters
+            .iter()
+            .try_for_each(|it| self.check_dead_letter(it))
     }
 
     fn check_contents(&self) -> CheckResult {
@@ -40,7 +42,8 @@ impl History {
             let offset = received.offset;
             let source = self.messages.get(&offset);
             let is_equal = source.is_some_and(|source| {
-                source.content == received.content && (source.id.is_none() || source.id == received.id)
+                source.content == received.content
+                    && (source.id.is_none() || source.id == received.id)
             });
             let has_own_id = match &received.id {
                 Some(id) => {
@@ -58,10 +61,13 @@ impl History {
 
     fn check_settlements(&self, delivery: &Delivery) -> CheckResult {
         let details = || format!("{delivery:?}");
-        let endings = delivery.possible().filter(|it| it.is_confirmed() && it.ends_lease());
+        let endings = delivery
+            .possible()
+            .filter(|it| it.is_confirmed() && it.ends_lease());
         let outcome = delivery.outcome().as_ref().map(discriminant);
         let is_settled_once = endings.clone().all(|it| {
-            Some(discriminant(&it.action)) == outcome && delivery.accepted_until_us() <= it.span.end_us
+            Some(discriminant(&it.action)) == outcome
+                && delivery.accepted_until_us() <= it.span.end_us
         });
         let applied = endings.filter(|it| it.reply == Reply::Applied).count();
         let is_void = self.resets.iter().any(|reset| {
@@ -69,17 +75,28 @@ impl History {
                 && delivery.span.end_us < reset.span.start_us
                 && reset.span.end_us < delivery.accepted_until_us()
         });
-        ensure(is_settled_once && applied <= 1 && !is_void, RECEIPTS, details)?;
-        let limit_us = delivery.span.end_us + self.policy.longest_us(self.policy.lease_total_ms_max);
+        ensure(
+            is_settled_once && applied <= 1 && !is_void,
+            RECEIPTS,
+            details,
+        )?;
+        let limit_us =
+            delivery.span.end_us + self.policy.longest_us(self.policy.lease_total_ms_max);
         for settlement in &delivery.settlements {
             let span = settlement.span;
             match (settlement.action, settlement.reply) {
                 (_, Reply::Throttled) => ensure(false, ADMISSION, details)?,
                 (Action::Forge, _) => ensure(!settlement.is_confirmed(), RECEIPTS, details)?,
-                (_, Reply::Stale) => ensure(self.release_us(delivery) <= span.end_us, LEASES, details)?,
+                (_, Reply::Stale) => {
+                    ensure(self.release_us(delivery) <= span.end_us, LEASES, details)?
+                }
                 (Action::Extend(_), Reply::Applied) if span.start_us > limit_us => {
                     let lease = delivery.span.start_us..=span.end_us;
-                    ensure(self.failovers_us.iter().any(|it| lease.contains(it)), ATTEMPTS, details)?;
+                    ensure(
+                        self.failovers_us.iter().any(|it| lease.contains(it)),
+                        ATTEMPTS,
+                        details,
+                    )?;
                 }
                 _ => {}
             }
@@ -107,9 +124,15 @@ impl History {
         }
         // The expiry of a lease on several messages grants each of them one more attempt.
         let extra = u32::from(message.last_error == Some(Cause::LeaseExpired));
-        let used = message.attempt.saturating_sub(self.attempts_before_redrive(message));
+        let used = message
+            .attempt
+            .saturating_sub(self.attempts_before_redrive(message));
         let is_permitted = (1..=policy.attempts_max + extra).contains(&used);
-        ensure(is_permitted && offset >= self.start_offset, ATTEMPTS, details)
+        ensure(
+            is_permitted && offset >= self.start_offset,
+            ATTEMPTS,
+            details,
+        )
     }
 
     /// Checks two deliveries that must not overlap. One of their two orders must be valid.
@@ -144,13 +167,25 @@ impl History {
         let is_redriven = new.redrives > old.redrives;
         let is_counted = new.attempt > old.attempt && new.redrives >= old.redrives;
         let is_returned = first.earliest_us(Action::Return).is_some();
-        let invariant = if old.redrives > 0 { REDRIVES } else { DURABILITY };
+        let invariant = if old.redrives > 0 {
+            REDRIVES
+        } else {
+            DURABILITY
+        };
         match first.outcome() {
             Some(Action::Ack) => ensure(false, invariant, details)?,
             Some(Action::Nack(..)) => ensure(is_counted, invariant, details)?,
-            _ => ensure(is_counted || is_returned && new.attempt == old.attempt, ATTEMPTS, details)?,
+            _ => ensure(
+                is_counted || is_returned && new.attempt == old.attempt,
+                ATTEMPTS,
+                details,
+            )?,
         }
-        ensure(old.first_seen_ms == new.first_seen_ms || is_returned, IDENTITY, details)?;
+        ensure(
+            old.first_seen_ms == new.first_seen_ms || is_returned,
+            IDENTITY,
+            details,
+        )?;
         if new.attempt != old.attempt + 1 || is_returned {
             return Ok(());
         }
@@ -160,7 +195,9 @@ impl History {
         }
         let is_due = first.possible().any(|it| match it.action {
             Action::Nack(Cause::Transient, delay_ms) => {
-                let delay_us = self.policy.shortest_us(delay_ms.unwrap_or(self.policy.backoff_ms / 2));
+                let delay_us = self
+                    .policy
+                    .shortest_us(delay_ms.unwrap_or(self.policy.backoff_ms / 2));
                 self.policy.has_clock_steps || it.span.start_us + delay_us <= end_us
             }
             _ => false,
@@ -174,9 +211,9 @@ impl History {
         if reported.last_error == Some(Cause::LeaseExpired) {
             return ensure(delivery.outcome().is_none(), DURABILITY, details);
         }
-        let is_reported = delivery.possible().any(|it| {
-            matches!(it.action, Action::Nack(cause, _) if Some(cause) == reported.last_error)
-        });
+        let is_reported = delivery.possible().any(
+            |it| matches!(it.action, Action::Nack(cause, _) if Some(cause) == reported.last_error),
+        );
         ensure(is_reported, IDENTITY, details)
     }
 
@@ -212,11 +249,15 @@ impl History {
                 == (letter.topic, message.offset, message.redrives)
         });
         let copies = copies.count();
-        ensure(copies == 1, DEAD_LETTERS, || format!("{copies} copies of {letter:?}"))?;
+        ensure(copies == 1, DEAD_LETTERS, || {
+            format!("{copies} copies of {letter:?}")
+        })?;
         let is_final = message.last_error == Some(Cause::Permanent)
             || message.attempt >= self.attempts_before_redrive(message) + self.policy.attempts_max
             || self.policy.has_deadline;
-        ensure(is_final, ATTEMPTS, || format!("{letter:?} had attempts left"))?;
+        ensure(is_final, ATTEMPTS, || {
+            format!("{letter:?} had attempts left")
+        })?;
         for delivery in self.deliveries_of(message.offset) {
             let delivered = &delivery.message;
             if delivered.redrives != message.redrives {
@@ -227,8 +268,8 @@ impl History {
             if delivery.earliest_us(Action::Return).is_some() {
                 continue;
             }
-            let has_history =
-                delivered.attempt <= message.attempt && delivered.first_seen_ms == message.first_seen_ms;
+            let has_history = delivered.attempt <= message.attempt
+                && delivered.first_seen_ms == message.first_seen_ms;
             ensure(has_history, IDENTITY, details)?;
             if delivered.attempt == message.attempt {
                 self.check_cause(delivery, message)?;

@@ -9,7 +9,11 @@ fn at(second: u64) -> Span {
 
 fn settlement(second: u64, action: Action, reply: Reply) -> Settlement {
     let span = at(second);
-    Settlement { span, action, reply }
+    Settlement {
+        span,
+        action,
+        reply,
+    }
 }
 
 /// Offset 0 fails twice, is redriven and succeeds. Offset 1 has the same key, and offset 2 another.
@@ -34,9 +38,15 @@ fn valid() -> History {
         version: None,
         settlements: vec![settlement(second + 2, action, Reply::Applied)],
     };
-    let message = |offset| Message { content: content(offset), ..Message::default() };
+    let message = |offset| Message {
+        content: content(offset),
+        ..Message::default()
+    };
     let nack = Action::Nack(Cause::Transient, None);
-    let status = Status { end_offset: 3, ..Status::default() };
+    let status = Status {
+        end_offset: 3,
+        ..Status::default()
+    };
     History {
         policy: Policy {
             order: Order::Key,
@@ -53,11 +63,29 @@ fn valid() -> History {
             delivery(40, 1, 1, Action::Ack),
             delivery(10, 2, 1, Action::Ack),
         ],
-        dead_letters: vec![DeadLetter { topic: 0, message: received(0, 2) }],
-        redrives: vec![Redrive { start_us: at(25).start_us, scope: [(0, 0)].into(), is_complete: true }],
+        dead_letters: vec![DeadLetter {
+            topic: 0,
+            message: received(0, 2),
+        }],
+        redrives: vec![Redrive {
+            start_us: at(25).start_us,
+            scope: [(0, 0)].into(),
+            is_complete: true,
+        }],
         statuses: vec![
-            Status { span: at(15), lag: 2, oldest_timestamp_ms: Some(0), ..status },
-            Status { span: at(99), acked: 3, dead_lettered: 1, redriven: 1, ..status },
+            Status {
+                span: at(15),
+                lag: 2,
+                oldest_timestamp_ms: Some(0),
+                ..status
+            },
+            Status {
+                span: at(99),
+                acked: 3,
+                dead_lettered: 1,
+                redriven: 1,
+                ..status
+            },
         ],
         ..History::default()
     }
@@ -68,7 +96,11 @@ fn expect(invariant: Option<&str>, change: impl FnOnce(&mut History)) {
     let mut history = valid();
     change(&mut history);
     let violation = history.check_progress().and(history.check_complete()).err();
-    assert_eq!(violation.as_ref().map(|it| it.invariant), invariant, "{violation:?}");
+    assert_eq!(
+        violation.as_ref().map(|it| it.invariant),
+        invariant,
+        "{violation:?}"
+    );
 }
 
 /// Delivers and acknowledges the message of a delivery again, after an expired lease.
@@ -86,7 +118,9 @@ fn unknown_outcomes_may_or_may_not_take_effect() {
     expect(None, |_| {});
     expect(None, |it| it.deliveries.reverse());
     expect(None, |it| drop(it.deliveries.remove(0)));
-    expect(None, |it| it.deliveries[2].settlements[0].reply = Reply::Unknown);
+    expect(None, |it| {
+        it.deliveries[2].settlements[0].reply = Reply::Unknown
+    });
     expect(None, |it| {
         it.deliveries[4].settlements[0].reply = Reply::Unknown;
         redeliver(it, 4, 50);
@@ -97,13 +131,19 @@ fn unknown_outcomes_may_or_may_not_take_effect() {
 fn each_invariant_has_a_violating_history() {
     expect(Some(COMPLETION), |it| it.deliveries[3].settlements.clear());
     expect(Some(COUNTS), |it| it.statuses[1].expired = 1);
-    expect(Some(RECEIPTS), |it| it.deliveries[0].settlements[0].span = at(21));
+    expect(Some(RECEIPTS), |it| {
+        it.deliveries[0].settlements[0].span = at(21)
+    });
     expect(Some(DURABILITY), |it| redeliver(it, 4, 50));
     expect(Some(KEY_ORDER), |it| it.deliveries[2].settlements.clear());
     expect(Some(LEASES), |it| redeliver(it, 4, 11));
     expect(Some(ATTEMPTS), |it| it.deliveries[1].span = at(12));
-    expect(Some(IDENTITY), |it| it.dead_letters[0].message.first_seen_ms = 7);
-    expect(Some(DEAD_LETTERS), |it| it.dead_letters.extend_from_within(..));
+    expect(Some(IDENTITY), |it| {
+        it.dead_letters[0].message.first_seen_ms = 7
+    });
+    expect(Some(DEAD_LETTERS), |it| {
+        it.dead_letters.extend_from_within(..)
+    });
     expect(Some(REDRIVES), |it| redeliver(it, 2, 35));
     expect(Some(REDRIVES), |it| it.redrives[0].scope.clear());
     expect(Some(MEMORY), |it| it.statuses[0].memory_bytes = 1);
@@ -111,7 +151,9 @@ fn each_invariant_has_a_violating_history() {
         it.deliveries.truncate(2);
         it.statuses[1].paused_keys = 1;
     });
-    expect(Some(ADMISSION), |it| it.deliveries[0].settlements[0].reply = Reply::Throttled);
+    expect(Some(ADMISSION), |it| {
+        it.deliveries[0].settlements[0].reply = Reply::Throttled
+    });
     expect(Some(LAG), |it| it.statuses[0].lag = 1);
     expect(Some(LAG), |it| it.statuses[0].oldest_timestamp_ms = Some(1));
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_tests::delivery::{
-    Action, Cause, Content, DeadLetter, Delivery, History, Message, Order, Policy, Received, Redrive,
-    Reply, Settlement, Span, Status,
+    Action, Cause, Content, DeadLetter, Delivery, History, Message, Order, Policy, Received,
+    Redrive, Reply, Settlement, Span, Status,
 };
 use corelog_tests::http::Connection;
 use corelog_tests::sim::rng::Rng;
@@ -29,7 +29,9 @@ fn wall_ms() -> u64 {
 }
 
 fn number(object: &Value, name: &str) -> u64 {
-    object[name].as_u64().unwrap_or_else(|| panic!("no {name} in {object}"))
+    object[name]
+        .as_u64()
+        .unwrap_or_else(|| panic!("no {name} in {object}"))
 }
 
 fn items(array: &Value) -> &[Value] {
@@ -38,11 +40,15 @@ fn items(array: &Value) -> &[Value] {
 
 fn content(message: &Value) -> Content {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let headers = items(&message["headers"]).iter().map(|it| (text(&it["name"]), text(&it["value"])));
+    let headers = items(&message["headers"])
+        .iter()
+        .map(|it| (text(&it["name"]), text(&it["value"])));
     Content {
         key: message["message_key"].as_str().map(String::from),
         value: text(&message["payload"]),
-        headers: headers.filter(|(name, _)| !name.starts_with("corelog.")).collect(),
+        headers: headers
+            .filter(|(name, _)| !name.starts_with("corelog."))
+            .collect(),
     }
 }
 
@@ -83,8 +89,14 @@ impl Workload {
             "corelog.retry.backoff.ms": "200",
         });
         fixture.create_topic(name, PARTITIONS, settings);
-        fixture.cluster.spread_leaders(name, PARTITIONS as i32).unwrap();
-        let mut state = State { pauses_at_redelivery: true, ..State::default() };
+        fixture
+            .cluster
+            .spread_leaders(name, PARTITIONS as i32)
+            .unwrap();
+        let mut state = State {
+            pauses_at_redelivery: true,
+            ..State::default()
+        };
         for (partition, history) in state.histories.iter_mut().enumerate() {
             history.policy = Policy {
                 order,
@@ -95,7 +107,7 @@ impl Workload {
                 clock_drift_percent: 1,
                 ..Policy::default()
             };
-history.parked_max = MESSAGES_PER_PARTITION as u64;
+            history.parked_max = MESSAGES_PER_PARTITION as u64;
             let mut request = fixture.post("/v1/producers", json!({}));
             let timestamp_ms = wall_ms();
             let messages = (0..MESSAGES_PER_PARTITION).map(|offset| {
@@ -122,8 +134,17 @@ history.parked_max = MESSAGES_PER_PARTITION as u64;
             let response = fixture.post(&format!("/v1/topics/{name}/messages:publish"), request);
             assert_eq!(response["failed"], 0, "{response}");
         }
-        let addresses = fixture.cluster.brokers.iter().map(|it| it.http_address()).collect();
-        Self { name, addresses, state: Mutex::new(state) }
+        let addresses = fixture
+            .cluster
+            .brokers
+            .iter()
+            .map(|it| it.http_address())
+            .collect();
+        Self {
+            name,
+            addresses,
+            state: Mutex::new(state),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -139,7 +160,8 @@ history.parked_max = MESSAGES_PER_PARTITION as u64;
         let addresses = self.addresses.iter().cycle().skip(rng.below(3) as usize);
         let connection = addresses.take(3).find_map(|it| Connection::open(it).ok());
         let path = self.path(&format!("/messages:{verb}"));
-        let response = connection.and_then(|mut it| it.request("POST", &path, body.to_string().as_bytes()).ok());
+        let response = connection
+            .and_then(|mut it| it.request("POST", &path, body.to_string().as_bytes()).ok());
         response.and_then(|it| it.json().ok()).unwrap_or_default()
     }
 
@@ -166,7 +188,8 @@ history.parked_max = MESSAGES_PER_PARTITION as u64;
             };
             let mut state = self.state();
             state.is_paused |= state.pauses_at_redelivery && delivery.message.attempt > 1;
-            let failure = Cause::parse(&delivery.message.content.value).filter(|_| state.repaired_us.is_none());
+            let failure = Cause::parse(&delivery.message.content.value)
+                .filter(|_| state.repaired_us.is_none());
             let deliveries = &mut state.histories[number(message, "partition") as usize].deliveries;
             let receipt = (message.clone(), deliveries.len());
             deliveries.push(delivery);
@@ -182,7 +205,11 @@ history.parked_max = MESSAGES_PER_PARTITION as u64;
                 }
                 _ => {}
             }
-            self.settle(&receipt, failure.map_or(Action::Ack, |it| Action::Nack(it, None)), rng);
+            self.settle(
+                &receipt,
+                failure.map_or(Action::Ack, |it| Action::Nack(it, None)),
+                rng,
+            );
         }
     }
 
@@ -196,18 +223,32 @@ history.parked_max = MESSAGES_PER_PARTITION as u64;
         request["receipts"] = json!([message["receipt"]]);
         let start_us = now_us();
         let response = self.send(verb, &request, rng);
-        let reply = match response["type"].as_str().or(response["results"][0]["status"].as_str()) {
+        let reply = match response["type"]
+            .as_str()
+            .or(response["results"][0]["status"].as_str())
+        {
             Some("applied") => Reply::Applied,
             Some("duplicate") => Reply::Duplicate,
             Some("stale_receipt") => Reply::Stale,
             Some("throttled" | "disk_pressure") => Reply::Throttled,
             _ => Reply::Unknown,
         };
-        assert!(reply != Reply::Unknown || response["retry"] != "never", "{response}");
+        assert!(
+            reply != Reply::Unknown || response["retry"] != "never",
+            "{response}"
+        );
         // A forwarded request can take effect after its timeout.
-        let span = if reply == Reply::Unknown { Span::open(start_us) } else { Span::new(start_us, now_us()) };
+        let span = if reply == Reply::Unknown {
+            Span::open(start_us)
+        } else {
+            Span::new(start_us, now_us())
+        };
         let history = &mut self.state().histories[number(message, "partition") as usize];
-        history.deliveries[*index].settlements.push(Settlement { span, action, reply });
+        history.deliveries[*index].settlements.push(Settlement {
+            span,
+            action,
+            reply,
+        });
     }
 
     /// Records the status. Returns the number of paused keys, unless messages are in progress.
@@ -222,28 +263,35 @@ history.parked_max = MESSAGES_PER_PARTITION as u64;
                 span,
                 end_offset: partition["high_watermark"].as_u64()?,
                 lag: partition["lag_records"].as_u64()?,
-                oldest_timestamp_ms: Some(partition["lag_ms"].as_u64().map_or(0, |it| start_ms - it)),
+                oldest_timestamp_ms: Some(
+                    partition["lag_ms"].as_u64().map_or(0, |it| start_ms - it),
+                ),
                 paused_keys: total("paused_keys")?,
                 acked: total("acked")?,
                 dead_lettered: total("dead_lettered")?,
                 skipped: total("skipped")?,
                 expired: total("expired")?,
                 redriven: total("redriven")?,
-parked: total("retrying")? + total("delayed")? + total("paused_keys")?,
-memory_bytes: 0,
+                parked: total("retrying")? + total("delayed")? + total("paused_keys")?,
+                memory_bytes: 0,
             };
             let active = total("leased")? + total("retrying")? + total("dead_letters_pending")?;
             if active == 0 && (status.lag == 0 || status.paused_keys > 0) {
                 paused_keys.push(status.paused_keys);
             }
-            self.state().histories[number(partition, "partition") as usize].statuses.push(status);
+            self.state().histories[number(partition, "partition") as usize]
+                .statuses
+                .push(status);
         }
         (paused_keys.len() == PARTITIONS).then(|| paused_keys.iter().sum())
     }
 
     fn redrive(&self, fixture: &Fixture, rate_per_s: u32) {
         self.state().repaired_us.get_or_insert(now_us());
-        fixture.post(&self.path("/redrives"), json!({ "topic": self.name, "rate_per_s": rate_per_s }));
+        fixture.post(
+            &self.path("/redrives"),
+            json!({ "topic": self.name, "rate_per_s": rate_per_s }),
+        );
     }
 
     /// Returns the histories with the current dead letters and redrives.
@@ -254,29 +302,39 @@ memory_bytes: 0,
         while let Some(path) = next {
             let page = fixture.get(&path);
             letters.extend_from_slice(items(&page["dead_letters"]));
-            next = page["next_page_token"].as_str().map(|it| format!("{first_page}&page_token={it}"));
+            next = page["next_page_token"]
+                .as_str()
+                .map(|it| format!("{first_page}&page_token={it}"));
         }
         let state = self.state();
         let mut histories = state.histories.clone();
         for (partition, history) in histories.iter_mut().enumerate() {
             let letters = letters.iter().filter(|it| it["partition"] == partition);
-            let parse = |it| DeadLetter { topic: 0, message: received(it, "attempts", it) };
+            let parse = |it| DeadLetter {
+                topic: 0,
+                message: received(it, "attempts", it),
+            };
             history.dead_letters = letters.clone().map(parse).collect();
             for redrive in items(&redrives["redrives"]) {
                 let scope = letters.clone().filter(|it| {
-                    let range = &redrive["scope"]["ranges"][number(it, "dead_letter_partition") as usize];
+                    let range =
+                        &redrive["scope"]["ranges"][number(it, "dead_letter_partition") as usize];
                     number(it, "dead_letter_offset") < number(range, "end_offset")
                 });
                 history.redrives.push(Redrive {
                     start_us: state.repaired_us.unwrap(),
-                    scope: scope.map(parse).map(|it| (it.message.offset, it.message.redrives)).collect(),
+                    scope: scope
+                        .map(parse)
+                        .map(|it| (it.message.offset, it.message.redrives))
+                        .collect(),
                     is_complete: redrive["state"] == "completed",
                 });
             }
             // An HTTP delivery has no redrive count.
             for Delivery { message, .. } in &mut history.deliveries {
                 let letters = history.dead_letters.iter().map(|it| &it.message);
-                let earlier = letters.filter(|it| it.offset == message.offset && it.attempt < message.attempt);
+                let earlier = letters
+                    .filter(|it| it.offset == message.offset && it.attempt < message.attempt);
                 message.redrives = earlier.count() as u32;
             }
         }
@@ -285,7 +343,9 @@ memory_bytes: 0,
 
     fn are_redrives_complete(&self, fixture: &Fixture) -> bool {
         let redrives = fixture.get(&self.path("/redrives"));
-        items(&redrives["redrives"]).iter().all(|it| it["state"] == "completed")
+        items(&redrives["redrives"])
+            .iter()
+            .all(|it| it["state"] == "completed")
     }
 }
 
@@ -313,7 +373,8 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
         ("pause-key", Order::Key),
         ("pause-partition", Order::Partition),
     ];
-    let workloads = contracts.map(|(name, order)| Arc::new(Workload::create(&fixture, name, order)));
+    let workloads =
+        contracts.map(|(name, order)| Arc::new(Workload::create(&fixture, name, order)));
     // Dropping this value stops the workers, also after a failure.
     let running = Arc::new(());
     let workers = (0..12).map(|seed| {
@@ -330,7 +391,12 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
     kill_zone(&mut fixture, &workloads, 0);
     for workload in &workloads {
         wait::for_value(workload.name, || workload.describe(&fixture));
-        let progress = || workload.histories(&fixture).iter().try_for_each(History::check_progress);
+        let progress = || {
+            workload
+                .histories(&fixture)
+                .iter()
+                .try_for_each(History::check_progress)
+        };
         wait::for_state(progress, Result::is_ok);
     }
     fixture.cluster.start_stopped().unwrap();
@@ -361,7 +427,10 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
         for (partition, history) in workload.histories(&fixture).iter().enumerate() {
             let context = format!("{}, partition {partition}", workload.name);
             assert_eq!(history.check_complete(), Ok(()), "{context}");
-            assert!(history.deliveries.iter().any(|it| it.message.redrives > 0), "{context}");
+            assert!(
+                history.deliveries.iter().any(|it| it.message.redrives > 0),
+                "{context}"
+            );
         }
     }
 }

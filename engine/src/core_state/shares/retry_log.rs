@@ -14,7 +14,6 @@ use bytes::Bytes;
 
 use super::calls::Calls;
 use super::writer::Writer;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::context::{Context, Environment};
 use crate::disk::DiskLevel;
 use crate::effect::{Effect, Report};
@@ -22,6 +21,7 @@ use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
 use crate::limits::SCAN_READ_BYTES;
 use crate::partition::Replica;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestId, RequestResult, Response};
 use crate::share::{
@@ -184,7 +184,11 @@ impl RetryLog {
                     .push_back((cx.now.plus_ms(LOAD_WAIT_MS), id, action));
             }
             Err(rejection) => return cx.reply(id, Err(rejection)),
-Ok(()) if !holds(Rule::SettlementUsesReserve) && cx.env.disk_level == DiskLevel::Full => { return cx.reply(id, Err(Rejection::StorageFull)); }
+            Ok(())
+                if !holds(Rule::SettlementUsesReserve) && cx.env.disk_level == DiskLevel::Full =>
+            {
+                return cx.reply(id, Err(Rejection::StorageFull));
+            }
             Ok(()) => {}
         }
         let response = self.run(cx.env, |it, cx| it.handle(action, cx));
@@ -198,8 +202,10 @@ Ok(()) if !holds(Rule::SettlementUsesReserve) && cx.env.disk_level == DiskLevel:
                 }
             }
         }
-        if !holds(Rule::CommittedSettlement) { return cx.reply(id, response.map(|it| Response::Share(Box::new(it)))); }
-// An error is withheld too, because it may result from a transition that is not committed.
+        if !holds(Rule::CommittedSettlement) {
+            return cx.reply(id, response.map(|it| Response::Share(Box::new(it))));
+        }
+        // An error is withheld too, because it may result from a transition that is not committed.
         self.writer.withhold(Output::Reply(
             id,
             response.map(|it| Response::Share(Box::new(it))),

@@ -20,12 +20,12 @@ use minicbor::{Decode, Encode};
 use siphasher::sip::SipHasher24;
 
 use super::record::Encoder;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::encode;
 use crate::ids::{PartitionId, PartitionIndex, ProducerId, Sequence};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
 use crate::metadata::Topic;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestResult, Response};
 use crate::share::{CallToken, Message, ShareContext, ShareEffect};
@@ -207,7 +207,9 @@ impl Outbox {
             }
             _ => {
                 self.back_off(cx);
-if !holds(Rule::IntentKept) { self.state.target = None; }
+                if !holds(Rule::IntentKept) {
+                    self.state.target = None;
+                }
                 None
             }
         }

@@ -14,8 +14,8 @@ use minicbor::{Decode, Encode};
 
 use super::DeadLetter;
 use super::sequence_set::SequenceSet;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{
@@ -388,7 +388,8 @@ impl Redrives {
         } else {
             cursor.progress.ignored = cursor.progress.ignored.saturating_add(1);
         }
-        let is_marked = is_admitted && redrive.origin == self.log.topic && holds(Rule::RedriveMarked);
+        let is_marked =
+            is_admitted && redrive.origin == self.log.topic && holds(Rule::RedriveMarked);
         let entry = RedriveEntry {
             cursor,
             redriven: is_marked.then_some(dead_letter.sequence),

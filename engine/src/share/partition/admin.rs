@@ -6,8 +6,8 @@ use super::Budget;
 use super::admission::key_hash;
 use super::entry::{Entry, KeyHash, Reason};
 use super::state::State;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::ids::Offset;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::Redrives;
 use crate::share::{PausedKey, ShareContext, ShareStatus, SubscriptionKind};
@@ -33,8 +33,12 @@ pub(super) fn status(state: &State) -> ShareStatus {
     let first_parked = parked.next(0).map(|(offset, it)| (offset, it.timestamp_ms));
     let in_source = first_run.into_iter().chain(first_backlog).min();
     let oldest = in_source.into_iter().chain(first_parked).min();
-    let parked_count = if holds(Rule::LagIncludesParked) { parked.len() as u64 } else { 0 };
-let retries = parked.count(Reason::Retry) + parked.count(Reason::Redriven);
+    let parked_count = if holds(Rule::LagIncludesParked) {
+        parked.len() as u64
+    } else {
+        0
+    };
+    let retries = parked.count(Reason::Retry) + parked.count(Reason::Redriven);
     ShareStatus {
         start_offset: Offset(oldest.map_or(progress.frontier, |it| it.0)),
         read_offset: Offset(progress.frontier),

@@ -91,8 +91,10 @@ fn park(
         }));
     }
     if let Some(due_ms) = retry_at_ms {
-        if holds(Rule::RetryCopied) { state.write(Entry::Parked(key, Reason::Retry, due_ms, message)); }
-return;
+        if holds(Rule::RetryCopied) {
+            state.write(Entry::Parked(key, Reason::Retry, due_ms, message));
+        }
+        return;
     }
     state.write(if key.is_ordered() {
         Entry::Paused(key, offset, message.timestamp_ms.max(0) as u64)

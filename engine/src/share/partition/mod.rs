@@ -53,8 +53,8 @@ use super::{
     ShareStatus, Stall, SubscriptionKind,
 };
 use super::{OUTBOX_BATCH_BYTES, Outbox};
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::ids::{Offset, PartitionId};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::RequestResult;
 use crate::time::Monotonic;
@@ -172,7 +172,9 @@ impl SharePartition {
     /// The reason, if the replayed state is incomplete.
     pub fn activate(&mut self, log: Range<Offset>, cx: &mut ShareContext) -> Result<(), String> {
         self.state.journal.next_offset = log.end.0;
-        if holds(Rule::LeaseSurvivesFailover) { self.state.window.restart_leases(cx.now.monotonic); }
+        if holds(Rule::LeaseSurvivesFailover) {
+            self.state.window.restart_leases(cx.now.monotonic);
+        }
         self.next_wake = Some(cx.now.monotonic);
         self.snapshots.activate(log.start, cx)
     }

@@ -6,8 +6,8 @@ use alloc::collections::BTreeMap;
 
 use super::compact_map::CompactMap;
 use super::entry::{KeyHash, Reason};
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::encoding;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::PausedKey;
 use crate::share::message::Message;
 

@@ -67,7 +67,8 @@ impl State {
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
         self.message_memory_bytes() > cx.memory_bytes_max
-            || (self.parked.len() + self.backlogs.len() >= cx.settings.parked_max && holds(Rule::ParkedLimit))
+            || (self.parked.len() + self.backlogs.len() >= cx.settings.parked_max
+                && holds(Rule::ParkedLimit))
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
     }
 
@@ -99,7 +100,9 @@ impl State {
 
     pub fn count_expired(&mut self, count: u64) {
         let totals = &mut self.progress.totals;
-        if holds(Rule::ExpiryCounted) { totals.expired = totals.expired.saturating_add(count); }
+        if holds(Rule::ExpiryCounted) {
+            totals.expired = totals.expired.saturating_add(count);
+        }
     }
 
     pub fn apply(&mut self, log_offset: u64, entry: Entry) {

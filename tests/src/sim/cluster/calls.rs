@@ -51,23 +51,48 @@ impl World {
         mut request: Request,
     ) {
         let sender = self.broker(broker);
-        let caller = Caller { broker, core, id, incarnation: sender.start_count };
+        let caller = Caller {
+            broker,
+            core,
+            id,
+            incarnation: sender.start_count,
+        };
         let now = sender.now(self.now_us).monotonic;
         let timeout_ms = deadline(&mut request).map_or(0, |it| it.ms_since(now));
-        let Some(metadata) = sender.running_cores()[core].state.image().partition(partition) else {
+        let Some(metadata) = sender.running_cores()[core]
+            .state
+            .image()
+            .partition(partition)
+        else {
             return self.respond_to_call(broker, caller, Err(Rejection::UnknownTopicOrPartition));
         };
         let leader = metadata.replica_on(metadata.leader);
         let Some(leader) = leader.filter(|it| self.broker(it.broker).incarnation.is_some()) else {
             return self.respond_to_call(broker, caller, Err(Rejection::NotLeader));
         };
-        let route = Route { broker: leader.broker, core: leader.core.0.into(), epoch: metadata.leader_epoch };
-        let call = Call { caller, partition, request, route, timeout_ms };
+        let route = Route {
+            broker: leader.broker,
+            core: leader.core.0.into(),
+            epoch: metadata.leader_epoch,
+        };
+        let call = Call {
+            caller,
+            partition,
+            request,
+            route,
+            timeout_ms,
+        };
         self.send(broker, route.broker, Payload::Call(Box::new(call)));
     }
 
     pub(super) fn on_call(&mut self, call: Box<Call>) -> CheckResult {
-        let Call { caller, partition, mut request, route, timeout_ms } = (*call).clone();
+        let Call {
+            caller,
+            partition,
+            mut request,
+            route,
+            timeout_ms,
+        } = (*call).clone();
         let target = self.broker(route.broker);
         if route.core >= target.running_cores().len() {
             self.respond_to_call(route.broker, caller, Err(Rejection::NotLeader));
@@ -78,21 +103,45 @@ impl World {
         }
         self.last_request += 1;
         let id = RequestId(self.last_request);
-        let pending = PendingRequest::new(BROKER_CLIENT, route, partition, timeout_ms, RequestKind::Call(call));
+        let pending = PendingRequest::new(
+            BROKER_CLIENT,
+            route,
+            partition,
+            timeout_ms,
+            RequestKind::Call(call),
+        );
         self.requests.insert(id, pending);
         self.step(route.broker, route.core, Event::Request { id, request })
     }
 
-    pub(super) fn respond_to_call(&mut self, from: BrokerId, caller: Caller, mut result: RequestResult) {
+    pub(super) fn respond_to_call(
+        &mut self,
+        from: BrokerId,
+        caller: Caller,
+        mut result: RequestResult,
+    ) {
         // A connection can fail after the leader has processed the request.
         if !self.in_liveness_phase && self.rng.one_in(self.plan.lost_response_one_in) {
             result = Err(Rejection::RequestTimedOut);
         }
-        self.send(from, caller.broker, Payload::CallResponse(caller, Box::new(result)));
+        self.send(
+            from,
+            caller.broker,
+            Payload::CallResponse(caller, Box::new(result)),
+        );
     }
 
-    pub(super) fn on_call_response(&mut self, caller: Caller, result: RequestResult) -> CheckResult {
-        let Caller { broker, core, id, incarnation } = caller;
+    pub(super) fn on_call_response(
+        &mut self,
+        caller: Caller,
+        result: RequestResult,
+    ) -> CheckResult {
+        let Caller {
+            broker,
+            core,
+            id,
+            incarnation,
+        } = caller;
         if self.broker(broker).start_count != incarnation {
             return Ok(());
         }

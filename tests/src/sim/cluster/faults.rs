@@ -177,7 +177,10 @@ impl World {
             }
             Fault::DiskPressure => {
                 self.broker_mut(id).has_disk_pressure = true;
-                self.schedule(duration_us, SimEvent::Recovery(Recovery::ClearDiskFaults(id)));
+                self.schedule(
+                    duration_us,
+                    SimEvent::Recovery(Recovery::ClearDiskFaults(id)),
+                );
                 self.report_disk_level(id, DiskLevel::Full)?;
             }
             Fault::FailingDisk => {

@@ -123,7 +123,10 @@ impl World {
         let sizes = self.plan.sizes;
         let built = match self.plan.delivery.groups {
             [] => batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng),
-            _ => self.plan.delivery.build_batch(tag, producer_sequence, wall_ms, &mut self.rng),
+            _ => self
+                .plan
+                .delivery
+                .build_batch(tag, producer_sequence, wall_ms, &mut self.rng),
         };
         self.ledger.register_batch(target, built)
     }

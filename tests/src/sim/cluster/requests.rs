@@ -11,9 +11,9 @@ use corelog_engine::request::{
 };
 
 use super::calls::Call;
-use super::delivery::PendingShareRequest;
 use super::clients::{Route, SCENARIO_CLIENT};
 use super::consumers::PendingFetch;
+use super::delivery::PendingShareRequest;
 use super::groups::PendingGroupRequest;
 use super::producers::is_sequence_error;
 use super::readers::ReferenceScan;

@@ -40,8 +40,12 @@ pub(super) fn payload(payload: &Payload) -> String {
                 abbreviate(&log)
             );
         }
-        Payload::Call(call) => return format!("{:?}: {}", call.caller.id, client_request(&call.request)),
-        Payload::CallResponse(caller, result) => return format!("{:?}: {}", caller.id, response(result)),
+        Payload::Call(call) => {
+            return format!("{:?}: {}", call.caller.id, client_request(&call.request));
+        }
+        Payload::CallResponse(caller, result) => {
+            return format!("{:?}: {}", caller.id, response(result));
+        }
         other => return format!("{other:?}"),
     };
     let description = match body {

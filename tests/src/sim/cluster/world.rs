@@ -465,14 +465,18 @@ impl World {
                 self.send(id, broker, Payload::Peer(to, message));
                 Ok(())
             }
-            Effect::Call { id: call, partition, request } => {
-    self.send_call((id, core), call, partition, *request);
-    Ok(())
-}
-Effect::CreateDeadLetterTopic(retry) => {
-    self.on_missing_dead_letter_topic(id, retry);
-    Ok(())
-}
+            Effect::Call {
+                id: call,
+                partition,
+                request,
+            } => {
+                self.send_call((id, core), call, partition, *request);
+                Ok(())
+            }
+            Effect::CreateDeadLetterTopic(retry) => {
+                self.on_missing_dead_letter_topic(id, retry);
+                Ok(())
+            }
             Effect::ReportToController(partition, log_id, report) => {
                 self.check_report(id, partition, log_id, &report)?;
                 if let Some(to) = self.presumed_controller() {

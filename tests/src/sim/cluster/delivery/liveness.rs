@@ -20,11 +20,20 @@ impl World {
         }
         self.check_histories(|it| it.history.check_safety())?;
         self.await_deliveries(|world, _| {
-            world.check_histories(|Observed { history, status, .. }| {
-                // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
-                let is_at_limit = status.stall == Some(Stall::StateLimit) && status.paused_keys + status.delayed > 1;
-                if is_at_limit { Ok(()) } else { history.check_progress() }
-            })
+            world.check_histories(
+                |Observed {
+                     history, status, ..
+                 }| {
+                    // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
+                    let is_at_limit = status.stall == Some(Stall::StateLimit)
+                        && status.paused_keys + status.delayed > 1;
+                    if is_at_limit {
+                        Ok(())
+                    } else {
+                        history.check_progress()
+                    }
+                },
+            )
         })?;
         self.shares.is_draining = true;
         self.await_deliveries(|world, since_us| {
@@ -32,7 +41,9 @@ impl World {
             let busy = logs.find(|(log, it)| !world.is_idle(**log, it, since_us));
             let busy = busy.map(|(_, it)| (it.group, it.source));
             world.check_histories(|it| {
-                ensure(busy != Some((it.group, it.source)), COMPLETION, || "the group is not idle".into())
+                ensure(busy != Some((it.group, it.source)), COMPLETION, || {
+                    "the group is not idle".into()
+                })
             })
         })?;
         self.check_histories(|it| it.history.check_complete())
@@ -49,7 +60,9 @@ impl World {
         let deadline_us = since_us + 10 * self.plan.liveness_timeout_us;
         while let Err(violation) = check(self, since_us) {
             if self.now_us > deadline_us.min(since_us + self.plan.liveness_timeout_us) {
-                return self.check_histories(|it| it.history.check_safety()).and(Err(violation));
+                return self
+                    .check_histories(|it| it.history.check_safety())
+                    .and(Err(violation));
             }
             let (before, until_us) = (progress(self), self.now_us + POLL_INTERVAL_US);
             while self.now_us < until_us && self.run_next_event()? {}
@@ -62,15 +75,27 @@ impl World {
 
     /// Whether a description that was requested after `since_us` shows no remaining work.
     fn is_idle(&self, log: PartitionId, observed: &Observed, since_us: u64) -> bool {
-        let Observed { history, status, source, .. } = observed;
+        let Observed {
+            history,
+            status,
+            source,
+            ..
+        } = observed;
         let subscription = self.consensus.image.subscription(log.topic).into_iter();
         let are_redrives_done = subscription.flat_map(|it| &it.redrives).all(|redrive| {
             redrive.state == RedriveState::Canceled
-                || status.redrives.iter().any(|it| it.id == redrive.id && it.is_complete)
+                || status
+                    .redrives
+                    .iter()
+                    .any(|it| it.id == redrive.id && it.is_complete)
         });
         are_redrives_done
-            && history.statuses.last().is_some_and(|it| it.span.start_us > since_us)
+            && history
+                .statuses
+                .last()
+                .is_some_and(|it| it.span.start_us > since_us)
             && status.unfinished + status.paused_keys + status.dead_letters_pending == 0
-            && (history.policy.is_shadow || status.read_offset.get() >= self.invariants.committed_end(*source))
+            && (history.policy.is_shadow
+                || status.read_offset.get() >= self.invariants.committed_end(*source))
     }
 }

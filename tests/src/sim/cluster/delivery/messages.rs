@@ -25,7 +25,11 @@ impl DeliveryPlan {
         wall_ms: u64,
         rng: &mut Rng,
     ) -> GeneratedBatch {
-        let codec = if rng.one_in(8) { Codec::Lz4 } else { Codec::None };
+        let codec = if rng.one_in(8) {
+            Codec::Lz4
+        } else {
+            Codec::None
+        };
         let mut builder = batches::builder(codec, producer_sequence);
         let timestamps = vec![wall_ms as i64; rng.pick(&[1, 1, 2, 3, 8])];
         for (index, timestamp) in timestamps.iter().enumerate() {
@@ -52,8 +56,15 @@ impl DeliveryPlan {
             let added = builder.append_with(*timestamp, key, Some(value.as_bytes()), headers);
             assert!(added.is_ok(), "{added:?}");
         }
-        let bytes = builder.build().unwrap_or_else(|error| unreachable!("{error}")).freeze();
-        GeneratedBatch { bytes, timestamps, producer_sequence }
+        let bytes = builder
+            .build()
+            .unwrap_or_else(|error| unreachable!("{error}"))
+            .freeze();
+        GeneratedBatch {
+            bytes,
+            timestamps,
+            producer_sequence,
+        }
     }
 }
 
@@ -84,7 +95,9 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
             let record = record.map_err(invalid)?;
             let all = record.headers.clone();
             let all = all.map(|it| (text(it.key), text(it.value.unwrap_or_default())));
-            let own = all.clone().filter(|(name, _)| !name.starts_with("corelog."));
+            let own = all
+                .clone()
+                .filter(|(name, _)| !name.starts_with("corelog."));
             records.push(Record {
                 offset: record.offset(&header) as u64,
                 timestamp_ms: record.timestamp_ms(&header) as u64,
@@ -132,13 +145,18 @@ impl Record {
             attempt: range.attempt,
             redrives: self.header(headers::REDRIVES).unwrap_or(0),
             first_seen_ms: range.first_seen_ms,
-            last_error: self.headers.get(headers::LAST_ERROR_CLASS).and_then(|it| Cause::parse(it)),
+            last_error: self
+                .headers
+                .get(headers::LAST_ERROR_CLASS)
+                .and_then(|it| Cause::parse(it)),
         })
     }
 
     /// Returns the group, the source partition and the message, unless a header is invalid.
     pub fn to_dead_letter(&self) -> Option<(String, usize, Received)> {
-        self.headers.get(dead_letter::TOPIC).filter(|it| *it == super::SOURCE_TOPIC)?;
+        self.headers
+            .get(dead_letter::TOPIC)
+            .filter(|it| *it == super::SOURCE_TOPIC)?;
         let message = Received {
             offset: self.header(dead_letter::OFFSET)?,
             id: self.header(headers::MESSAGE_ID),
@@ -148,6 +166,10 @@ impl Record {
             first_seen_ms: self.header(dead_letter::FIRST_SEEN_MS)?,
             last_error: Some(Cause::parse(self.headers.get(dead_letter::ERROR_CLASS)?)?),
         };
-        Some((self.header(dead_letter::GROUP)?, self.header(dead_letter::PARTITION)?, message))
+        Some((
+            self.header(dead_letter::GROUP)?,
+            self.header(dead_letter::PARTITION)?,
+            message,
+        ))
     }
 }

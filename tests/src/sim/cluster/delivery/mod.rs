@@ -60,7 +60,9 @@ pub(super) struct ShareGroups {
 
 impl ShareGroups {
     fn log(&mut self, log: PartitionId) -> &mut Observed {
-        self.logs.get_mut(&log).unwrap_or_else(|| unreachable!("{log} is not a retry log"))
+        self.logs
+            .get_mut(&log)
+            .unwrap_or_else(|| unreachable!("{log} is not a retry log"))
     }
 
     fn logs_of(&self, group: &str) -> Vec<PartitionId> {
@@ -107,7 +109,10 @@ impl World {
     ) -> RequestId {
         let start_us = self.now_us;
         let kind = RequestKind::Share(PendingShareRequest { start_us, purpose });
-        self.send_request(PendingRequest::new(client, route, log, REQUEST_TIMEOUT_MS, kind), request)
+        self.send_request(
+            PendingRequest::new(client, route, log, REQUEST_TIMEOUT_MS, kind),
+            request,
+        )
     }
 
     fn send_action(
@@ -155,32 +160,47 @@ impl World {
         let partition = call.partition;
         match (&call.request, result) {
             (Request::Publish(publish), Ok(Response::Published(published))) => {
-                self.trace.cover_if(published.is_duplicate, "duplicate dead-letter publish");
-                self.record_dead_letters(partition, published.first_offset.get(), publish.batches.bytes())
+                self.trace
+                    .cover_if(published.is_duplicate, "duplicate dead-letter publish");
+                self.record_dead_letters(
+                    partition,
+                    published.first_offset.get(),
+                    publish.batches.bytes(),
+                )
             }
             (Request::Fetch(fetch), Ok(Response::Fetched(parts))) => {
                 let log_start = match &parts[0].result {
                     Ok(fetched) => {
-                        let (from, end) = (fetch.partitions[0].offset.get(), fetched.high_watermark.get());
-                        self.ledger.check_read(partition, from, end, &fetched.batches)?;
+                        let (from, end) = (
+                            fetch.partitions[0].offset.get(),
+                            fetched.high_watermark.get(),
+                        );
+                        self.ledger
+                            .check_read(partition, from, end, &fetched.batches)?;
                         fetched.log_start_offset.get()
                     }
                     Err(rejection) => rejection.log_start_offset.map_or(0, |it| it.get()),
                 };
-                let is_local = (call.caller.broker, call.caller.core) == (pending.broker, pending.core);
+                let is_local =
+                    (call.caller.broker, call.caller.core) == (pending.broker, pending.core);
                 let is_only_log = self.shares.logs.len() == 1;
                 for (log, observed) in &mut self.shares.logs {
                     // Only the reads of a replay have a leader epoch.
-if *log == partition && fetch.partitions[0].leader_epoch.is_some() {
-    observed.history.failovers_us.push(self.now_us);
-    self.trace.cover_if(log_start > 0, "replay from a snapshot");
-}
+                    if *log == partition && fetch.partitions[0].leader_epoch.is_some() {
+                        observed.history.failovers_us.push(self.now_us);
+                        self.trace.cover_if(log_start > 0, "replay from a snapshot");
+                    }
                     if observed.source == partition {
                         let history = &mut observed.history;
                         history.log_start_offset = history.log_start_offset.max(log_start);
                         let is_rescan = fetch.partitions[0].offset < observed.status.read_offset;
-                        self.trace.cover_if(is_rescan && is_only_log, "source rescan");
-                        self.trace.cover(if is_local { "local source" } else { "remote source" });
+                        self.trace
+                            .cover_if(is_rescan && is_only_log, "source rescan");
+                        self.trace.cover(if is_local {
+                            "local source"
+                        } else {
+                            "remote source"
+                        });
                     }
                 }
                 Ok(())
@@ -189,17 +209,33 @@ if *log == partition && fetch.partitions[0].leader_epoch.is_some() {
         }
     }
 
-    fn record_dead_letters(&mut self, partition: PartitionId, base: u64, batch: &Bytes) -> CheckResult {
+    fn record_dead_letters(
+        &mut self,
+        partition: PartitionId,
+        base: u64,
+        batch: &Bytes,
+    ) -> CheckResult {
         let shares = &mut self.shares;
-        let topic = shares.dead_letter_topics.iter().position(|it| *it == partition.topic);
+        let topic = shares
+            .dead_letter_topics
+            .iter()
+            .position(|it| *it == partition.topic);
         for (position, record) in (base..).zip(messages::decode(batch)?) {
             let parsed = record.to_dead_letter().and_then(|(group, index, message)| {
-                Some((*shares.logs_of(&group).get(index)?, DeadLetter { topic: topic?, message }))
+                Some((
+                    *shares.logs_of(&group).get(index)?,
+                    DeadLetter {
+                        topic: topic?,
+                        message,
+                    },
+                ))
             });
-            let (log, letter) = parsed.ok_or_else(|| Violation::new(IDENTITY, format!("{record:?}")))?;
+            let (log, letter) =
+                parsed.ok_or_else(|| Violation::new(IDENTITY, format!("{record:?}")))?;
             let observed = shares.log(log);
             if !observed.positions.contains(&(partition, position)) {
-                self.trace.cover_if(letter.message.redrives > 0, "dead letter after a redrive");
+                self.trace
+                    .cover_if(letter.message.redrives > 0, "dead letter after a redrive");
                 self.trace.cover(self.plan.delivery.contract);
                 observed.positions.push((partition, position));
                 observed.history.dead_letters.push(letter);
@@ -237,7 +273,8 @@ if *log == partition && fetch.partitions[0].leader_epoch.is_some() {
             check(observed).map_err(|Violation { invariant, details }| {
                 let Observed { group, status, .. } = observed;
                 let (plan, settings) = (&self.plan.delivery, &self.plan.core.share);
-                let context = format!("group {group}, retry log {log}: {status:?}\n{plan:?}\n{settings:?}");
+                let context =
+                    format!("group {group}, retry log {log}: {status:?}\n{plan:?}\n{settings:?}");
                 Violation::new(invariant, format!("{details}\n{context}"))
             })
         })
@@ -246,7 +283,8 @@ if *log == partition && fetch.partitions[0].leader_epoch.is_some() {
     /// Whether producers may create batches. With share groups, they are spread over the safety phase.
     pub(super) fn may_publish(&self) -> bool {
         let (plan, steps) = (&self.plan.delivery, self.plan.steps);
-        let is_due = self.ledger.next_tag() * steps <= plan.batches * (self.trace.events() + steps / 4);
+        let is_due =
+            self.ledger.next_tag() * steps <= plan.batches * (self.trace.events() + steps / 4);
         !self.in_liveness_phase && (plan.groups.is_empty() || is_due)
     }
 }

@@ -2,8 +2,8 @@
 //! dead-letter topics.
 
 use corelog_engine::controller::{
-    TopicRequest, create_topic, SubscriptionRequest, TopicDefaults, add_redrive, change_group_config,
-    create_dead_letter_topic, set_redrive_state, subscribe,
+    SubscriptionRequest, TopicDefaults, TopicRequest, add_redrive, change_group_config,
+    create_dead_letter_topic, create_topic, set_redrive_state, subscribe,
 };
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, TenantId, TopicId};
@@ -11,8 +11,8 @@ use corelog_engine::metadata::{DetailedRejection, GroupConfigChange, MetadataRec
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult, Response};
 use corelog_engine::share::{
-    self, DeadLetterFilter, RedriveId, RedriveState, ShareAction, ShareResponse, ShareStatus, Stall,
-    SubscriptionKind,
+    self, DeadLetterFilter, RedriveId, RedriveState, ShareAction, ShareResponse, ShareStatus,
+    Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::DEFAULT_TENANT;
 
@@ -68,7 +68,12 @@ impl World {
             self.change_redrive(log.topic);
             self.send_action(client, (log, route), ShareAction::Describe, Purpose::Other);
             if plan.policy.order != Order::Unordered {
-                self.send_action(client, (log, route), ShareAction::ListPaused(Offset(0), 4), Purpose::Other);
+                self.send_action(
+                    client,
+                    (log, route),
+                    ShareAction::ListPaused(Offset(0), 4),
+                    Purpose::Other,
+                );
             }
         }
         Ok(())
@@ -79,15 +84,19 @@ impl World {
         if let Err(rejection) = &records {
             self.record_trace(&[50], || format!("metadata change rejected: {rejection:?}"));
         }
-        let is_applied = records.is_ok_and(|records| records.into_iter().all(|it| self.try_commit(it)));
+        let is_applied =
+            records.is_ok_and(|records| records.into_iter().all(|it| self.try_commit(it)));
         let shares = &mut self.shares;
         for topic in self.consensus.image.topics() {
             if is_dead_letter_topic(&topic.name) && !shares.dead_letter_topics.contains(&topic.id) {
                 let mut earlier = shares.dead_letter_topics.iter();
                 let is_recreated = earlier.any(|it| self.consensus.image.topic(*it).is_none());
-                self.trace.cover_if(is_recreated, "recreated dead-letter topic");
+                self.trace
+                    .cover_if(is_recreated, "recreated dead-letter topic");
                 shares.dead_letter_topics.push(topic.id);
-                shares.recorded_ends.extend(topic.iter().map(|(id, _)| (id, 0)));
+                shares
+                    .recorded_ends
+                    .extend(topic.iter().map(|(id, _)| (id, 0)));
             }
         }
         is_applied
@@ -102,23 +111,33 @@ impl World {
 
     fn dead_letter_topic(&self, retry: TopicId) -> Option<&Topic> {
         let image = &self.consensus.image;
-        image.topic_named(DEFAULT_TENANT, &image.retry_policy(retry)?.dead_letter_topic)
+        image.topic_named(
+            DEFAULT_TENANT,
+            &image.retry_policy(retry)?.dead_letter_topic,
+        )
     }
 
     fn create_shared_dead_letter_topic(&mut self) {
         let request = TopicRequest {
             tenant: DEFAULT_TENANT.into(),
             name: SHARED_DEAD_LETTER_TOPIC.into(),
-partitions: 1, replication_factor: -1,
+            partitions: 1,
+            replication_factor: -1,
             ..TopicRequest::default()
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
-        let records = create_topic(image, &request, &defaults, DiskLevel::Normal, &mut || self.rng.id());
+        let records = create_topic(image, &request, &defaults, DiskLevel::Normal, &mut || {
+            self.rng.id()
+        });
         self.commit_decision(records.map(|it| it.records));
     }
 
     /// Handles a core's request for the default dead-letter topic, which may be lost.
-    pub(in crate::sim::cluster) fn on_missing_dead_letter_topic(&mut self, id: BrokerId, retry: TopicId) {
+    pub(in crate::sim::cluster) fn on_missing_dead_letter_topic(
+        &mut self,
+        id: BrokerId,
+        retry: TopicId,
+    ) {
         if self.can_reach_metadata_log(id) && (self.in_liveness_phase || !self.rng.one_in(4)) {
             let (image, defaults) = (&self.consensus.image, self.topic_defaults());
             let records = create_dead_letter_topic(image, retry, &defaults, &mut || self.rng.id());
@@ -132,7 +151,10 @@ partitions: 1, replication_factor: -1,
                 tenant: TenantId::ZERO,
                 group: group.into(),
                 replaces: true,
-                values: vec![("corelog.dead_letter.topic".into(), Some(SHARED_DEAD_LETTER_TOPIC.into()))],
+                values: vec![(
+                    "corelog.dead_letter.topic".into(),
+                    Some(SHARED_DEAD_LETTER_TOPIC.into()),
+                )],
             };
             assert!(self.commit_decision(change_group_config(&self.consensus.image, change)));
         }
@@ -142,42 +164,80 @@ partitions: 1, replication_factor: -1,
         let request = SubscriptionRequest {
             group: group.into(),
             source: sources[0].topic,
-            kind: if is_shadow { SubscriptionKind::Shadow } else { SubscriptionKind::Share },
-            start_offsets: if is_shadow { Vec::new() } else { starts.clone() },
+            kind: if is_shadow {
+                SubscriptionKind::Shadow
+            } else {
+                SubscriptionKind::Share
+            },
+            start_offsets: if is_shadow {
+                Vec::new()
+            } else {
+                starts.clone()
+            },
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
-        let records = subscribe(image, &request, &defaults, DiskLevel::Normal, &mut || self.rng.id());
+        let records = subscribe(image, &request, &defaults, DiskLevel::Normal, &mut || {
+            self.rng.id()
+        });
         self.commit_decision(records);
         let Some(retry) = self.consensus.image.retry_topic(group, request.source) else {
             return;
         };
         for (((log, _), source), start) in retry.iter().zip(sources).zip(starts) {
             let history = History {
-                policy: Policy { is_shadow, ..self.plan.delivery.policy },
+                policy: Policy {
+                    is_shadow,
+                    ..self.plan.delivery.policy
+                },
                 start_offset: start.get(),
-memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES,
-// At the limit, the messages of the window can still fail, and a redrive adds one message.
-parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messages_max + 1) as u64,
+                memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES,
+                // At the limit, the messages of the window can still fail, and a redrive adds one message.
+                parked_max: (self.plan.core.share.parked_max
+                    + self.plan.core.share.window_messages_max
+                    + 1) as u64,
                 ..History::default()
             };
             let (positions, status, paused) = Default::default();
-            self.shares.logs.insert(log, Observed { group, source, history, positions, status, paused });
+            self.shares.logs.insert(
+                log,
+                Observed {
+                    group,
+                    source,
+                    history,
+                    positions,
+                    status,
+                    paused,
+                },
+            );
         }
     }
 
     fn reset_offset(&mut self, client: usize, log: PartitionId, route: Route) {
         let observed = self.shares.log(log);
-        let offset = self.rng.below(self.invariants.committed_end(observed.source) + 1);
+        let offset = self
+            .rng
+            .below(self.invariants.committed_end(observed.source) + 1);
         let resets = &mut observed.history.resets;
         let purpose = Purpose::Reset(resets.len());
-        resets.push(Reset { span: Span::open(self.now_us), offset, is_confirmed: false });
-        self.send_action(client, (log, route), ShareAction::Reset(Offset(offset)), purpose);
+        resets.push(Reset {
+            span: Span::open(self.now_us),
+            offset,
+            is_confirmed: false,
+        });
+        self.send_action(
+            client,
+            (log, route),
+            ShareAction::Reset(Offset(offset)),
+            purpose,
+        );
     }
 
     /// Skips a key that was recently paused, or the first key in whatever state it is.
     fn skip_key(&mut self, client: usize, log: PartitionId, route: Route) {
         let listed = self.shares.log(log).paused.pop().and_then(|it| it.key);
-        let key = listed.map_or("key-0".into(), |it| String::from_utf8_lossy(&it).into_owned());
+        let key = listed.map_or("key-0".into(), |it| {
+            String::from_utf8_lossy(&it).into_owned()
+        });
         let key = match self.plan.delivery.policy.order {
             Order::Unordered => return,
             Order::Key => Some(key),
@@ -185,19 +245,33 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
         };
         let action = ShareAction::Skip(key.clone().map(|it| it.into_bytes().into()));
         let id = self.send_action(client, (log, route), action, Purpose::Skip);
-        let skip = Skip { span: Span::open(self.now_us), key, offset: None };
+        let skip = Skip {
+            span: Span::open(self.now_us),
+            key,
+            offset: None,
+        };
         self.shares.log(log).history.skips.insert(id.0, skip);
     }
 
     /// Returns `None` if there are no dead letters or too many redrives.
     fn start_redrive(&mut self, group: &str) -> Option<()> {
-        let origin = if group == SHADOW_GROUP { self.plan.delivery.groups[0] } else { group };
+        let origin = if group == SHADOW_GROUP {
+            self.plan.delivery.groups[0]
+        } else {
+            group
+        };
         let (origins, targets) = (self.shares.logs_of(origin), self.shares.logs_of(group));
         let from_offset = self.rng.pick(&[0, 0, 0, 10]);
-        let state = if self.rng.one_in(4) { RedriveState::Paused } else { RedriveState::Running };
+        let state = if self.rng.one_in(4) {
+            RedriveState::Paused
+        } else {
+            RedriveState::Running
+        };
         let rate_per_s = self.rng.pick(&[5, 200]);
         let topic = self.dead_letter_topic(origins.first()?.topic)?;
-        let ends = topic.iter().map(|(id, _)| Offset(self.invariants.committed_end(id)));
+        let ends = topic
+            .iter()
+            .map(|(id, _)| Offset(self.invariants.committed_end(id)));
         let ranges: Vec<_> = ends.map(|end| (Offset(0), end)).collect();
         ranges.iter().find(|(start, end)| start < end)?;
         let topic = topic.id;
@@ -206,7 +280,10 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
             origin: origins[0].topic,
             dead_letter_topic: topic,
             ranges,
-            filter: DeadLetterFilter { from_offset: Some(Offset(from_offset)), ..DeadLetterFilter::default() },
+            filter: DeadLetterFilter {
+                from_offset: Some(Offset(from_offset)),
+                ..DeadLetterFilter::default()
+            },
             rate_per_s,
             state,
             created_ms: self.brokers[0].now(self.now_us).wall.0,
@@ -222,8 +299,14 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
                     && letter.message.offset >= from_offset
             });
             let redrive = Redrive {
-                start_us: if state == RedriveState::Running { self.now_us } else { u64::MAX },
-                scope: selected.map(|(_, it)| (it.message.offset, it.message.redrives)).collect(),
+                start_us: if state == RedriveState::Running {
+                    self.now_us
+                } else {
+                    u64::MAX
+                },
+                scope: selected
+                    .map(|(_, it)| (it.message.offset, it.message.redrives))
+                    .collect(),
                 is_complete: false,
             };
             self.shares.log(target).history.redrives.push(redrive);
@@ -237,13 +320,24 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
         let (id, state) = match self.rng.below(12) {
             0 if !self.in_liveness_phase => (redrives.last()?.id, RedriveState::Paused),
             1 if !self.in_liveness_phase => (redrives.last()?.id, RedriveState::Canceled),
-            2..=6 => (redrives.iter().find(|it| it.state == RedriveState::Paused)?.id, RedriveState::Running),
+            2..=6 => (
+                redrives
+                    .iter()
+                    .find(|it| it.state == RedriveState::Paused)?
+                    .id,
+                RedriveState::Running,
+            ),
             _ => return None,
         };
         let records = set_redrive_state(&self.consensus.image, retry, id, state);
         if self.commit_decision(records) && state == RedriveState::Running {
             self.trace.cover("resumed redrive");
-            for (_, observed) in self.shares.logs.iter_mut().filter(|(log, _)| log.topic == retry) {
+            for (_, observed) in self
+                .shares
+                .logs
+                .iter_mut()
+                .filter(|(log, _)| log.topic == retry)
+            {
                 let redrive = &mut observed.history.redrives[redrive_index(id)];
                 redrive.start_us = redrive.start_us.min(self.now_us);
             }
@@ -268,13 +362,19 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
                 self.trace.cover_if(result.is_ok(), "reset");
             }
             (Purpose::Skip, Err(rejection @ (Rejection::NotPaused | Rejection::MessageLeased))) => {
-                self.trace.cover_if(*rejection == Rejection::MessageLeased, "skip of a leased message");
+                self.trace.cover_if(
+                    *rejection == Rejection::MessageLeased,
+                    "skip of a leased message",
+                );
                 history.skips.remove(&id.0);
             }
             (_, Ok(Response::Share(response))) => match &**response {
                 ShareResponse::Skipped(offset) => {
                     self.trace.cover("skip");
-                    history.skips.entry(id.0).and_modify(|it| (it.span, it.offset) = (span, Some(offset.get())));
+                    history
+                        .skips
+                        .entry(id.0)
+                        .and_modify(|it| (it.span, it.offset) = (span, Some(offset.get())));
                 }
                 ShareResponse::Paused(paused) => observed.paused.clone_from(paused),
                 ShareResponse::Status(status) => self.record_status(pending, span, status),
@@ -285,9 +385,15 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
     }
 
     fn record_status(&mut self, pending: &PendingRequest, span: Span, status: &ShareStatus) {
-        let memory_bytes = self.broker(pending.broker).running_cores()[pending.core].state.share_memory_bytes();
+        let memory_bytes = self.broker(pending.broker).running_cores()[pending.core]
+            .state
+            .share_memory_bytes();
         // A redrive reserves more memory for a read than the limits of the simulator allow.
-        let has_redrives = self.shares.logs.values().any(|it| !it.history.redrives.is_empty());
+        let has_redrives = self
+            .shares
+            .logs
+            .values()
+            .any(|it| !it.history.redrives.is_empty());
         let (observed, totals) = (self.shares.log(pending.partition), &status.totals);
         observed.status = status.clone();
         observed.history.statuses.push(Status {
@@ -296,8 +402,8 @@ parked_max: (self.plan.core.share.parked_max + self.plan.core.share.window_messa
             lag: status.unfinished,
             oldest_timestamp_ms: status.oldest_timestamp_ms,
             paused_keys: status.paused_keys,
-parked: status.retrying + status.delayed + status.paused_keys,
-memory_bytes: if has_redrives { 0 } else { memory_bytes as u64 },
+            parked: status.retrying + status.delayed + status.paused_keys,
+            memory_bytes: if has_redrives { 0 } else { memory_bytes as u64 },
             acked: totals.acked,
             dead_lettered: totals.dead_lettered,
             skipped: totals.skipped,
@@ -305,14 +411,23 @@ memory_bytes: if has_redrives { 0 } else { memory_bytes as u64 },
             redriven: totals.redriven,
         });
         for progress in &status.redrives {
-            let is_complete = progress.is_complete && progress.deferred == 0 && progress.expired.is_empty();
+            let is_complete =
+                progress.is_complete && progress.deferred == 0 && progress.expired.is_empty();
             observed.history.redrives[redrive_index(progress.id)].is_complete |= is_complete;
-            self.trace.cover_if(progress.ignored > 0, "repeated redrive");
+            self.trace
+                .cover_if(progress.ignored > 0, "repeated redrive");
         }
         self.trace.cover_if(status.delayed > 0, "delayed message");
         self.trace.cover_if(totals.expired > 0, "expired message");
-        self.trace.cover_if(status.stall == Some(Stall::StateLimit), "state limit");
-        self.trace.cover_if(status.stall == Some(Stall::DeadLetterRate), "dead-letter rate limit");
-        self.trace.cover_if(status.stall == Some(Stall::DeadLetterTopic), "unavailable dead-letter topic");
+        self.trace
+            .cover_if(status.stall == Some(Stall::StateLimit), "state limit");
+        self.trace.cover_if(
+            status.stall == Some(Stall::DeadLetterRate),
+            "dead-letter rate limit",
+        );
+        self.trace.cover_if(
+            status.stall == Some(Stall::DeadLetterTopic),
+            "unavailable dead-letter topic",
+        );
     }
 }

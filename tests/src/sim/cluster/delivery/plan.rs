@@ -50,13 +50,18 @@ impl Plan {
             1 => Self::standalone(Some(Mode::Crash), rng),
             _ => Self::replicated(brokers, rng),
         };
-        plan.event_faults.retain(|(fault, one_in)| *fault != Fault::AlterTopic && *one_in > 0);
+        plan.event_faults
+            .retain(|(fault, one_in)| *fault != Fault::AlterTopic && *one_in > 0);
         if rng.one_in(2) {
-            plan.event_faults.retain(|(fault, _)| *fault != Fault::ClockStep);
+            plan.event_faults
+                .retain(|(fault, _)| *fault != Fault::ClockStep);
         }
-        plan.event_faults.push((Fault::DiskPressure, rng.pick(&[0, 0, 300])));
+        plan.event_faults
+            .push((Fault::DiskPressure, rng.pick(&[0, 0, 300])));
         // A dead letter takes many more steps than a publish, so faults must be further apart.
-        plan.event_faults.iter_mut().for_each(|(_, one_in)| *one_in *= 5);
+        plan.event_faults
+            .iter_mut()
+            .for_each(|(_, one_in)| *one_in *= 5);
         plan.disk_faults.failed_one_in *= 3;
         plan.incarnation_steps *= 3;
         plan.steps *= 4;
@@ -65,16 +70,26 @@ impl Plan {
         plan.core.share = share_settings(rng);
         let delivery = DeliveryPlan::random(&plan, rng);
 
-        let mut source = topic(SOURCE_TOPIC, rng.pick(&[1, 1, 1, 2]), plan.topics[0].replicas);
+        let mut source = topic(
+            SOURCE_TOPIC,
+            rng.pick(&[1, 1, 1, 2]),
+            plan.topics[0].replicas,
+        );
         let policy = &delivery.policy;
         let deadline_ms = if policy.has_deadline { 500 } else { -1 };
         let rate_max = if rng.one_in(20) { 4 } else { -1 };
         let configs = [
             ("corelog.on_failure", delivery.contract.to_string()),
-            ("corelog.retry.max.attempts", policy.attempts_max.to_string()),
+            (
+                "corelog.retry.max.attempts",
+                policy.attempts_max.to_string(),
+            ),
             ("corelog.retry.backoff.ms", policy.backoff_ms.to_string()),
             ("corelog.retry.deadline.ms", deadline_ms.to_string()),
-            ("corelog.lease.max.ms", policy.lease_total_ms_max.to_string()),
+            (
+                "corelog.lease.max.ms",
+                policy.lease_total_ms_max.to_string(),
+            ),
             ("corelog.dead_letter.max.per.minute", rate_max.to_string()),
         ];
         let configs = configs.map(|(name, value)| (name.to_string(), Some(value)));
@@ -112,7 +127,11 @@ impl DeliveryPlan {
             ("pause-partition", Order::Partition),
         ]);
         let drifts = plan.clock_rates_ppm.iter().map(|it| it.abs_diff(1_000_000));
-        let mut faults = plan.event_faults.iter().map(|(fault, _)| fault).chain(&plan.faults);
+        let mut faults = plan
+            .event_faults
+            .iter()
+            .map(|(fault, _)| fault)
+            .chain(&plan.faults);
         let groups = ["billing", "audit", super::SHADOW_GROUP].as_slice();
         Self {
             contract,

@@ -7,8 +7,8 @@ use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult, Response};
 use corelog_engine::share::{
-    self, ErrorClass, Failure, Holder, LeaseId, LeaseRequest, Leased, SessionEnd, SessionId, Settled,
-    ShareAction, ShareFetch, ShareResponse,
+    self, ErrorClass, Failure, Holder, LeaseId, LeaseRequest, Leased, SessionEnd, SessionId,
+    Settled, ShareAction, ShareFetch, ShareResponse,
 };
 use corelog_engine::time::Monotonic;
 
@@ -46,7 +46,11 @@ pub struct Worker {
 impl Worker {
     /// Creates a worker that settles through a share session or with receipts.
     pub fn new(group: &'static str, uses_sessions: bool) -> Self {
-        Self { group, uses_sessions, ..Self::default() }
+        Self {
+            group,
+            uses_sessions,
+            ..Self::default()
+        }
     }
 
     /// Completes a request. The response has already been recorded.
@@ -78,9 +82,14 @@ impl World {
     }
 
     pub(in crate::sim::cluster) fn run_worker(&mut self, client: usize) -> CheckResult {
-        let is_faulty = !self.in_liveness_phase && self.rng.one_in(self.plan.delivery.worker_fault_one_in);
+        let is_faulty =
+            !self.in_liveness_phase && self.rng.one_in(self.plan.delivery.worker_fault_one_in);
         if let Some(id) = self.worker(client).pending {
-            return if is_faulty && self.rng.one_in(8) { self.complete_early(id) } else { Ok(()) };
+            return if is_faulty && self.rng.one_in(8) {
+                self.complete_early(id)
+            } else {
+                Ok(())
+            };
         }
         if self.now_us < self.worker(client).stalled_until_us {
             return Ok(());
@@ -106,12 +115,21 @@ impl World {
             0 => self.crash_worker(client, held.log),
             1 => self.worker(client).stalled_until_us = self.now_us + self.rng.below(2_000_000),
             2 => {
-                let forged = [Holder::Session(SessionId(u64::MAX)), Holder::Receipt(LeaseId(u64::MAX))];
+                let forged = [
+                    Holder::Session(SessionId(u64::MAX)),
+                    Holder::Receipt(LeaseId(u64::MAX)),
+                ];
                 let holder = self.rng.pick(&forged);
-                self.send_settlements(client, held.log, vec![(Held { holder, ..held }, Action::Forge)]);
+                self.send_settlements(
+                    client,
+                    held.log,
+                    vec![(Held { holder, ..held }, Action::Forge)],
+                );
             }
             _ => {
-                let action = self.rng.pick(&[Action::Ack, Action::Ack, nack, Action::Extend(500)]);
+                let action = self
+                    .rng
+                    .pick(&[Action::Ack, Action::Ack, nack, Action::Extend(500)]);
                 self.send_settlements(client, held.log, vec![(held, action)]);
             }
         }
@@ -122,7 +140,9 @@ impl World {
         let (Some(session), Some(route)) = (self.worker(client).session, self.route(log)) else {
             return;
         };
-        let end = self.rng.pick(&[SessionEnd::Closed, SessionEnd::Disconnected]);
+        let end = self
+            .rng
+            .pick(&[SessionEnd::Closed, SessionEnd::Disconnected]);
         if end == SessionEnd::Closed || self.plan.delivery.policy.order == Order::Unordered {
             for held in self.worker(client).received.clone() {
                 self.record_settlement(held, Action::EndSession);
@@ -130,7 +150,12 @@ impl World {
         }
         self.worker(client).abandon_session();
         self.trace.cover("ended session");
-        self.send_action(client, (log, route), ShareAction::EndSession(session, end), Purpose::Other);
+        self.send_action(
+            client,
+            (log, route),
+            ShareAction::EndSession(session, end),
+            Purpose::Other,
+        );
     }
 
     fn share_fetch(&mut self, client: usize) {
@@ -139,7 +164,8 @@ impl World {
         if self.rng.one_in(2) {
             logs.reverse();
         }
-        let Some((log, route)) = logs.first().and_then(|log| Some((*log, self.route(*log)?))) else {
+        let Some((log, route)) = logs.first().and_then(|log| Some((*log, self.route(*log)?)))
+        else {
             return;
         };
         logs.retain(|other| {
@@ -149,10 +175,16 @@ impl World {
         let new_session = SessionId(self.last_request + 1);
         let worker = self.worker(client);
         let lease = LeaseRequest {
-            session: worker.uses_sessions.then(|| *worker.session.get_or_insert(new_session)),
+            session: worker
+                .uses_sessions
+                .then(|| *worker.session.get_or_insert(new_session)),
             messages_max: self.rng.pick(&[1, 3, 20]),
             bytes_max: self.rng.pick(&[300, 1 << 20, 1 << 20]),
-            lease_ms: if self.in_liveness_phase { 1_000 } else { self.rng.pick(&[100, 500, 1_000, 5_000]) },
+            lease_ms: if self.in_liveness_phase {
+                1_000
+            } else {
+                self.rng.pick(&[100, 500, 1_000, 5_000])
+            },
         };
         let request = Request::ShareFetch(ShareFetch {
             logs,
@@ -171,7 +203,8 @@ impl World {
         for held in unsettled {
             let message = &self.delivery(held).message;
             let (failure, redrives) = (messages::failure(&message.content), message.redrives);
-            let failure = failure.filter(|_| !self.shares.is_draining && (redrives == 0 || self.rng.one_in(3)));
+            let failure = failure
+                .filter(|_| !self.shares.is_draining && (redrives == 0 || self.rng.one_in(3)));
             let choice = (!self.in_liveness_phase).then(|| self.rng.below(20));
             if held.log != log || matches!(choice, Some(0..=3)) {
                 self.worker(client).unsettled.push(held);
@@ -195,7 +228,11 @@ impl World {
     fn record_settlement(&mut self, held: Held, action: Action) -> usize {
         let (span, reply) = (Span::open(self.now_us), Reply::Unknown);
         let settlements = &mut self.delivery(held).settlements;
-        settlements.push(Settlement { span, action, reply });
+        settlements.push(Settlement {
+            span,
+            action,
+            reply,
+        });
         settlements.len() - 1
     }
 
@@ -204,7 +241,9 @@ impl World {
             return;
         };
         let (mut settlements, mut ranges) = (Vec::new(), Vec::new());
-        for range in actions.chunk_by(|(a, x), (b, y)| (a.holder, a.offset + 1, x) == (b.holder, b.offset, y)) {
+        for range in actions
+            .chunk_by(|(a, x), (b, y)| (a.holder, a.offset + 1, x) == (b.holder, b.offset, y))
+        {
             let (first, action) = range[0];
             settlements.push(share::Settlement {
                 holder: first.holder,
@@ -212,14 +251,26 @@ impl World {
                 count: range.len() as u32,
                 outcome: outcome(action),
             });
-            let recorded = range.iter().map(|(held, _)| (*held, self.record_settlement(*held, action)));
+            let recorded = range
+                .iter()
+                .map(|(held, _)| (*held, self.record_settlement(*held, action)));
             ranges.push(recorded.collect());
         }
-        let id = self.send_action(client, (log, route), ShareAction::Settle(settlements), Purpose::Settle(ranges));
+        let id = self.send_action(
+            client,
+            (log, route),
+            ShareAction::Settle(settlements),
+            Purpose::Settle(ranges),
+        );
         self.worker(client).pending = Some(id);
     }
 
-    pub(super) fn on_settled(&mut self, pending: &PendingRequest, ranges: &[Vec<(Held, usize)>], result: &RequestResult) {
+    pub(super) fn on_settled(
+        &mut self,
+        pending: &PendingRequest,
+        ranges: &[Vec<(Held, usize)>],
+        result: &RequestResult,
+    ) {
         let has_failed_write = self.had_disk_fault(pending.broker, pending.core, pending.partition);
         let has_pressure = self.broker(pending.broker).has_disk_pressure;
         for (number, range) in ranges.iter().enumerate() {
@@ -232,14 +283,20 @@ impl World {
                 Err(rejection) => Err(*rejection),
             };
             let (reply, path) = match result {
-                Ok(Settled::Applied) if has_pressure => (Reply::Applied, "settlement under disk pressure"),
+                Ok(Settled::Applied) if has_pressure => {
+                    (Reply::Applied, "settlement under disk pressure")
+                }
                 Ok(Settled::Applied) => (Reply::Applied, "applied settlement"),
                 Ok(Settled::Duplicate) => (Reply::Duplicate, "duplicate settlement"),
                 Err(Rejection::StaleReceipt) if range.len() == 1 => (Reply::Stale, "stale receipt"),
                 Err(Rejection::StaleReceipt) => (Reply::Rejected, "stale receipt"),
                 Err(Rejection::LeaseLimitReached) => (Reply::Rejected, "lease limit"),
-                Err(Rejection::StorageFull | Rejection::DiskPressure | Rejection::PolicyViolation | Rejection::Throttled(_))
-                    if !has_failed_write => (Reply::Throttled, "throttled settlement"),
+                Err(
+                    Rejection::StorageFull
+                    | Rejection::DiskPressure
+                    | Rejection::PolicyViolation
+                    | Rejection::Throttled(_),
+                ) if !has_failed_write => (Reply::Throttled, "throttled settlement"),
                 Err(_) => (Reply::Unknown, "unknown settlement"),
             };
             self.trace.cover(path);
@@ -261,12 +318,16 @@ impl World {
         let deliveries = &self.shares.logs[&held.log].history.deliveries;
         // A duplicate from a session can refer to its earlier delivery of the message.
         let is_ambiguous = matches!(held.holder, Holder::Session(_))
-            && deliveries[..held.index].iter().any(|it| it.message.offset == held.offset);
+            && deliveries[..held.index]
+                .iter()
+                .any(|it| it.message.offset == held.offset);
         match reply {
             Reply::Duplicate if is_ambiguous => Reply::Rejected,
             // An applied range can contain duplicates.
             Reply::Applied if count > 1 && is_ambiguous => Reply::Unknown,
-            Reply::Applied if count > 1 && deliveries[held.index].settlements.len() > 1 => Reply::Duplicate,
+            Reply::Applied if count > 1 && deliveries[held.index].settlements.len() > 1 => {
+                Reply::Duplicate
+            }
             reply => reply,
         }
     }
@@ -290,14 +351,20 @@ impl World {
                 self.trace.cover_if(leased.is_isolated, "isolated delivery");
             }
         }
-        ensure(fetched.len() <= count_max, "a share fetch stays within its limit", || format!("{fetched:?}"))?;
+        ensure(
+            fetched.len() <= count_max,
+            "a share fetch stays within its limit",
+            || format!("{fetched:?}"),
+        )?;
         let worker = self.worker(pending.client);
         if worker.pending != Some(id) {
             return Ok(());
         }
         for held in fetched {
             // A session cannot refer to its earlier delivery of the same message.
-            worker.received.retain(|it| (it.log, it.offset, it.holder) != (held.log, held.offset, held.holder));
+            worker.received.retain(|it| {
+                (it.log, it.offset, it.holder) != (held.log, held.offset, held.holder)
+            });
             worker.received.push(held);
             worker.unsettled.push(held);
         }
@@ -319,22 +386,41 @@ impl World {
             records.extend(messages::decode(batch)?);
         }
         let ascends = records.is_sorted_by(|a, b| a.offset < b.offset)
-            && leased.ranges.is_sorted_by(|a, b| a.first.get() + u64::from(a.count) <= b.first.get());
-        ensure(ascends, "leased records and ranges ascend", || format!("{leased:?}"))?;
+            && leased
+                .ranges
+                .is_sorted_by(|a, b| a.first.get() + u64::from(a.count) <= b.first.get());
+        ensure(ascends, "leased records and ranges ascend", || {
+            format!("{leased:?}")
+        })?;
         let records: BTreeMap<u64, _> = records.iter().map(|it| (it.offset, it)).collect();
-        let holder = request.session.map_or(Holder::Receipt(leased.lease), Holder::Session);
+        let holder = request
+            .session
+            .map_or(Holder::Receipt(leased.lease), Holder::Session);
         let history = &mut self.shares.log(log).history;
         let mut held = Vec::new();
         for range in &leased.ranges {
             for offset in (range.first.get()..).take(range.count as usize) {
                 let record = records.get(&offset);
                 let Some(message) = record.and_then(|it| it.to_delivered(range)) else {
-                    return Err(Violation::new(IDENTITY, format!("offset {offset} of {range:?} is {record:?}")));
+                    return Err(Violation::new(
+                        IDENTITY,
+                        format!("offset {offset} of {range:?} is {record:?}"),
+                    ));
                 };
-                self.trace.cover_if(history.policy.is_shadow, "shadow delivery");
-                self.trace.cover_if(message.redrives > 0, "redriven delivery");
-                self.trace.cover_if(message.attempt > 1 && offset < history.log_start_offset, "retry after retention");
-                held.push(Held { log, offset, holder, index: history.deliveries.len() });
+                self.trace
+                    .cover_if(history.policy.is_shadow, "shadow delivery");
+                self.trace
+                    .cover_if(message.redrives > 0, "redriven delivery");
+                self.trace.cover_if(
+                    message.attempt > 1 && offset < history.log_start_offset,
+                    "retry after retention",
+                );
+                held.push(Held {
+                    log,
+                    offset,
+                    holder,
+                    index: history.deliveries.len(),
+                });
                 history.deliveries.push(Delivery {
                     span,
                     lease_ms: request.lease_ms.into(),
@@ -352,7 +438,11 @@ fn outcome(action: Action) -> share::Outcome {
     match action {
         Action::Ack | Action::Forge => share::Outcome::Ack,
         Action::Nack(cause, delay_ms) => share::Outcome::Nack(Failure {
-            class: if cause == Cause::Permanent { ErrorClass::Permanent } else { ErrorClass::Transient },
+            class: if cause == Cause::Permanent {
+                ErrorClass::Permanent
+            } else {
+                ErrorClass::Transient
+            },
             error: "the handler failed".into(),
             delay_ms,
         }),
