@@ -112,7 +112,7 @@ struct Fetch<'a> {
 impl Fetch<'_> {
     async fn in_session(&mut self) -> Result<(), DetailedRejection> {
         let (call, request) = (self.call, self.request);
-        let (epoch, lease_ms) = (request.share_session_epoch, self.parameters.lease.lease_ms);
+        let epoch = request.share_session_epoch;
         let now = || call.shard.now().monotonic;
         let mut session =
             self.sessions
@@ -130,6 +130,7 @@ impl Fetch<'_> {
             }
             self.find_logs(session.state.partitions()).await?;
         }
+        let lease_ms = self.parameters.lease.lease_ms;
         let plan = SettlementPlan::new(
             call,
             &mut session.state,

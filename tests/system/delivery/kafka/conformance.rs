@@ -9,7 +9,7 @@ use crate::native_client::kafka::Kafka;
 
 #[test]
 fn corelog_follows_the_group_protocols() {
-    check(&Fixture::standalone().broker().kafka_address());
+    check(&Fixture::standalone().broker().kafka_address(), false);
 }
 
 #[test]
@@ -18,11 +18,11 @@ fn kafka_follows_the_group_protocols() {
     let settings =
         "--set offsets.topic.num.partitions=1 --set share.coordinator.state.topic.num.partitions=1";
     if let Some(kafka) = Kafka::start_with(settings) {
-        check(kafka.info("plaintext"));
+        check(kafka.info("plaintext"), true);
     }
 }
 
-fn check(address: &str) {
+fn check(address: &str, is_kafka: bool) {
     let mut connection = kafka::Connection::open(address).unwrap();
     let topic = message!(CreatableTopic {
         name: "jobs",
@@ -45,13 +45,19 @@ fn check(address: &str) {
     assert_eq!(member.heartbeat(-1).member_epoch, -1);
     assert_eq!(member.reset(0), ErrorCode::NONE);
     member.join();
-    check_session(&mut member);
+    check_session(&mut member, is_kafka);
     check_consumer_group(&mut member);
     check_descriptions(&mut member);
     check_deletion(&mut member);
 }
 
-fn check_session(member: &mut Member) {
+fn check_session(member: &mut Member, is_kafka: bool) {
+    // Kafka reports a stored start offset, which can be behind the acknowledgments.
+    let reports = |member: &mut Member, start, lag| {
+        member
+            .position()
+            .is_some_and(|it| it == (start, lag) || (is_kafka && it.0 < start && it.1 == lag))
+    };
     let first = [range(0, 0, &[ACCEPT])];
     assert_eq!(
         member.fetch(1, &first).error_code,
@@ -105,7 +111,7 @@ fn check_session(member: &mut Member) {
         ErrorCode::INVALID_RECORD_STATE
     );
     wait::until("the lag counts unfinished records", || {
-        member.position() == Some((1, 3))
+        reports(member, 1, 3)
     });
     assert_eq!(member.acquire(3), [(1, 2), (4, 1), (5, 1)]);
     assert_eq!(
@@ -130,9 +136,7 @@ fn check_session(member: &mut Member) {
         member.acknowledge(&[range(5, 5, &[ACCEPT])]),
         ErrorCode::NONE
     );
-    wait::until("all records are finished", || {
-        member.position() == Some((6, 0))
-    });
+    wait::until("all records are finished", || reports(member, 6, 0));
 }
 
 fn check_consumer_group(member: &mut Member) {

@@ -9,7 +9,7 @@ use crate::delivery::{Fixture, LONG_LEASE_MS};
 use crate::security::Setup;
 
 fn set_lease(fixture: &Fixture, group: &str, lease_ms: u64) {
-    let settings = json!({ "settings": { "share.record.lock.duration.ms": lease_ms } });
+    let settings = json!({ "settings": { "share.record.lock.duration.ms": lease_ms.to_string() } });
     fixture.call("PATCH", &format!("/v1/groups/{group}/settings"), &settings);
 }
 
