@@ -49,7 +49,7 @@ fn four_brokers_survive_random_faults() {
 
 #[test]
 fn share_groups_survive_random_faults() {
-    let coverage = sweep(&[1, 3, 4].map(Workload::Delivery), 50, 5_000);
+    let coverage = sweep(&[1, 3, 4].map(Workload::Delivery), 60, 5_000);
     let mut missing = vec![
         "dead-letter",
         "converge-by-version",

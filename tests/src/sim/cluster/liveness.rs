@@ -101,7 +101,10 @@ impl World {
     fn maybe_remove_broker(&mut self) -> Option<BrokerId> {
         let brokers = self.broker_ids();
         let id = self.rng.pick(&brokers);
-        let should_remove = self.rng.one_in(2) && self.is_available_without(id);
+        // A dead-letter topic with two replicas can still be placed on the broker before it is fenced.
+        let may_be_needed =
+            !self.plan.delivery.groups.is_empty() && self.plan.topics[0].replicas < 3;
+        let should_remove = self.rng.one_in(2) && !may_be_needed && self.is_available_without(id);
         should_remove.then(|| {
             self.broker_mut(id).stays_down = true;
             self.power_off(id);

@@ -38,6 +38,8 @@ pub struct Worker {
     session: Option<SessionId>,
     pending: Option<RequestId>,
     stalled_until_us: u64,
+    /// Until this time, the worker only extends its leases.
+    busy_until_us: u64,
     unsettled: Vec<Held>,
     /// All deliveries for which the worker can still send a settlement.
     received: Vec<Held>,
@@ -98,6 +100,10 @@ impl World {
             self.inject_worker_fault(client);
         } else if self.worker(client).unsettled.is_empty() {
             self.share_fetch(client);
+        } else if self.now_us < self.worker(client).busy_until_us {
+            let held = self.worker(client).unsettled[0];
+            self.worker(client).stalled_until_us = self.now_us + 200_000;
+            self.send_settlements(client, held.log, vec![(held, Action::Extend(500))]);
         } else {
             self.process_messages(client);
         }
@@ -111,7 +117,7 @@ impl World {
         }
         let held = self.rng.pick(&received[received.len().saturating_sub(6)..]);
         let nack = Action::Nack(Cause::Transient, None);
-        match self.rng.below(6) {
+        match self.rng.below(7) {
             0 => self.crash_worker(client, held.log),
             1 => self.worker(client).stalled_until_us = self.now_us + self.rng.below(2_000_000),
             2 => {
@@ -126,6 +132,7 @@ impl World {
                     vec![(Held { holder, ..held }, Action::Forge)],
                 );
             }
+            3 => self.worker(client).busy_until_us = self.now_us + self.rng.below(2_500_000),
             _ => {
                 let action = self
                     .rng
