@@ -39,11 +39,11 @@ impl History {
     /// The first violation.
     pub fn check_complete(&self) -> CheckResult {
         self.check_safety()?;
-        self.check_lag()?;
         if let Some(offset) = self.unfinished_offsets().next() {
             return Err(self.unfinished(COMPLETION, offset));
         }
         self.check_redrives()?;
+        self.check_lag()?;
         match self.statuses.last() {
             Some(status) => self.check_totals(status),
             None => Err(Violation::new(COUNTS, "the history has no status")),
