@@ -108,7 +108,7 @@ def ordered():
 
         rounds = [(rate(1, 0, 2), rate(64, 0, 6), rate(64, 1, 6)) for _ in range(3)]
     one, many, poisoned = map(statistics.median, zip(*rounds))
-    header("10,000 keys, one partition, 10 ms handler", "acknowledged per second", "ratio")
+    header("10,000 keys, one partition, 10 ms handler", "processed per second", "ratio")
     row("1 worker", f"{one:,.0f}", "", target="", is_met=True)
     row("64 workers", f"{many:,.0f}", f"{many / one:.1f}", target="40", is_met=many >= 40 * one)
     row("64 workers, 1% of the keys poisoned", f"{poisoned:,.0f}", f"{poisoned / many:.2f}", target="0.9", is_met=poisoned > 0.9 * many)
