@@ -51,6 +51,7 @@ mod checkpoint;
 mod reader;
 mod recovery;
 mod removal;
+mod placeholder;
 mod repair;
 mod reset;
 mod retention;

@@ -5,25 +5,32 @@
 //!    ([`Repairer::awaited_batch`]).
 //! 3. The copy is written in place ([`Repairer::apply`]), and validation continues.
 //!
+//! If the corrupt batch starts below the log start, its size is unknown and no replica serves it. The
+//! repair then finds the next intact batch, restores the retained batches before that one from last
+//! to first, and overwrites the rest with a [`placeholder`].
+//!
 //! Invariants:
 //! 1. Only committed batches are repaired. They are byte-identical on all replicas, so the copy
 //!    fits exactly.
 //! 2. Other data in the same blocks is written back unchanged.
 //! 3. No repair write is in flight while a truncation or reset modifies the log's files.
+//! 4. A placeholder covers only offsets below the durable log start.
 
 use alloc::boxed::Box;
 
 use bytes::Bytes;
+use corelog_batch::{BatchHeader, HEADER_BYTES};
 
 use super::batch_check::{BatchCheck, check_batch, next_offset};
 use super::cursor::{Chunk, Cursor};
 use super::io::Reply;
+use super::placeholder::{find_intact, placeholder};
 use super::progress::LogResult;
 use super::store::Store;
 use super::task::Task;
 use super::{DiskQueue, LogProgress};
 use crate::ids::Offset;
-use crate::limits::{BLOCK_BYTES, SCAN_READ_BYTES};
+use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES, SCAN_READ_BYTES};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -47,12 +54,14 @@ struct Repair {
 enum Step {
     /// Validating batches, with this read size in bytes.
     Checking(usize),
-    /// The next batch is corrupt, and a copy has been requested.
-    AwaitingBatch,
-    /// The copy has arrived. The blocks that it overlaps are read first.
-    Received(Bytes),
-    /// Writing the blocks, up to this file position.
-    Writing(u64),
+    /// The next batch is corrupt and starts below the log start. Searching for an intact one.
+    Searching,
+    /// A copy has been requested: of the batch that ends at this location, or else of the next batch.
+    AwaitingBatch(Option<Cursor>),
+    /// The batch for this location is known. The blocks that it overlaps are read first.
+    Received(Bytes, Cursor),
+    /// Writing the blocks of the batch at this location, up to this file position.
+    Writing(Cursor, u64),
 }
 
 impl Repairer {
@@ -75,10 +84,14 @@ impl Repairer {
         true
     }
 
-    /// Base offset of the batch that must be fetched from another replica.
+    /// An offset of the batch that must be fetched from another replica.
     pub fn awaited_batch(&self) -> Option<Offset> {
         let repair = self.current.as_ref()?;
-        (repair.step == Step::AwaitingBatch).then_some(repair.cursor.offset)
+        match repair.step {
+            Step::AwaitingBatch(None) => Some(repair.cursor.offset),
+            Step::AwaitingBatch(Some(intact)) => Some(Offset(intact.offset.get() - 1)),
+            _ => None,
+        }
     }
 
     /// Whether the segment is in use. Waiting for another replica does not delay retention.
@@ -93,17 +106,17 @@ impl Repairer {
 
     /// Accepts `batch` if it is a valid copy of the awaited batch.
     pub fn apply(&mut self, batch: Bytes, store: &Store) -> bool {
-        if let Some(offset) = self.awaited_batch()
-            && let Some(repair) = &mut self.current
+        if let Some(repair) = &mut self.current
             && store.segments.get(repair.cursor.base).is_some()
+            && let Some(at) = repair.location_of(&batch)
             && let BatchCheck::Valid(header, batch_bytes) =
-                check_batch(&batch, offset, store.state.latest().epoch_at(offset))
-            && let end = store.segments.durable_end_of(repair.cursor.base)
+                check_batch(&batch, at.offset, store.state.latest().epoch_at(at.offset))
+            && let end = store.segments.durable_end_of(at.base)
             && batch_bytes == batch.len()
-            && repair.cursor.position + batch_bytes as u64 <= end.position
+            && at.position + batch_bytes as u64 <= end.position
             && next_offset(&header) <= end.offset
         {
-            repair.step = Step::Received(batch);
+            repair.step = Step::Received(batch, at);
             return true;
         }
         false
@@ -125,8 +138,13 @@ impl Repairer {
             }
             let (end, io) = (store.segments.durable_end_of(base), &mut store.io);
             match repair.step {
-                Step::AwaitingBatch => return,
+                Step::AwaitingBatch(_) => return,
                 Step::Checking(_) if cursor.position >= end.position => {
+                    if base < store.state.log_start().offset {
+                        // Index entries may point into a placeholder.
+                        store.segments[base].distrust_index_file();
+                        store.segments.reject_index(base);
+                    }
                     store.status.report(LogProgress::Repaired(base));
                     self.current = None;
                 }
@@ -140,23 +158,36 @@ impl Repairer {
                     io.read_at(queue, Task::RepairRead, cursor, length);
                     repair.is_reading = true;
                 }
-                Step::Received(_) if !store.state.allows_changes() => {
+                Step::Searching => {
+                    let length = BATCH_BYTES_MAX + SCAN_READ_BYTES;
+                    let length = cursor.clamp_length(length, end.position);
+                    io.read_at(queue, Task::RepairRead, cursor, length);
+                    repair.is_reading = true;
+                }
+                Step::Received(..) if !store.state.allows_changes() => {
                     store.state.mark_dirty();
                     return store.flush_state(queue);
                 }
-                Step::Received(ref batch) => {
-                    let from = cursor.position - cursor.position % BLOCK;
-                    let to = (cursor.position + batch.len() as u64).next_multiple_of(BLOCK);
+                Step::Received(ref batch, Cursor { position, .. }) => {
+                    let from = position - position % BLOCK;
+                    let to = (position + batch.len() as u64).next_multiple_of(BLOCK);
                     let length = (to.min(end.position) - from) as usize;
                     io.read(queue, Task::RepairRead, cursor.file(), from, length);
                     repair.is_reading = true;
                 }
-                Step::Writing(file_end) => {
+                Step::Writing(written, file_end) => {
                     if file_end > end.position {
                         io.truncate(queue, Task::RepairWrite, base, end.position);
                     }
-                    // Verify the write by reading it back.
-                    repair.step = Step::Checking(SCAN_READ_BYTES);
+                    let next = match written == cursor {
+                        // Verify the write by reading it back.
+                        true => Some(Step::Checking(SCAN_READ_BYTES)),
+                        false => repair.replace_before(written, store),
+                    };
+                    let Some(next) = next else {
+                        return self.cancel();
+                    };
+                    repair.step = next;
                 }
             }
         }
@@ -178,9 +209,17 @@ impl Repairer {
         };
         repair.step = match &repair.step {
             Step::Checking(_) => repair.check(&chunk, store),
-            Step::Received(batch) => {
+            Step::Searching => {
+                let end = store.segments.durable_end_of(repair.cursor.base);
+                let intact = find_intact(&chunk, repair.cursor, end);
+                match intact.and_then(|it| repair.replace_before(it, store)) {
+                    Some(step) => step,
+                    None => return self.cancel(),
+                }
+            }
+            Step::Received(batch, at) => {
                 let (blocks, from) = (chunk.bytes, chunk.position);
-                let start = (repair.cursor.position - from) as usize;
+                let start = (at.position - from) as usize;
                 let end = start + batch.len();
                 if chunk.is_end_of_file || end > blocks.len() || !store.status.is_ready() {
                     return self.cancel();
@@ -188,7 +227,7 @@ impl Repairer {
                 let parts = alloc::vec![blocks.slice(..start), batch.clone(), blocks.slice(end..)];
                 let file = repair.cursor.file();
                 store.io.write(queue, Task::RepairWrite, file, from, parts);
-                Step::Writing((from + blocks.len() as u64).next_multiple_of(BLOCK))
+                Step::Writing(*at, (from + blocks.len() as u64).next_multiple_of(BLOCK))
             }
             step => unreachable!("repair read completed in step {step:?}"),
         };
@@ -196,6 +235,40 @@ impl Repairer {
 }
 
 impl Repair {
+    /// Where a received batch belongs, if it is the awaited one.
+    fn location_of(&self, batch: &[u8]) -> Option<Cursor> {
+        let (corrupt, header) = (self.cursor, BatchHeader::parse(batch).ok()?);
+        let offset = Offset::from_wire(header.base_offset)?;
+        match self.step {
+            Step::AwaitingBatch(_) if offset == corrupt.offset => Some(corrupt),
+            Step::AwaitingBatch(Some(intact)) => {
+                let position = intact.position.checked_sub(batch.len() as u64)?;
+                let fits = offset > corrupt.offset
+                    && header.next_offset() == intact.offset.to_wire()
+                    && position >= corrupt.position + HEADER_BYTES as u64;
+                fits.then_some(Cursor::new(corrupt.base, offset, position))
+            }
+            _ => None,
+        }
+    }
+
+    /// The next step for a corrupt range that starts below the log start and ends at `intact`.
+    fn replace_before(&self, intact: Cursor, store: &mut Store) -> Option<Step> {
+        let corrupt = self.cursor;
+        if intact.offset > store.state.log_start().offset {
+            store
+                .status
+                .report(LogProgress::RepairNeeded(corrupt.offset));
+            return Some(Step::AwaitingBatch(Some(intact)));
+        }
+        let batch = placeholder(
+            corrupt,
+            intact,
+            store.state.latest().epoch_at(corrupt.offset),
+        )?;
+        Some(Step::Received(batch, corrupt))
+    }
+
     /// Advances to the first corrupt batch or to the end of the chunk.
     fn check(&mut self, chunk: &Chunk, store: &mut Store) -> Step {
         let end = store.segments.durable_end_of(self.cursor.base);
@@ -205,9 +278,12 @@ impl Repair {
             match chunk.check(self.cursor, epoch, end.position) {
                 BatchCheck::Valid(header, _) => self.cursor.skip(&header),
                 BatchCheck::Incomplete(bytes) => return Step::Checking(bytes.max(SCAN_READ_BYTES)),
+                BatchCheck::Invalid(_) if offset < store.state.log_start().offset => {
+                    return Step::Searching;
+                }
                 BatchCheck::Invalid(_) => {
                     store.status.report(LogProgress::RepairNeeded(offset));
-                    return Step::AwaitingBatch;
+                    return Step::AwaitingBatch(None);
                 }
             }
         }

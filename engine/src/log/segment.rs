@@ -236,6 +236,11 @@ impl Segment {
         self.is_index_trusted = true;
     }
 
+    /// Reverts [`Segment::trust_index_file`] after a repair.
+    pub fn distrust_index_file(&mut self) {
+        self.is_index_trusted = false;
+    }
+
     fn entries(&mut self) -> Option<&mut SparseIndex> {
         match &mut self.index {
             Index::OnDisk => None,

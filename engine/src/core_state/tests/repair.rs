@@ -8,6 +8,7 @@ use crate::ids::Offset;
 use crate::log::LogPhase;
 use crate::partition::protocol::ReplicaReport;
 use crate::rejection::Rejection;
+use crate::request::Request;
 
 const SEGMENT: LogFile = LogFile::Segment(Offset::ZERO);
 
@@ -56,6 +57,30 @@ fn corrupt_batch_on_leader_is_repaired_from_follower() {
     assert!(cluster.core(1).counters().batches_repaired > 0);
     assert!(cluster.log_failure_reports().is_empty());
     cluster.publish(1, 20).unwrap();
+}
+
+#[test]
+fn corruption_below_the_log_start_does_not_block_later_batches() {
+    // The corrupt ranges, in half batches: within the deleted batches, across the log start, and to the end.
+    for halves in [0..1, 4..9, 18..19, 16..25, 2..40] {
+        let mut cluster = uncached_cluster(20);
+        cluster.send(1, Request::DeleteRecords(orders(), Some(Offset(10))));
+        cluster.advance_ms(1_000);
+        let original = segment_of(&mut cluster, 1);
+        let sizes = corelog_batch::batches(original.clone().into()).map_while(Result::ok);
+        let sizes = std::vec::Vec::from_iter(sizes.map(|it| it.1.len()));
+        let position = |half: usize| sizes[..half / 2].iter().sum::<usize>() + half % 2 * 40;
+        let range = position(halves.start)..position(halves.end);
+        cluster.disk(1, orders()).file_mut(SEGMENT).bytes[range].fill(0);
+        cluster.fetch(1, 10).unwrap_err();
+        cluster.advance_ms(10_000);
+        let fetched = cluster.fetch(1, 10).unwrap().batches.concat();
+        assert!(
+            fetched == original[position(20)..position(40)],
+            "{halves:?}"
+        );
+        assert!(cluster.log_failure_reports().is_empty());
+    }
 }
 
 #[test]

@@ -676,7 +676,7 @@ impl Log {
         }
     }
 
-    /// Base offset of the corrupt batch that must be fetched from another replica.
+    /// An offset of the corrupt batch that must be fetched from another replica.
     pub fn batch_to_repair(&self) -> Option<Offset> {
         self.repairer.awaited_batch()
     }

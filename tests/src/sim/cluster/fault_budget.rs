@@ -16,7 +16,7 @@ use corelog_engine::metadata::{
 };
 
 use super::world::World;
-use crate::sim::volume::{Volume, is_segment};
+use crate::sim::volume::Volume;
 
 /// Tracks the logs that injected faults have corrupted or destroyed.
 #[derive(Debug, Default)]
@@ -185,10 +185,7 @@ impl World {
         let partition = self.rng.pick(&partitions);
         let brokers = self.broker_ids();
         let id = self.rng.pick(&brokers);
-        // The log start of a retry log moves within a segment, and a corrupt batch below it is not
-        // repaired (`docs/limits.md`).
-        let is_retry_log = self.consensus.image.subscription(partition.topic).is_some();
-        self.corrupt_replica(id, partition, |file| !(is_retry_log && is_segment(file)))
+        self.corrupt_replica(id, partition, |_| true)
     }
 
     /// Like [`World::corrupt_random_replica`], for the given replica and a file that matches
