@@ -102,8 +102,12 @@ impl World {
         let brokers = self.broker_ids();
         let id = self.rng.pick(&brokers);
         // A dead-letter topic with two replicas can still be placed on the broker before it is fenced.
-        let may_be_needed =
-            !self.plan.delivery.groups.is_empty() && self.plan.topics[0].replicas < 3;
+        let may_be_needed = !self.plan.delivery.groups.is_empty()
+            && self
+                .consensus
+                .image
+                .partitions()
+                .any(|(_, it)| it.replication_factor() < 3);
         let should_remove = self.rng.one_in(2) && !may_be_needed && self.is_available_without(id);
         should_remove.then(|| {
             self.broker_mut(id).stays_down = true;
