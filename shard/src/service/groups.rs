@@ -145,6 +145,9 @@ impl Service {
                     for topics in [&mut details.assignment, &mut details.target] {
                         topics.retain(|it| service.permits_topic(TopicAccess::Describe, it.topic));
                     }
+                    details
+                        .topics
+                        .retain(|it| service.permits(Action::Topic(TopicAccess::Describe, it)));
                 }
             }
             response

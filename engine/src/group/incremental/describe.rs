@@ -22,6 +22,18 @@ impl IncrementalGroup {
         member: &Member,
         partitions: &Partitions,
     ) -> Vec<TopicAssignment> {
+        let mut topics = self.assignment_by_id(member, partitions);
+        topics.retain(|it| !it.name.is_empty());
+        topics
+    }
+
+    /// Also lists deleted and unsubscribed topics, without their names. A client confirms only an
+    /// assignment that has changed, so a topic must stay listed until its revocation.
+    pub(super) fn assignment_by_id(
+        &self,
+        member: &Member,
+        partitions: &Partitions,
+    ) -> Vec<TopicAssignment> {
         let mut topics = by_topic::group(partitions);
         if self.is_share() {
             let subscribed = self
@@ -30,14 +42,17 @@ impl IncrementalGroup {
                 .filter(|(_, it)| member.profile.topics.contains(&it.name));
             topics.extend(subscribed.map(|(id, it)| (*id, (0..it.partitions).collect())));
         }
-        let named = topics.into_iter().filter_map(|(topic, partitions)| {
-            let name = self.topics.get(&topic)?.name.clone();
-            Some(TopicAssignment {
+        let named = topics
+            .into_iter()
+            .map(|(topic, partitions)| TopicAssignment {
                 topic,
-                name,
+                name: self
+                    .topics
+                    .get(&topic)
+                    .map(|it| it.name.clone())
+                    .unwrap_or_default(),
                 partitions,
-            })
-        });
+            });
         named.collect()
     }
 

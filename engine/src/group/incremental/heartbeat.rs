@@ -107,7 +107,8 @@ impl IncrementalGroup {
         let status = MemberStatus {
             member_epoch: member.epoch.get().cast_signed(),
             heartbeat_interval_ms: interval_ms.min(member.profile.session_timeout_ms / 3),
-            assignment: (is_full || is_outdated).then(|| self.assignment(member, &member.assigned)),
+            assignment: (is_full || is_outdated)
+                .then(|| self.assignment_by_id(member, &member.assigned)),
         };
         self.writes.respond(
             member.revision,

@@ -162,7 +162,14 @@ impl PatternScan {
 
 /// Checks a pattern before it is anchored, which could balance its parentheses.
 pub(super) fn validate_pattern(pattern: &str) -> Result<(), Rejection> {
-    if pattern.len() > PATTERN_BYTES_MAX {
+    // RE2 lacks these flags. `u` enables Unicode case folding, whose cost is not limited, and `x` could hide it.
+    let has_unsupported_flag = pattern.split("(?").skip(1).any(|group| {
+        let mut flags = group
+            .bytes()
+            .take_while(|it| it.is_ascii_alphabetic() || *it == b'-');
+        flags.any(|flag| matches!(flag, b'u' | b'x'))
+    });
+    if pattern.len() > PATTERN_BYTES_MAX || has_unsupported_flag {
         return Err(Rejection::InvalidRegularExpression);
     }
     compile(pattern).map(drop)

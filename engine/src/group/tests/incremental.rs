@@ -143,6 +143,27 @@ fn partition_is_revoked_before_it_is_reassigned_and_the_old_epoch_is_fenced() {
 }
 
 #[test]
+fn unsubscribed_topic_stays_assigned_until_its_revocation() {
+    let mut harness = Harness::with_topic(1);
+    // Many subscriptions lengthen the pause of the assignor.
+    let large = MemberHeartbeat {
+        topics: Some((0..30_000).map(|it| format!("x{it}")).collect()),
+        ..consumer("large", 0)
+    };
+    harness.beat(large).unwrap();
+    harness.advance_ms(500);
+    let (epoch, all) = harness.beat(consumer("a", 0)).unwrap();
+    let unsubscribe = |epoch| MemberHeartbeat {
+        topics: Some(["u".into()].into()),
+        ..owning("a", epoch, &all)
+    };
+    let (epoch, assigned) = harness.beat(unsubscribe(epoch)).unwrap();
+    assert_eq!((all.len(), &assigned), (1, &all));
+    harness.advance_ms(500);
+    assert_eq!(harness.beat(unsubscribe(epoch)).unwrap().1, [].into());
+}
+
+#[test]
 fn members_and_then_the_group_expire() {
     let mut harness = Harness::with_topic(2);
     let (_, all) = harness.beat(consumer("a", 0)).unwrap();
@@ -287,7 +308,14 @@ fn expensive_pattern_is_matched_over_several_heartbeats() {
 #[test]
 fn rejected_heartbeats_change_nothing() {
     let mut harness = Harness::with_topic(1_000);
-    for pattern in ["(", "a)|(b", "(a{1000}){1000}", &"a".repeat(5_000)] {
+    for pattern in [
+        "(",
+        "(?iu)a",
+        "(?x)a",
+        "a)|(b",
+        "(a{1000}){1000}",
+        &"a".repeat(5_000),
+    ] {
         assert_eq!(
             harness.beat(matching(pattern, 0)),
             Err(Rejection::InvalidRegularExpression)
