@@ -240,7 +240,11 @@ impl Acknowledged {
     /// Like [`Self::add`], and also reports the result for the next batch with a receipt.
     pub fn add_batch(&mut self, key: PartitionKey, error: Option<Rejection>) {
         self.add(key, error);
-        let code = error.map_or(ErrorCode::NONE, acknowledge_error_code);
+        let code = match error {
+            // Kafka's code would not show that the lease is still valid.
+            Some(Rejection::LeaseLimitReached) => ErrorCode::POLICY_VIOLATION,
+            _ => error.map_or(ErrorCode::NONE, acknowledge_error_code),
+        };
         self.0.entry(key).or_default().batch_error_codes.push(code);
     }
 

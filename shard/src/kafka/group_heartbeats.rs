@@ -59,16 +59,21 @@ pub(super) fn consumer(
 /// group that starts at the latest offset gets every record that is published after the assignment.
 pub(super) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatRequest) -> Pending {
     let (group, member_id) = (request.group_id.clone(), request.member_id.clone());
+    let subscribes = !request.skip_subscribe;
     let sent = send(&call, &group, client_id, share_heartbeat(request));
     let service = call.service.clone();
     let result = async move {
         let status = sent.await?;
-        for assigned in status.assignment.iter().flatten() {
-            // As in Kafka, ShareFetch reports a topic that the member may not read.
-            if service.permits_topic(TopicAccess::Read, assigned.topic) {
-                service
+        for assigned in status.assignment.iter().flatten().filter(|_| subscribes) {
+            // ShareFetch reports a topic that the member may not read, as in Kafka, and other lasting
+            // errors of one topic.
+            if service.permits_topic(TopicAccess::Read, assigned.topic)
+                && let Err(error) = service
                     .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
-                    .await?;
+                    .await
+                && (error.rejection.is_retriable() || error.rejection == Rejection::WrongGroupType)
+            {
+                return Err(error);
             }
         }
         Ok::<_, DetailedRejection>(status)

@@ -184,6 +184,21 @@ async fn worker_manages_leases_and_handlers<R: Runtime>() {
     shutdown_finishes_the_only_leased_messages::<R>(&fixture).await;
     panic_and_shutdown_timeout_are_failures::<R>(&fixture).await;
     expired_messages_run_one_at_a_time::<R>(&fixture).await;
+    lease_at_its_limit_stays_valid::<R>(&fixture).await;
+}
+
+async fn lease_at_its_limit_stays_valid<R: Runtime>(fixture: &Fixture) {
+    let settings = json!({ "corelog.lease.max.ms": LONG_LEASE_MS.to_string() });
+    fixture.create_topic("limit", 1, settings);
+    fixture.publish("limit", &[("key", "0")]);
+    let mut reader = consumer::<R>(fixture, "limit", LONG_LEASE_MS).await;
+    let message = next(&mut reader).await;
+    sleep::<R>(10).await;
+    reader.extend(&message);
+    assert_eq!(reader.flush().await.unwrap(), []);
+    reader.ack(&message);
+    assert_eq!(reader.flush().await.unwrap(), []);
+    assert_eq!(reader.counts().acked, 1);
 }
 
 async fn shutdown_finishes_the_only_leased_messages<R: Runtime>(fixture: &Fixture) {

@@ -1,25 +1,29 @@
 //! The native client against a secured broker, on both of its runtimes.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use corelog_client::core::{
-    ConsumerSettings, Credentials, GroupSettings, Mechanism, ProducerRecord, ProducerSettings,
-    PublishError, PublishFailure, StartAt,
+    ConsumerSettings, Credentials, GroupSettings, Mechanism, Message, ProducerRecord,
+    ProducerSettings, PublishError, PublishFailure, ShareCounts, ShareSettings, StartAt,
 };
 use corelog_client::transport::{
     Acl, AclFilter, AclOperation, CertificateFiles, Client, ClientError, ClientSettings, Consumer,
-    NewTopic, PatternType, Producer, ResourceType, Runtime, Tls, TlsSettings,
+    NewTopic, PatternType, Producer, ResourceType, Runtime, ShareConsumer, Tls, TlsSettings,
+    Worker,
 };
 use corelog_tests::certificates::{Authority, Identity};
 use corelog_tests::wait;
 use corelog_wire::ErrorCode;
+use serde_json::json;
 
 use super::shop::{Shop, TENANT, token};
 use super::{OPERATOR, Setup, password};
+use crate::delivery::LONG_LEASE_MS;
 use crate::native_client::{TOPIC, publish, results, sorted};
 use crate::runtimes::on_both_runtimes;
 
@@ -181,6 +185,58 @@ async fn sessions_are_renewed_without_losing_or_reordering_records<R: Runtime>(s
     is_down.store(true, Ordering::Relaxed);
     let error = publish_error(&pair.0, TOPIC).await;
     assert!(error.to_string().contains("the issuer is down"), "{error}");
+}
+
+on_both_runtimes!(throttled_worker_loses_no_lease_or_attempt(super::start()));
+async fn throttled_worker_loses_no_lease_or_attempt<R: Runtime>(shop: Shop) {
+    let bob = user(&shop, "bob");
+    let producer = Producer::start(connect::<R>(&shop, &bob).await, ProducerSettings::default());
+    for number in 0..100 {
+        publish(&producer, number..number + 1).await;
+    }
+    let set_rate = |rate: Option<u64>| {
+        shop.secured
+            .set_quotas(TENANT, &json!({ "egress_bytes_per_s": rate }))
+    };
+    let throttled_ms = || {
+        let tenant = shop.secured.get(OPERATOR, "/v1/tenants/shop");
+        tenant["usage"]["egress_bytes_per_s"]["throttled_ms"].as_u64()
+    };
+    set_rate(Some(200));
+    let handled = &Cell::new(0);
+    let handler = |message: Message| async move {
+        assert_eq!(message.attempt, 1);
+        handled.set(handled.get() + 1);
+        Ok(())
+    };
+    // Removes the quota once the worker has made progress under it. Completes only if the worker hangs.
+    let shutdown = async {
+        let deadline = Instant::now() + wait::TIMEOUT;
+        while (handled.get() < 5 || throttled_ms() == Some(0)) && Instant::now() < deadline {
+            R::sleep_until(Instant::now() + Duration::from_millis(50)).await;
+        }
+        set_rate(None);
+        R::sleep_until(deadline).await;
+    };
+    let settings = ShareSettings {
+        start: Some(StartAt::Earliest),
+        lease_ms: Some(LONG_LEASE_MS as u32),
+        ..ShareSettings::new(TOPIC, &[TOPIC])
+    };
+    let consumer = ShareConsumer::new(connect::<R>(&shop, &bob).await, settings);
+    let counts = Worker::new(consumer, 8)
+        .messages_max(100)
+        .run(handler, shutdown)
+        .await;
+    assert_eq!(
+        counts.unwrap(),
+        ShareCounts {
+            acked: 100,
+            nacked: 0,
+            lost: 0
+        }
+    );
+    assert!(throttled_ms() > Some(0));
 }
 
 on_both_runtimes!(denials_are_reported_instead_of_retried(super::start()));

@@ -45,7 +45,7 @@ pub struct LostLease {
 pub enum LossReason {
     /// The lease was not settled or extended in time.
     Expired,
-    /// The lease had already ended on the broker, or has reached its maximum duration.
+    /// The lease had already ended on the broker.
     Stale,
     /// The broker rejected the settlement or extension for another reason.
     Rejected(ErrorCode),
@@ -62,7 +62,7 @@ impl fmt::Display for LostLease {
         )?;
         match self.reason {
             LossReason::Expired => f.write_str("the lease expired"),
-            LossReason::Stale => f.write_str("the lease has ended or cannot be extended further"),
+            LossReason::Stale => f.write_str("the lease has ended"),
             LossReason::Rejected(code) => {
                 write!(f, "the broker rejected the settlement with {code}")
             }
@@ -103,6 +103,8 @@ struct Lease {
     /// The expiry of the lease, or the end of the retries of its settlement.
     deadline_ms: u64,
     needs_extension: bool,
+    /// Cleared once the lease has reached its maximum duration. It stays valid until its deadline.
+    is_extensible: bool,
     is_in_flight: bool,
     retry_at_ms: u64,
     /// Whether an unconfirmed request may have applied the settlement.
@@ -118,7 +120,7 @@ impl Lease {
     }
 
     fn has_request(&self) -> bool {
-        self.settlement.is_some() || self.needs_extension
+        self.settlement.is_some() || (self.needs_extension && self.is_extensible)
     }
 
     fn continues(&self, previous: &Self) -> bool {
@@ -194,6 +196,7 @@ impl Leases {
             settlement: None,
             deadline_ms: grant.since_ms + u64::from(grant.lease_ms),
             needs_extension: false,
+            is_extensible: true,
             is_in_flight: false,
             retry_at_ms: 0,
             may_be_settled: false,
@@ -409,6 +412,7 @@ impl Leases {
                 lease.may_be_settled |= !batch.is_extension;
             }
             _ if batch.deliveries.len() > 1 => lease.is_mergeable = false,
+            (ErrorCode::POLICY_VIOLATION, None) => lease.is_extensible = false,
             _ if lease.may_be_settled => self.lose(id, LossReason::Unconfirmed),
             (ErrorCode::INVALID_RECORD_STATE, _) => self.lose(id, LossReason::Stale),
             _ => self.lose(id, LossReason::Rejected(code)),

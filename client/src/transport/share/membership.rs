@@ -91,6 +91,7 @@ impl<R: Runtime> Membership<R> {
             member_epoch,
             rack_id: None,
             subscribed_topic_names: (member_epoch == JOIN_EPOCH).then(|| settings.topics.clone()),
+            skip_subscribe: true,
         };
         if matches!(
             self.connection.send(client, Some(coordinator), &request),

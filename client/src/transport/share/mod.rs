@@ -264,7 +264,10 @@ impl<R: Runtime> ShareConsumer<R> {
         }
         // Leases are timed from the request, so a fetch must not wait in a throttled connection.
         while let Some((pending, request)) = self.fetcher.next_request(capacity, now_ms, |broker| {
-            can_send(&mut self.fetches, &self.client, broker) && !self.fetches.is_throttled(broker)
+            // The settlement connection advances only while the consumer is polled, so it is opened first.
+            self.settlements.is_ready(&self.client, broker)
+                & can_send(&mut self.fetches, &self.client, broker)
+                && !self.fetches.is_throttled(broker)
         }) {
             let deadline_ms = deadline_ms.saturating_add(PROBE_WAIT_MS);
             if let Err((pending, error)) =

@@ -56,6 +56,8 @@ structures! {
         member_epoch: i32 [0..];
         rack_id: Option<WireString> [0..] null [0..];
         subscribed_topic_names: Option<Vec<WireString>> [0..] null [0..];
+        /// Creates no subscriptions, because the member's fetches choose their start position.
+        skip_subscribe: bool [0..] tag [10000];
     }
 
     /// The epoch and the assignment of a share group member.

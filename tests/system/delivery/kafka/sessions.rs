@@ -120,6 +120,26 @@ fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
     member.publish(1);
     assert_eq!(member.acquire(1), [(2, 1)]);
 
+    // The heartbeat of the native client leaves the start position to its fetch, and a topic that
+    // cannot be subscribed does not fail the others.
+    for (name, other, skip_subscribe) in [
+        ("native", "native", true),
+        ("mixed", "__consumer_offsets", false),
+    ] {
+        let [mut member, _] = members(&fixture, name, "dead-letter");
+        let request = ShareGroupHeartbeatRequest {
+            group_id: name.into(),
+            member_id: "member".into(),
+            subscribed_topic_names: Some(vec![name.into(), other.into()]),
+            skip_subscribe,
+            ..Default::default()
+        };
+        wait::until("the member joins", || {
+            member.call(&request).error_code.is_none()
+        });
+        assert_eq!(member.position().is_none(), skip_subscribe);
+    }
+
     let [mut member, _] = members(&fixture, "classic", "dead-letter");
     member
         .connection
