@@ -21,11 +21,11 @@ use corelog_batch::{
 };
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
-use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
-use crate::share::DELAY_MS_MAX;
+use crate::share::{DELAY_MS_MAX, Message};
 use crate::time::Wall;
 
 /// Maximum number of batches in one publish to one partition.
@@ -428,7 +428,10 @@ impl BatchValidator {
             }
             .into());
         }
-        if scan.deliver_at_ms_max > self.rules.deliver_at_ms_max {
+        let is_too_large = |bytes| bytes + size_of::<Message>() > COPY_BYTES_MAX;
+        let cannot_be_parked =
+            scan.deliver_at_ms_max > 0 && corelog_batch::record_lengths(body).any(is_too_large);
+        if scan.deliver_at_ms_max > self.rules.deliver_at_ms_max || cannot_be_parked {
             return Err(Rejection::InvalidDelay.into());
         }
         self.checked_end = batch.end;
@@ -558,6 +561,26 @@ mod tests {
             validate(batch(Codec::None, &[1, latest_ms + 1], b"v")).unwrap_err(),
             Rejection::InvalidTimestamp
         );
+    }
+
+    #[test]
+    fn delayed_record_must_fit_into_a_retry_log() {
+        for (bytes, is_valid) in [(COPY_BYTES_MAX - 1_000, true), (COPY_BYTES_MAX, false)] {
+            let mut builder = BatchBuilder::new(BatchOptions {
+                batch_bytes_max: BATCH_BYTES_MAX,
+                ..BatchOptions::default()
+            });
+            let delay = corelog_batch::HeaderRef {
+                key: corelog_batch::headers::DELIVER_AT.as_bytes(),
+                value: Some(b"1"),
+            };
+            let value = alloc::vec![0; bytes];
+            builder.append(1, None, Some(&value), &[delay]).unwrap();
+            let batch = builder.build().unwrap().freeze();
+            let result = BatchValidator::new(batch, PublishRules::PERMISSIVE).step(usize::MAX);
+            let rejection = result.err().map(|it| it.rejection);
+            assert_eq!(rejection, (!is_valid).then_some(Rejection::InvalidDelay));
+        }
     }
 
     #[test]

@@ -10,6 +10,10 @@ pub const FRAME_BYTES_MAX: usize = 64 << 20;
 /// Largest single record batch, in bytes: the upper bound of `max.message.bytes`.
 pub const BATCH_BYTES_MAX: usize = 32 << 20;
 
+/// Largest message that a share group can retry or delay, in bytes. It must fit into a batch of the
+/// retry log together with its history and other entries.
+pub const COPY_BYTES_MAX: usize = BATCH_BYTES_MAX - (1 << 20);
+
 /// Default of `max.message.bytes`, as in Kafka: 1 MiB plus the batch's offset and length fields.
 pub const BATCH_BYTES_DEFAULT: usize = (1 << 20) + 12;
 

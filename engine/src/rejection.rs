@@ -190,7 +190,7 @@ rejections! {
     /// The partition has no state for the producer id.
     UnknownProducer, 59, 409, "unknown_producer_id", Never, "the producer id is unknown; request a new producer id";
     /// The group has members.
-    NonEmptyGroup, 68, 409, "non_empty_group", Never, "the group has members";
+    NonEmptyGroup, 68, 409, "non_empty_group", Never, "the group has members or leased messages";
     /// No such group.
     GroupIdNotFound, 69, 404, "group_id_not_found", Never, "no such group";
     /// No such fetch session.
@@ -274,7 +274,7 @@ rejections! {
     /// The broker did not issue the receipt to this group.
     InvalidReceipt, 42, 400, "invalid_receipt", Never, "the receipt was not issued to this group; send it exactly as it was fetched";
     /// A delay is malformed or too long.
-    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days, and corelog.deliver-at must be a Unix time in decimal milliseconds";
+    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days, a delayed record smaller than 31 MiB, and corelog.deliver-at must be a Unix time in decimal milliseconds";
     /// A lease duration is outside the limits.
     InvalidLease, 42, 400, "invalid_lease", Never, "lease_ms must be between 100 ms and 1 h";
     /// The lease cannot be extended any further.

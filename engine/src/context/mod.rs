@@ -4,10 +4,12 @@ mod counters;
 mod latency;
 mod settings;
 
+use alloc::collections::BTreeSet;
+
 use crate::admission::ByteBudget;
 use crate::disk::DiskLevel;
 use crate::effect::{Effect, Effects, Event, Report};
-use crate::ids::{BrokerId, PartitionId};
+use crate::ids::{BrokerId, PartitionId, TenantId};
 use crate::log::{DiskQueue, OperationIds};
 use crate::metadata::{Applied, Image};
 use crate::partition::{PeerReadThrottle, Scheduler};
@@ -26,6 +28,7 @@ pub(crate) struct Environment {
     /// The time of the current or last step.
     pub now: Now,
     pub disk_level: DiskLevel,
+    pub tenants_over_storage_quota: BTreeSet<TenantId>,
     pub controller_responded_at: Monotonic,
     /// The controller's wall clock in its last response.
     pub controller_time: Option<Wall>,
@@ -44,6 +47,7 @@ impl Environment {
                 self.controller_time = Some(*wall);
             }
             Event::DiskLevel(level) => self.disk_level = *level,
+            Event::OverStorageQuota(tenants) => self.tenants_over_storage_quota.clone_from(tenants),
             Event::Stop => self.is_stopping = true,
             _ => {}
         }

@@ -97,6 +97,8 @@ impl Subsystems {
             }
             Event::PreallocationLimit(bytes) => partitions.set_preallocation_limit(bytes),
             Event::RemoteGroups(groups) => self.coordinators.set_remote_groups(groups),
+            // Retry logs read this from the environment when they are next polled.
+            Event::OverStorageQuota(_) => {}
             Event::Tick => self.on_tick(cx),
             Event::Stop => {
                 self.fetches.stop(&mut Sources { partitions, cache }, cx);

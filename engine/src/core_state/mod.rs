@@ -74,6 +74,7 @@ impl CoreState {
             image,
             now,
             disk_level: DiskLevel::Normal,
+            tenants_over_storage_quota: Default::default(),
             controller_responded_at: now.monotonic,
             controller_time: None,
             is_stopping: false,

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use super::{Rate, RateLimit, UsageTable};
 use crate::ids::TenantId;
 use crate::rejection::Rejection;
-use crate::tenant::{Priority, Quota, Tenant};
+use crate::tenant::{Priority, Quota, Registry, Tenant};
 
 /// The burst allowance of a tenant without [`Quota::BurstMs`], in milliseconds.
 const BURST_MS_DEFAULT: u64 = 1_000;
@@ -79,6 +79,14 @@ impl QuotaView {
             return Err(Rejection::DiskPressure);
         }
         Ok(())
+    }
+
+    /// The tenants that have reached their quota of stored bytes.
+    pub fn over_storage_quota(&self, registry: &Registry) -> impl Iterator<Item = TenantId> {
+        let stored = self.cluster.iter().filter(|it| it.1 == Quota::StoredBytes);
+        stored.filter_map(|(id, quota, usage)| {
+            (usage.used >= *registry.tenant(id)?.quotas.get(&quota)?).then_some(id)
+        })
     }
 
     fn pressure(&self, tenant: TenantId) -> DiskPressure {

@@ -95,11 +95,25 @@ pub struct ShareContext<'a> {
     pub policy: &'a RetryPolicy,
     /// Above this size, the partition takes on no new messages. It still finishes those that it has.
     pub memory_bytes_max: usize,
+    /// Above this size of buffered content, the partition releases all of it, and pauses its reads.
+    /// `usize::MAX` ends the pause.
+    pub content_bytes_max: usize,
+    /// Whether the tenant has reached its quota of stored bytes.
+    pub is_over_quota: bool,
     /// Whether the disk is full or many appends are uncommitted. Writes that can wait, such as copies
     /// of delayed messages and redrives, must then wait.
     pub is_congested: bool,
     /// The requested actions, in order.
     pub effects: &'a mut Vec<ShareEffect>,
+}
+
+impl ShareContext<'_> {
+    /// A lower bound for the numbers that a retry log issues. After an accepted data loss in that log,
+    /// it exceeds the lost numbers, which receipts and dead letters still carry.
+    pub(super) fn sequence_floor(&self, log: PartitionId) -> u64 {
+        let loss_epoch = self.image.partition(log).and_then(|it| it.loss_epoch);
+        loss_epoch.map_or(0, |epoch| u64::from(epoch.get()) << 32)
+    }
 }
 
 /// Correlates a call with its response. Chosen by the share partition.
@@ -134,4 +148,15 @@ pub enum Availability {
     Reading,
     /// No message can be leased.
     Empty,
+}
+
+/// The state of a share partition's buffers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// No read is needed now.
+    Loaded,
+    /// Content is being read or decoded.
+    Loading,
+    /// The needed content exceeds [`ShareContext::content_bytes_max`].
+    AwaitingMemory,
 }

@@ -62,6 +62,9 @@ pub struct LeaseRequest {
     /// The Kafka share session, or `None` if the holder settles with receipts.
     #[n(3)]
     pub session: Option<SessionId>,
+    /// Whether the worker receives messages of other retry logs in the same response.
+    #[cbor(n(4), default)]
+    pub is_combined: bool,
 }
 
 /// One retry log of a fetch response. Logs without messages or an error are omitted.
@@ -323,6 +326,34 @@ pub struct ShareStatus {
     /// The progress of the subscription's redrives.
     #[n(13)]
     pub redrives: Vec<RedriveProgress>,
+    /// The dead letters that all redrives of the subscription have left out.
+    #[cbor(n(14), default)]
+    pub not_redriven: NotRedriven,
+}
+
+/// Sums of the fields of the same names in [`RedriveProgress`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct NotRedriven {
+    /// Dead letters that were not eligible.
+    #[n(0)]
+    pub ignored: u64,
+    /// Dead letters that were left for a later redrive.
+    #[n(1)]
+    pub deferred: u64,
+    /// Records that were deleted before they were read.
+    #[n(2)]
+    pub expired: u64,
+}
+
+impl NotRedriven {
+    pub(super) fn plus(self, progress: &RedriveProgress) -> Self {
+        let expired = progress.expired.values().copied();
+        Self {
+            ignored: self.ignored.saturating_add(progress.ignored),
+            deferred: self.deferred.saturating_add(progress.deferred),
+            expired: expired.fold(self.expired, u64::saturating_add),
+        }
+    }
 }
 
 /// Why a partition delivers no new messages.

@@ -66,6 +66,7 @@ pub fn lease_request(
             .clamp(1, FETCH_BYTES_MAX),
         lease_ms: lease_duration(request.lease_ms, group_lease_ms)?,
         session: None,
+        is_combined: false,
     })
 }
 

@@ -56,6 +56,13 @@ pub(super) async fn fetch(
         let retry_topic = service
             .subscribe(group, id, SubscriptionKind::Share, Some(from))
             .await?;
+        // The response has no field for the granted duration, so a worker would outlast a shortened lease.
+        let lease_ms_max = service.limit_lease_ms(retry_topic, lease_ms);
+        if lease_ms_max < lease_ms {
+            return Err(Problem::rejected(Rejection::InvalidLease).with_detail(format!(
+                "lease_ms is {lease_ms}, but corelog.lease.max.ms is {lease_ms_max} for topic {name}; request a shorter lease"
+            )));
+        }
         sources.insert(retry_topic, Source { name, id, contract });
         retry_topics.insert(name, retry_topic);
     }
@@ -69,6 +76,7 @@ pub(super) async fn fetch(
             bytes_max: request.bytes_max,
             lease_ms,
             session: None,
+            is_combined: false,
         },
         wait_until,
         // A counter could advance in step with other requests and always select the same partition.

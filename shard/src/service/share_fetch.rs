@@ -508,6 +508,7 @@ fn divide_lease<'a>(
     }
     // The counts are estimates, so unused capacity is divided in the same proportion.
     let share = |limit: u64, count: u32| limit.saturating_mul(count.into()) / u64::from(total);
+    let is_combined = parts.len() > 1;
     let requests = parts.into_iter().map(|(owner, logs, count)| {
         let messages_max = share(lease.messages_max.into(), count) as u32;
         let bytes_max = share(lease.bytes_max as u64, count).max(1) as usize;
@@ -517,6 +518,7 @@ fn divide_lease<'a>(
             Some(LeaseRequest {
                 messages_max,
                 bytes_max,
+                is_combined,
                 ..lease
             }),
         )

@@ -6,6 +6,7 @@
 //! 2. A retry log that changed is polled and flushed before the step ends.
 
 mod calls;
+mod content;
 mod fetches;
 mod retry_log;
 mod writer;
@@ -16,6 +17,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::calls::Calls;
+use self::content::ContentLimit;
 use self::fetches::ShareFetches;
 use self::retry_log::RetryLog;
 use crate::context::{Context, CoreSettings, Environment};
@@ -26,7 +28,7 @@ use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
 use crate::share::{
-    Availability, LEASE_MS, Leased, ShareAction, ShareFetch, ShareFetched, ShareStatus,
+    Availability, Content, LEASE_MS, Leased, ShareAction, ShareFetch, ShareFetched, ShareStatus,
 };
 use crate::time::Monotonic;
 
@@ -42,6 +44,7 @@ pub(super) struct Shares {
     timers: BTreeSet<(Monotonic, PartitionId)>,
     armed: BTreeMap<PartitionId, Monotonic>,
     memory: SharedLimit,
+    content: ContentLimit,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +96,29 @@ impl Logs {
         self.loaded.get_mut(&id).ok_or(Rejection::NotLeader)
     }
 
+    fn availability(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        env: &Environment,
+    ) -> Result<Availability, Rejection> {
+        self.writable(id, partitions, env)?.availability(env)
+    }
+
+    fn any_is_ready(
+        &mut self,
+        logs: &[PartitionId],
+        partitions: &mut Partitions,
+        env: &Environment,
+    ) -> bool {
+        logs.iter().any(|&log| {
+            matches!(
+                self.availability(log, partitions, env),
+                Ok(Availability::Ready(_))
+            )
+        })
+    }
+
     /// Leases or counts the available messages of a fetch.
     fn collect(
         &mut self,
@@ -104,27 +130,33 @@ impl Logs {
         let (mut pass, mut remaining) = (Pass::default(), fetch.lease);
         for &log in &fetch.logs {
             pass.reached += 1;
-            let state = self
-                .writable(log, partitions, env)
-                .and_then(|it| Ok((it.availability(env)?, it)));
+            let state = self.availability(log, partitions, env);
             let result = match (state, &mut remaining) {
                 (Err(rejection), _) => Err(rejection),
-                (Ok((Availability::Reading, _)), _) => {
+                (Ok(Availability::Reading), _) => {
                     pass.is_reading = true;
                     continue;
                 }
-                (Ok((Availability::Empty, _)), _) => continue,
-                (Ok((Availability::Isolated, _)), _) if pass.leases > 0 => continue,
-                (Ok((Availability::Isolated, _)), None) => Ok(Leased {
+                (Ok(Availability::Empty), _) => continue,
+                (Ok(Availability::Isolated), _) if pass.leases > 0 => continue,
+                (Ok(Availability::Isolated), None) => Ok(Leased {
                     available: 1,
                     is_isolated: true,
                     ..Leased::default()
                 }),
-                (Ok((Availability::Ready(available), _)), None) => Ok(Leased {
+                (Ok(Availability::Ready(available)), None) => Ok(Leased {
                     available,
                     ..Leased::default()
                 }),
-                (Ok((_, state)), Some(limits)) => {
+                (Ok(availability), Some(limits)) => {
+                    let later = &fetch.logs[pass.reached..];
+                    let is_alone =
+                        availability == Availability::Ready(1) && limits.messages_max > 1;
+                    limits.is_combined |=
+                        pass.leases > 0 || (is_alone && self.any_is_ready(later, partitions, env));
+                    let Some(state) = self.loaded.get_mut(&log) else {
+                        continue;
+                    };
                     let Some(leased) = state.lease(id, limits, env) else {
                         pass.is_reading |= state.availability(env) == Ok(Availability::Reading);
                         continue;
@@ -165,6 +197,7 @@ impl Shares {
             timers: BTreeSet::new(),
             armed: BTreeMap::new(),
             memory: SharedLimit::new(settings.share.memory_bytes),
+            content: ContentLimit::new(settings.share.memory_bytes),
         }
     }
 
@@ -286,7 +319,7 @@ impl Shares {
             for fetch in log.flush(replica, &mut self.calls, cx) {
                 self.fetches.on_lease(fetch, id, Ok(()), cx);
             }
-            log.charge(&mut self.memory);
+            log.charge(&mut self.memory, &mut self.content);
             // The second poll may have made more messages available.
             let has_more = self.fetches.waiting_for(id).next().is_some()
                 && matches!(
@@ -305,15 +338,14 @@ impl Shares {
 
     fn poll(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
         if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get(id)) {
-            log.charge(&mut self.memory);
+            log.charge(&mut self.memory, &mut self.content);
             log.poll(replica, &mut self.calls, cx);
         }
     }
 
     /// Wakes at most one fetch per available message, since the others would find nothing to lease.
     fn serve_waiting(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        let log = self.logs.writable(id, partitions, cx.env);
-        let fetches_max = match log.and_then(|it| it.availability(cx.env)) {
+        let fetches_max = match self.logs.availability(id, partitions, cx.env) {
             Ok(Availability::Ready(messages)) => messages,
             Ok(Availability::Isolated) => 1,
             Ok(Availability::Reading) | Err(Rejection::CoordinatorLoading) => return,
@@ -375,7 +407,16 @@ impl Shares {
         for (id, rejection) in failed {
             self.on_appended(id, Err(rejection), partitions, cx);
         }
-        self.logs.changed.extend(self.logs.loaded.keys());
+        let logs = &self.logs.loaded;
+        let waiting = logs
+            .iter()
+            .filter(|it| it.1.content() == Content::AwaitingMemory);
+        self.content
+            .rotate(logs.len(), waiting.map(|it| *it.0), |id| {
+                logs.get(&id)
+                    .is_some_and(|it| it.content() == Content::Loading)
+            });
+        self.logs.changed.extend(logs.keys());
     }
 
     pub fn on_metadata(&mut self, cx: &mut Context) {
@@ -414,7 +455,7 @@ impl Shares {
         if let Some(log) = self.logs.loaded.remove(&id) {
             self.calls.cancel_all_of(id);
             self.arm(id, None);
-            for fetch in log.close(rejection, &mut self.memory, cx) {
+            for fetch in log.close(rejection, &mut self.memory, &mut self.content, cx) {
                 self.fetches.on_lease(fetch, id, Err(rejection), cx);
             }
             self.logs.changed.insert(id);

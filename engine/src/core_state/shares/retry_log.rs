@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::calls::Calls;
+use super::content::ContentLimit;
 use super::writer::Writer;
 use crate::context::{Context, Environment};
 use crate::disk::DiskLevel;
@@ -25,8 +26,8 @@ use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestId, RequestResult, Response};
 use crate::share::{
-    Availability, CallToken, LeaseRequest, Leased, RetryPolicy, Settled, ShareAction, ShareContext,
-    ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
+    Availability, CallToken, Content, LeaseRequest, Leased, RetryPolicy, Settled, ShareAction,
+    ShareContext, ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
 };
 use crate::time::Monotonic;
 
@@ -79,6 +80,8 @@ pub(super) struct RetryLog {
     deferred: VecDeque<(Monotonic, RequestId, ShareAction)>,
     charged_bytes: usize,
     memory_bytes_max: usize,
+    content_bytes: usize,
+    content_bytes_max: usize,
 }
 
 impl RetryLog {
@@ -95,6 +98,8 @@ impl RetryLog {
             deferred: VecDeque::new(),
             charged_bytes: 0,
             memory_bytes_max: 0,
+            content_bytes: 0,
+            content_bytes_max: 0,
         }
     }
 
@@ -118,6 +123,8 @@ impl RetryLog {
             subscription: env.image.subscription(self.id.topic)?,
             policy: self.policy.as_ref()?,
             memory_bytes_max: self.memory_bytes_max,
+            content_bytes_max: self.content_bytes_max,
+            is_over_quota: env.tenants_over_storage_quota.contains(&self.tenant),
             is_congested: env.disk_level == DiskLevel::Full || self.writer.is_congested(),
             effects: &mut self.effects,
         };
@@ -129,7 +136,7 @@ impl RetryLog {
 
     /// Updates the log's use of the core's memory, and its limit. The limit is proportional to the free
     /// memory, so one log takes at most four fifths, and competing logs converge to equal parts.
-    pub fn charge(&mut self, memory: &mut SharedLimit) {
+    pub fn charge(&mut self, memory: &mut SharedLimit, content: &mut ContentLimit) {
         let state = self
             .partition
             .as_ref()
@@ -141,6 +148,17 @@ impl RetryLog {
             core::mem::replace(&mut self.charged_bytes, bytes),
         );
         self.memory_bytes_max = (state + memory.available(self.tenant)) / 5 * 4;
+        let new = self
+            .partition
+            .as_ref()
+            .map_or(0, SharePartition::content_bytes);
+        let old = core::mem::replace(&mut self.content_bytes, new);
+        self.content_bytes_max = content.update(self.id, self.tenant, old, new);
+    }
+
+    pub fn content(&self) -> Content {
+        self.active()
+            .map_or(Content::Loaded, SharePartition::content)
     }
 
     pub fn charged_bytes(&self) -> usize {
@@ -353,8 +371,10 @@ impl RetryLog {
         self,
         rejection: Rejection,
         memory: &mut SharedLimit,
+        content: &mut ContentLimit,
         cx: &mut Context,
     ) -> Vec<RequestId> {
+        content.update(self.id, self.tenant, self.content_bytes, 0);
         memory.release(self.tenant, self.charged_bytes);
         let mut fetches = Vec::new();
         for output in self.writer.into_withheld() {

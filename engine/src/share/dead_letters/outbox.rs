@@ -15,7 +15,7 @@
 use core::ops::RangeInclusive;
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions, Codec};
+use corelog_batch::{BatchBuilder, BatchOptions};
 use minicbor::{Decode, Encode};
 use siphasher::sip::SipHasher24;
 
@@ -23,7 +23,7 @@ use super::record::Encoder;
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::encode;
 use crate::ids::{PartitionId, PartitionIndex, ProducerId, Sequence};
-use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
+use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::Topic;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
@@ -256,9 +256,7 @@ impl Outbox {
             topic: topic.id,
             partition,
         });
-        // After an accepted data loss in the retry log, reused numbers would look like duplicates.
-        let loss_epoch = cx.image.partition(self.log).and_then(|it| it.loss_epoch);
-        let floor = loss_epoch.map_or(0, |epoch| u64::from(epoch.get()) << 32);
+        let floor = cx.sequence_floor(self.log);
         if self.state.target == target && self.state.generation >= floor {
             return self.state.clone();
         }
@@ -282,7 +280,7 @@ impl Outbox {
         let source = cx.image.topic(subscription.source)?;
         let hasher = SipHasher24::new_with_keys(subscription.secret.0, subscription.secret.1);
         let hash = hasher.hash(&encode(&("outbox", self.log, state.generation), 0));
-        let build = |messages: &[Message], batch_bytes_max, codec, omits_content| {
+        let build = |messages: &[Message], batch_bytes_max, omits_content| {
             let encoder = Encoder {
                 subscription,
                 source: PartitionId {
@@ -293,7 +291,6 @@ impl Outbox {
                 omits_content,
             };
             let mut builder = BatchBuilder::new(BatchOptions {
-                codec,
                 batch_bytes_max,
                 producer_id: ProducerId::of_outbox(hash).get() as i64,
                 producer_epoch: 0,
@@ -310,15 +307,13 @@ impl Outbox {
                 }
             }
             let count = builder.record_count().unsigned_abs();
-            let batch = builder.build().ok()?.freeze();
-            (batch.len() <= BATCH_BYTES_MAX).then_some((batch, count))
+            Some((builder.build().ok()?.freeze(), count))
         };
         // Rejecting one large message would block all later dead letters.
         let first = messages.get(..1)?;
-        build(messages, bytes_max, Codec::None, false)
-            .or_else(|| build(first, BATCH_BYTES_MAX, Codec::None, false))
-            .or_else(|| build(first, BATCH_DECOMPRESSED_BYTES_MAX, Codec::Zstd, false))
-            .or_else(|| build(first, BATCH_BYTES_MAX, Codec::None, true))
+        build(messages, bytes_max, false)
+            .or_else(|| build(first, BATCH_BYTES_MAX, false))
+            .or_else(|| build(first, BATCH_BYTES_MAX, true))
     }
 
     fn entry(&self, completed: u32) -> OutboxEntry {

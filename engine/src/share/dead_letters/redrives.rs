@@ -19,8 +19,8 @@ use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{
-    CallToken, Message, Redrive, RedriveId, RedriveProgress, RedriveState, ShareContext,
-    ShareEffect,
+    CallToken, Message, NotRedriven, Redrive, RedriveId, RedriveProgress, RedriveState,
+    ShareContext, ShareEffect,
 };
 use crate::time::Monotonic;
 
@@ -70,9 +70,7 @@ impl Cursor {
 
     /// Moves to the next offset to read: in partition 0, and then in the partition `own`.
     fn seek(&mut self, redrive: &Redrive, own: PartitionIndex, cx: &ShareContext) {
-        let is_deleted = [redrive.origin, redrive.dead_letter_topic]
-            .iter()
-            .any(|id| cx.image.topic(*id).is_none());
+        let is_deleted = is_scope_deleted(redrive, cx);
         self.progress.is_complete |= redrive.filter.partition.is_some_and(|it| it != own.get());
         while !self.progress.is_complete {
             let (start, end) = self.range(redrive);
@@ -96,6 +94,9 @@ pub struct RedrivesState {
     cursors: BTreeMap<RedriveId, Cursor>,
     #[n(1)]
     redriven: SequenceSet,
+    /// The sums of the cursors that were removed.
+    #[cbor(n(2), default)]
+    evicted: NotRedriven,
 }
 
 /// The logged progress of a redrive.
@@ -183,9 +184,10 @@ impl Redrives {
     pub fn poll(&mut self, cx: &mut ShareContext) -> Vec<RedriveEntry> {
         let (now, subscription) = (cx.now.monotonic, cx.subscription);
         self.polled_at = now;
-        self.state
-            .cursors
-            .retain(|id, _| subscription.redrives.iter().any(|it| it.id == *id));
+        let is_evicted = |id: &RedriveId| subscription.redrives.iter().all(|it| it.id != *id);
+        for (_, cursor) in self.state.cursors.extract_if(.., |id, _| is_evicted(id)) {
+            self.state.evicted = self.state.evicted.plus(&cursor.progress);
+        }
         self.scans.retain(|id, _| running(*id, cx).is_some());
         let mut entries = Vec::new();
         for redrive in subscription
@@ -204,6 +206,11 @@ impl Redrives {
                 next_message: Monotonic(now.0.saturating_add(delay_us)),
                 ..Scan::default()
             });
+            // Without its origin, a redrive can no longer be canceled, so it must not wait for workers.
+            if is_scope_deleted(redrive, cx) {
+                scan.buffer.clear();
+                scan.read_end = None;
+            }
             if !scan.buffer.is_empty() || self.reading == Some(redrive.id) {
                 continue;
             }
@@ -335,7 +342,9 @@ impl Redrives {
     }
 
     fn skip_ineligible(&mut self, redrive: &Redrive) {
-        let RedrivesState { cursors, redriven } = &mut self.state;
+        let RedrivesState {
+            cursors, redriven, ..
+        } = &mut self.state;
         let Some((scan, cursor)) = self
             .scans
             .get_mut(&redrive.id)
@@ -408,6 +417,12 @@ impl Redrives {
             .collect()
     }
 
+    /// The totals since the subscription was created.
+    pub fn not_redriven(&self) -> NotRedriven {
+        let cursors = self.state.cursors.values();
+        cursors.fold(self.state.evicted, |sum, it| sum.plus(&it.progress))
+    }
+
     /// The failure sequences among `sequences` that were redriven.
     pub fn find_redriven(&self, mut sequences: Vec<u64>) -> Vec<u64> {
         sequences.retain(|it| self.state.redriven.contains(*it));
@@ -440,6 +455,12 @@ fn running<'a>(id: RedriveId, cx: &ShareContext<'a>) -> Option<&'a Redrive> {
         .redrives
         .iter()
         .find(|it| it.id == id && it.state == RedriveState::Running)
+}
+
+fn is_scope_deleted(redrive: &Redrive, cx: &ShareContext) -> bool {
+    [redrive.origin, redrive.dead_letter_topic]
+        .iter()
+        .any(|id| cx.image.topic(*id).is_none())
 }
 
 /// The time in which `redrive` may deliver this many messages, in microseconds.

@@ -98,6 +98,8 @@ impl World {
             subscription: &self.subscription,
             policy: &self.policy,
             memory_bytes_max: 64 << 20,
+            content_bytes_max: usize::MAX,
+            is_over_quota: false,
             is_congested: self.is_congested,
             effects: &mut self.effects,
         })
@@ -523,6 +525,9 @@ fn redrive_reports_records_lost_to_retention_or_deletion() {
         .into_iter()
         .map(|it| (it.is_complete, it.expired[&PartitionIndex::ZERO]));
     assert_eq!(Vec::from_iter(expired), [(true, 3), (true, 2)]);
+    world.subscription.redrives.remove(0);
+    world.redrive(redrives, 10);
+    assert_eq!(redrives.not_redriven().expired, 5);
 }
 
 #[test]

@@ -13,10 +13,10 @@ use siphasher::sip::SipHasher13;
 
 use super::Budget;
 use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
-use super::journal::COPY_BYTES_MAX;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use crate::limits::COPY_BYTES_MAX;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{Contract, DELAY_MS_MAX, ShareContext};
 

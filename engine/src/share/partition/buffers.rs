@@ -1,7 +1,7 @@
 //! Decides which message content to read and to keep in memory.
 //!
-//! Invariant 1: content that the next step needs is never evicted, so a small memory limit reduces
-//! throughput but does not stop delivery.
+//! Invariant 1: content that the next step needs is evicted only by the core's limit on all content, so a
+//! small memory limit reduces throughput but does not stop delivery.
 
 use alloc::vec::Vec;
 
@@ -15,8 +15,12 @@ use super::state::State;
 use crate::ids::PartitionId;
 use crate::request::RequestResult;
 use crate::share::{CallToken, ShareContext};
+use crate::time::Monotonic;
 
 const READ_BYTES_MIN: usize = 4 << 10;
+
+/// The delay before content that exceeded its limit is read again, in milliseconds.
+const RELEASED_BACKOFF_MS: u64 = 1_000;
 
 /// Copies are loaded when one of the next `COPIES_LOW` of a queue is uncached, up to `COPIES_HIGH`.
 const COPIES_LOW: usize = 16;
@@ -37,6 +41,8 @@ pub(super) struct Buffers {
     pub copies: Copies,
     /// For failed messages, ready messages, the rescan and the frontier.
     loaders: [SourceLoader; 4],
+    /// When the content last exceeded its limit, until it is read again.
+    released_at: Option<Monotonic>,
 }
 
 /// The memory that is available for content, in bytes.
@@ -60,6 +66,7 @@ impl Buffers {
             source: SourceCache::default(),
             copies: Copies::new(log),
             loaders: [1, 2, 3, 4].map(|id| SourceLoader::new(Reader::new(source, id))),
+            released_at: None,
         }
     }
 
@@ -68,8 +75,17 @@ impl Buffers {
         loading + self.source.memory_bytes() + self.copies.memory_bytes()
     }
 
+    /// Like [`Self::memory_bytes`], without the estimates for reads in progress.
+    pub fn content_bytes(&self) -> usize {
+        self.memory_bytes() - self.readers().map(Reader::memory_bytes).sum::<usize>()
+    }
+
     pub fn is_loading(&self) -> bool {
         self.copies.is_reading() || self.loaders.iter().any(SourceLoader::is_busy)
+    }
+
+    pub fn awaits_memory(&self) -> bool {
+        self.released_at.is_some()
     }
 
     pub fn readers(&self) -> impl Iterator<Item = &Reader> {
@@ -95,6 +111,19 @@ impl Buffers {
 
     /// Releases content that is not needed, and starts reads.
     pub fn update(&mut self, needs: &Needs, state: &State, cx: &mut ShareContext) {
+        let now = cx.now.monotonic;
+        if self.content_bytes() > cx.content_bytes_max {
+            self.loaders.iter_mut().for_each(SourceLoader::discard);
+            self.source.release_below(u64::MAX);
+            self.copies.retain(&[]);
+            self.released_at = Some(now);
+        }
+        let is_limited = cx.content_bytes_max < usize::MAX;
+        let may_fit = |at| now.ms_since(at) >= RELEASED_BACKOFF_MS;
+        self.released_at.take_if(|at| !is_limited || may_fit(*at));
+        if self.awaits_memory() {
+            return;
+        }
         let is_idle = !needs.has_demand && state.window.counts().leased == 0;
         let capacity = capacity_bytes(state, cx);
         let kept_bytes = if is_idle { 0 } else { capacity };

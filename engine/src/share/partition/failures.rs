@@ -9,12 +9,12 @@ use super::Budget;
 use super::admission::keyed_hash;
 use super::copies::Copies;
 use super::entry::{Entry, FailedDelivery, KeyHash, Reason};
-use super::journal::COPY_BYTES_MAX;
 use super::rescan::Rescan;
 use super::settlement::prefix;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::Offset;
+use crate::limits::COPY_BYTES_MAX;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::Message;
@@ -197,17 +197,21 @@ pub(super) fn report(
         // The group has committed past the offset, and an earlier report may have been evicted.
         return Err(Rejection::InvalidRequest);
     }
-    if state.is_full(cx) || cx.is_congested || evicted >= Some(failure.committed.0) {
+    // After a reset to an earlier offset, the highest report is the last that the group reaches again.
+    let is_rewound = evicted > Some(offset);
+    let is_uncommitted = !is_rewound && evicted >= Some(failure.committed.0);
+    if state.is_full(cx) || cx.is_congested || is_uncommitted {
         return Err(Rejection::Overloaded);
     }
+    let evicted = evicted.max(state.reported.last().copied().filter(|_| is_rewound));
     let mut message =
         Message::find(&failure.batch, failure.offset).ok_or(Rejection::InvalidRequest)?;
     let now_ms = cx.now.wall.0;
     message
         .history
         .record_failure(1, now_ms, now_ms, ErrorClass::Permanent, &failure.error);
-    if let Some(oldest) = evicted {
-        state.write(Entry::Reported(oldest, false));
+    if let Some(evicted) = evicted {
+        state.write(Entry::Reported(evicted, false));
     }
     state.write(Entry::Reported(offset, true));
     dead_letter(message, state, cx);

@@ -8,9 +8,6 @@ use corelog_batch::{BatchBuilder, BatchOptions, decompress, record_refs, verify_
 use super::entry::Entry;
 use crate::limits::BATCH_BYTES_MAX;
 
-/// The largest message that fits into a batch together with its history and other entries.
-pub(super) const COPY_BYTES_MAX: usize = BATCH_BYTES_MAX - (1 << 20);
-
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     batch: Option<BatchBuilder>,

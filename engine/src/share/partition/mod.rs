@@ -49,8 +49,8 @@ use self::snapshot::Snapshots;
 use self::state::State;
 use super::Redrives;
 use super::{
-    Availability, CallToken, LeaseRequest, Leased, ShareAction, ShareContext, ShareResponse,
-    ShareStatus, Stall, SubscriptionKind,
+    Availability, CallToken, Content, LeaseRequest, Leased, ShareAction, ShareContext,
+    ShareResponse, ShareStatus, Stall, SubscriptionKind,
 };
 use super::{OUTBOX_BATCH_BYTES, Outbox};
 use crate::ids::{Offset, PartitionId};
@@ -88,6 +88,7 @@ impl Budget {
 /// A transition takes effect in memory immediately. The caller then calls [`Self::poll`], and withholds
 /// each response until all appends up to that point are committed.
 pub struct SharePartition {
+    log: PartitionId,
     source: PartitionId,
     state: State,
     buffers: Buffers,
@@ -126,6 +127,7 @@ impl SharePartition {
         };
         let start = cx.subscription.start_offsets.get(log.partition.0 as usize);
         Self {
+            log,
             source,
             state: State::new(start.map_or(0, |it| it.0), cx.settings),
             buffers: Buffers::new(source, log),
@@ -216,6 +218,8 @@ impl SharePartition {
         let Buffers { source, copies, .. } = &self.buffers;
         let limits = (request.messages_max, request.bytes_max);
         let selection = Selection::new(limits, &self.state, source, copies, cx)?;
+        let progress = &mut self.state.progress;
+        progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));
         Some(selection.grant(request, self.source, &mut self.state, cx))
     }
 
@@ -305,6 +309,7 @@ impl SharePartition {
         let mut budgets = [(); 5].map(|()| Budget::new(cx));
         let [decoding, expiring, parking, redriving, snapshotting] = &mut budgets;
         let state = &mut self.state;
+        state.recent.shrink(cx.memory_bytes_max);
         self.buffers.decode(state, decoding, cx);
         let Buffers { source, copies, .. } = &mut self.buffers;
         settlement::expire_leases(state, expiring, cx);
@@ -351,11 +356,28 @@ impl SharePartition {
             + self.redrives.memory_bytes()
     }
 
+    /// The part of [`Self::memory_bytes`] that can be released and read again.
+    pub fn content_bytes(&self) -> usize {
+        self.buffers.content_bytes()
+    }
+
+    /// The state of the buffers.
+    pub fn content(&self) -> Content {
+        if self.buffers.awaits_memory() {
+            Content::AwaitingMemory
+        } else if self.buffers.is_loading() {
+            Content::Loading
+        } else {
+            Content::Loaded
+        }
+    }
+
     /// The position, the lag and the totals.
     pub fn status(&self) -> ShareStatus {
         ShareStatus {
             stall: self.stall,
             redrives: self.redrives.progress(),
+            not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
         }
     }
@@ -451,7 +473,8 @@ impl SharePartition {
         } else if admin::failed_head(state, KeyHash::PARTITION).is_some() {
             Some(Stall::FailedMessage)
         } else {
-            (state.is_full(cx) || is_window_full).then_some(Stall::StateLimit)
+            (state.is_full(cx) || is_window_full || self.buffers.awaits_memory())
+                .then_some(Stall::StateLimit)
         }
     }
 

@@ -8,6 +8,9 @@ use crate::share::Holder;
 /// The estimated memory of a settlement and its index entry.
 const SETTLEMENT_BYTES: usize = 150;
 
+/// The number of settlements that are kept regardless of the memory limit.
+const SETTLEMENTS_MIN: usize = 16;
+
 /// Whether the holder is a session, its id, and the first offset.
 type IndexKey = (bool, u64, u64);
 
@@ -42,6 +45,16 @@ impl RecentSettlements {
         // A session can settle an offset again, and a snapshot repeats its older settlement.
         let latest = self.by_holder.entry(key_of(&range)).or_default();
         *latest = sequence.max(*latest);
+        self.truncate(len_max);
+    }
+
+    /// Keeps the table a small part of the partition's memory, because an idle partition never frees it.
+    /// No log entry is needed, since a repeated settlement changes nothing in either case.
+    pub fn shrink(&mut self, memory_bytes_max: usize) {
+        self.truncate((memory_bytes_max / 64 / SETTLEMENT_BYTES).max(SETTLEMENTS_MIN));
+    }
+
+    fn truncate(&mut self, len_max: usize) {
         while self.by_sequence.len() > len_max
             && let Some((sequence, range)) = self.by_sequence.pop_first()
         {

@@ -224,7 +224,8 @@ impl<'a> Selection<'a> {
         state.progress.last_lease += 1;
         let id = LeaseId(state.progress.last_lease);
         let duration_ms = cx.policy.lease_total_ms_max.min(request.lease_ms.into());
-        let is_shared = self.parts.iter().map(|it| it.run.count).sum::<u32>() > 1;
+        let is_shared = self.parts.iter().map(|it| it.run.count).sum::<u32>() > 1
+            || (request.is_combined && !self.is_isolated);
         let mut ranges: Vec<LeasedRange> = Vec::new();
         for Part {
             first,

@@ -120,7 +120,18 @@ fn settle(
     cx: &mut ShareContext,
 ) -> Result<Settled, Rejection> {
     let kind = validate(settlement)?;
-    let mut held = find_held(settlement, kind, state)?;
+    let held = find_held(settlement, kind, state);
+    let may_be_newer = match settlement.holder {
+        Holder::Receipt(lease) => lease.0 > state.progress.last_lease,
+        Holder::Session(_) => true,
+    };
+    let is_held = held.as_ref().is_ok_and(|it| !it.is_empty());
+    if may_be_newer && !is_held && state.journal.batch_bytes() == 0 {
+        // A deposed leader does not know the leases of its successor. It cannot commit this entry, so
+        // it never reports them as stale or already settled.
+        state.write(Entry::Progress(state.progress.clone()));
+    }
+    let mut held = held?;
     if let Outcome::Extend(duration_ms) = settlement.outcome {
         held.iter_mut()
             .try_for_each(|it| extend(&mut it.lease, duration_ms, cx))?;

@@ -73,9 +73,7 @@ impl Snapshots {
     /// Whether at least half of the log is obsolete.
     pub fn is_due(&self, state: &State, cx: &ShareContext) -> bool {
         let total_bytes = state.journal.total_bytes;
-        let live_bytes = state.memory_bytes() as u64
-            + state.parked.copy_bytes()
-            + state.dead_letters.copy_bytes();
+        let live_bytes = state.memory_bytes() as u64 + state.copy_bytes();
         self.running.is_none()
             && total_bytes - self.end_bytes >= cx.settings.snapshot_bytes.max(1)
             && total_bytes - self.complete.map_or(0, |it| it.bytes) >= 2 * live_bytes

@@ -39,6 +39,11 @@ impl SourceLoader {
         self.reader.is_reading() || self.decoding.is_some()
     }
 
+    /// Drops the batches that are being decoded.
+    pub fn discard(&mut self) {
+        self.decoding = None;
+    }
+
     pub fn memory_bytes(&self) -> usize {
         self.decoding
             .as_ref()

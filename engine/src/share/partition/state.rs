@@ -20,6 +20,10 @@ use super::window::Window;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{ShareContext, ShareEffect, ShareSettings};
 
+/// Copies are uncompressed and per group, so they can far exceed the published size. A tenant over its
+/// quota of stored bytes therefore receives new messages only while a retry log has less than this.
+const OVER_QUOTA_COPY_BYTES_MAX: u64 = 1 << 20;
+
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub progress: Progress,
@@ -64,12 +68,18 @@ impl State {
         self.message_memory_bytes() + self.recent.memory_bytes() + self.reported.len() * 16
     }
 
+    /// The size of the messages that are stored in the retry log.
+    pub fn copy_bytes(&self) -> u64 {
+        self.parked.copy_bytes() + self.dead_letters.copy_bytes()
+    }
+
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
         self.message_memory_bytes() > cx.memory_bytes_max
             || (self.parked.len() + self.backlogs.len() >= cx.settings.parked_max
                 && holds(Rule::ParkedLimit))
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
+            || (cx.is_over_quota && self.copy_bytes() >= OVER_QUOTA_COPY_BYTES_MAX)
     }
 
     /// Logs and applies an entry.

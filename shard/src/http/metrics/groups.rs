@@ -20,7 +20,7 @@ const STATES: [Field; 4] = [
     ("dead_letter_pending", |it| it.dead_letters_pending),
 ];
 
-const EVENTS: [Field; 9] = [
+const EVENTS: [Field; 12] = [
     ("delivered", |it| it.totals.delivered),
     ("redelivered", |it| it.totals.redelivered),
     ("acked", |it| it.totals.acked),
@@ -30,6 +30,9 @@ const EVENTS: [Field; 9] = [
     ("skipped", |it| it.totals.skipped),
     ("expired", |it| it.totals.expired),
     ("redriven", |it| it.totals.redriven),
+    ("redrive_ignored", |it| it.not_redriven.ignored),
+    ("redrive_deferred", |it| it.not_redriven.deferred),
+    ("redrive_expired", |it| it.not_redriven.expired),
 ];
 
 /// The sums over the partitions of a subscription.

@@ -1,7 +1,7 @@
 use corelog_batch::headers;
 
 use super::*;
-use crate::share::{ConsumerFailure, DELAY_MS_MAX, SessionEnd, SessionId};
+use crate::share::{ConsumerFailure, DELAY_MS_MAX, LeaseId, SessionEnd, SessionId};
 
 const STALE: Result<Settled, Rejection> = Err(Rejection::StaleReceipt);
 
@@ -44,6 +44,25 @@ fn failover_keeps_leases_and_settlements_of_a_partly_settled_batch() {
 }
 
 #[test]
+fn result_for_an_unknown_lease_waits_for_a_commit() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("a");
+    let [delivery] = world.expect([0]);
+    let status = world.status();
+    for holder in [Holder::Receipt(LeaseId(2)), Holder::Session(SessionId(1))] {
+        let (end, unknown) = (
+            world.log.end,
+            Delivery {
+                holder,
+                ..delivery.clone()
+            },
+        );
+        assert_eq!(world.try_settle(&unknown, Outcome::Ack), STALE);
+        assert!(world.log.end > end && world.status() == status);
+    }
+}
+
+#[test]
 fn rejected_settlement_changes_nothing() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish("abc");
@@ -60,13 +79,6 @@ fn rejected_settlement_changes_nothing() {
         (
             Settlement {
                 first: Offset(u64::MAX),
-                ..ack.clone()
-            },
-            Rejection::StaleReceipt,
-        ),
-        (
-            Settlement {
-                holder: Holder::Session(SessionId(1)),
                 ..ack
             },
             Rejection::StaleReceipt,
@@ -198,6 +210,7 @@ fn consumer_group_dead_letters_an_offset_once() {
         (1, 0, Err(Rejection::Overloaded)),
         (1, 1, Ok(Settled::Applied)),
         (0, 1, Err(Rejection::InvalidRequest)),
+        (0, 0, Ok(Settled::Applied)),
     ] {
         let batch = world.source.batches[0].1.clone();
         let failure = ConsumerFailure {
@@ -213,5 +226,5 @@ fn consumer_group_dead_letters_an_offset_once() {
         world.run();
         world.fail_over();
     }
-    assert_eq!(world.dead_offsets(), [0, 1]);
+    assert_eq!(world.dead_offsets(), [0, 1, 0]);
 }

@@ -124,6 +124,47 @@ fn message_that_cannot_be_copied_is_dead_lettered_without_content() {
     );
 }
 
+#[test]
+fn content_above_its_limit_is_released_and_read_again() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.batch_options.codec = Codec::Zstd;
+    world.publish_delayed([("k".repeat(8 << 20), 0)]);
+    world.content_bytes_max = 2 << 20;
+    for _ in 0..3 {
+        world.expect([]);
+        assert_eq!(world.status().stall, Some(Stall::StateLimit));
+        world.sleep(1_000);
+    }
+    assert!(world.peak_memory_bytes < 3 << 20);
+    world.content_bytes_max = usize::MAX;
+    world.expect([0]);
+}
+
+#[test]
+fn tenant_over_its_quota_stops_copying_delayed_messages() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish_delayed((0..10).map(|_| ("k".repeat(600_000), 60_000)));
+    world.publish("a");
+    world.is_over_quota = true;
+    world.expect([]);
+    let status = world.status();
+    assert_eq!((status.delayed, status.stall), (2, Some(Stall::StateLimit)));
+    world.is_over_quota = false;
+    world.expect([10]);
+}
+
+#[test]
+fn idle_partition_releases_its_settlements_when_memory_is_short() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish(&"a".repeat(500));
+    while let Some(delivery) = world.fetch(1).pop() {
+        world.settle([&delivery], Outcome::Ack);
+    }
+    world.memory_bytes_max = 10_000;
+    world.sleep(10_000);
+    assert!(world.partition.unwrap().memory_bytes() < 10_000);
+}
+
 /// A million delayed messages and 100,000 paused keys, or a tenth of them without `CORELOG_LONG`.
 #[test]
 fn delayed_messages_and_paused_keys_take_little_memory() {

@@ -106,6 +106,8 @@ pub struct World {
     pub policy: RetryPolicy,
     pub now: Now,
     pub memory_bytes_max: usize,
+    pub content_bytes_max: usize,
+    pub is_over_quota: bool,
     pub is_congested: bool,
     pub request: LeaseRequest,
     pub batch_options: BatchOptions,
@@ -155,12 +157,15 @@ impl World {
                 wall: Wall(1_700_000_000_000),
             },
             memory_bytes_max: 200 << 20,
+            content_bytes_max: usize::MAX,
+            is_over_quota: false,
             is_congested: false,
             request: LeaseRequest {
                 messages_max: 1,
                 bytes_max: 1 << 20,
                 lease_ms: LEASE_MS as u32,
                 session: None,
+                is_combined: false,
             },
             batch_options: BatchOptions {
                 batch_bytes_max: usize::MAX,
@@ -189,6 +194,8 @@ impl World {
             subscription: &self.subscription,
             policy: &self.policy,
             memory_bytes_max: self.memory_bytes_max,
+            content_bytes_max: self.content_bytes_max,
+            is_over_quota: self.is_over_quota,
             is_congested: self.is_congested,
             effects,
         }

@@ -185,6 +185,7 @@ impl World {
             session: worker
                 .uses_sessions
                 .then(|| *worker.session.get_or_insert(new_session)),
+            is_combined: false,
             messages_max: self.rng.pick(&[1, 3, 20]),
             bytes_max: self.rng.pick(&[300, 1 << 20, 1 << 20]),
             lease_ms: if self.in_liveness_phase {

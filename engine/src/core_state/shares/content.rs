@@ -1,0 +1,103 @@
+//! Bounds the message content that the retry logs of a core buffer together.
+//!
+//! A log needs at least one decompressed batch to make progress, and learns its size only by decoding
+//! it. The limits of the individual logs therefore do not bound their sum.
+//!
+//! Invariants:
+//! 1. While the other logs use more than the limit, a log keeps content only within an equal part for
+//!    itself or for its tenant. The total is thus at most three times the limit, plus the content of
+//!    two logs.
+//! 2. The logs that wait for memory are exempt in turn, so each of them makes progress.
+
+use alloc::collections::BTreeMap;
+
+use crate::ids::{PartitionId, TenantId};
+
+/// An exemption lasts at most this many maintenance passes while other logs wait.
+const EXEMPT_PASSES_MAX: u32 = 10;
+
+#[derive(Debug)]
+pub(super) struct ContentLimit {
+    limit: usize,
+    /// The number of logs at the last maintenance pass.
+    logs: usize,
+    total: usize,
+    by_tenant: BTreeMap<TenantId, usize>,
+    /// The exempt log, and the number of passes since its exemption began.
+    exempt: Option<(PartitionId, u32)>,
+}
+
+impl ContentLimit {
+    pub fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            logs: usize::MAX,
+            total: 0,
+            by_tenant: BTreeMap::new(),
+            exempt: None,
+        }
+    }
+
+    /// Records that the content of a log has changed from `old` to `new` bytes, and returns its limit.
+    pub fn update(&mut self, log: PartitionId, tenant: TenantId, old: usize, new: usize) -> usize {
+        let others = self.total - old;
+        let of_tenant = self.by_tenant.remove(&tenant).unwrap_or(0) - old;
+        let tenants = self.by_tenant.len() + 1;
+        self.total = others + new;
+        if of_tenant + new > 0 {
+            self.by_tenant.insert(tenant, of_tenant + new);
+        }
+        match others <= self.limit || self.exempt.is_some_and(|it| it.0 == log) {
+            true => usize::MAX,
+            false => (self.limit / tenants)
+                .saturating_sub(of_tenant)
+                .max(self.limit / self.logs),
+        }
+    }
+
+    /// Passes the exemption to the next of the `waiting` logs, which ascend. Called once a second.
+    pub fn rotate(
+        &mut self,
+        logs: usize,
+        waiting: impl Iterator<Item = PartitionId> + Clone,
+        is_loading: impl FnOnce(PartitionId) -> bool,
+    ) {
+        self.logs = if logs == 0 { usize::MAX } else { logs };
+        if let Some((log, passes)) = &mut self.exempt {
+            *passes = passes.saturating_add(1);
+            if *passes < EXEMPT_PASSES_MAX && is_loading(*log) {
+                return;
+            }
+        }
+        let current = self.exempt.map(|it| it.0);
+        let later = waiting.clone().filter(|it| Some(*it) > current);
+        if let Some(next) = later.chain(waiting).next() {
+            self.exempt = Some((next, 0));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{PartitionIndex, TopicId};
+
+    #[test]
+    fn excess_content_limits_its_tenant_and_waiting_logs_take_turns() {
+        let log = |index| PartitionId {
+            topic: TopicId([1; 16]),
+            partition: PartitionIndex(index),
+        };
+        let (mut limit, large, small) = (ContentLimit::new(100), TenantId(1), TenantId(2));
+        assert_eq!(limit.update(log(0), large, 0, 1_000), usize::MAX);
+        assert_eq!(limit.update(log(9), small, 0, 10), 50);
+        for exempt in [1, 2, 1] {
+            limit.rotate(4, [1, 2].map(log).into_iter(), |_| false);
+            limit.rotate(4, [1, 2].map(log).into_iter(), |_| true);
+            assert_eq!(limit.update(log(exempt), large, 0, 0), usize::MAX);
+            assert_eq!(limit.update(log(3 - exempt), large, 0, 0), 25);
+        }
+        limit.update(log(0), large, 1_000, 0);
+        assert_eq!(limit.update(log(2), large, 0, 0), usize::MAX);
+    }
+}
