@@ -6,7 +6,8 @@ use base64::Engine as _;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    DeadLetterFilter, Redrive, RedriveId, RedriveProgress, RedriveState, TENANT_REDRIVE_RATE_MAX,
+    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, Redrive, RedriveId, RedriveProgress, RedriveState,
+    TENANT_REDRIVE_RATE_MAX,
 };
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +60,15 @@ impl RedriveBody {
                 "rate_per_s must be between 1 and {RATE_MAX}, got {rate_per_s}"
             )));
         }
+        let selection = self.selection()?;
+        let key_bytes = selection.filter.key.as_ref().map_or(0, |key| key.len());
+        if key_bytes > REDRIVE_KEY_BYTES_MAX {
+            return Err(Problem::invalid(format!(
+                "the key has {key_bytes} bytes, and the limit is {REDRIVE_KEY_BYTES_MAX}; filter by offset instead"
+            )));
+        }
         Ok(RedriveRequest {
-            selection: self.selection()?,
+            selection,
             rate_per_s,
             dry_run: self.dry_run.unwrap_or_default(),
             shadow_group: self.shadow_group,

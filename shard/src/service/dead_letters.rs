@@ -14,7 +14,7 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{FetchPartition, FetchRejection, OffsetFetch, Sync};
+use corelog_engine::request::{FetchPartition, FetchRejection, GroupState, OffsetFetch, Sync};
 use corelog_engine::share::{
     ConsumerFailure, Contract, DeadLetter, DeadLetterFilter, DeliveryEncoder, DescribeShare,
     FindRedriven, Message, Settled, Stall, SubscriptionKind,
@@ -418,14 +418,18 @@ impl Service {
                     request.topic, source.partition
                 )));
             }
-        } else if !self
-            .call_group(group, DescribeGroup)
-            .await?
-            .members
-            .is_empty()
-        {
-            let detail = format!("group {group} has members; specify member_id and generation");
-            return Err(DetailedRejection::new(Rejection::UnknownMember, detail));
+        } else {
+            let description = self.call_group(group, DescribeGroup).await?;
+            // The subscription of an unknown group would be neither listed nor limited by the `groups` quota.
+            if description.state == GroupState::Dead {
+                let detail =
+                    format!("group {group} does not exist; join it or commit an offset first");
+                return Err(DetailedRejection::new(Rejection::GroupIdNotFound, detail));
+            }
+            if !description.members.is_empty() {
+                let detail = format!("group {group} has members; specify member_id and generation");
+                return Err(DetailedRejection::new(Rejection::UnknownMember, detail));
+            }
         }
         Ok(committed.first().map_or(Offset::ZERO, |it| it.offset))
     }

@@ -13,7 +13,8 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    DescribeShare, Redrive, RedriveId, RedriveState, ShareAction, ShareOperation, SubscriptionKind,
+    DescribeShare, Redrive, RedriveId, RedriveState, ShareAction, ShareOperation, ShareStatus,
+    SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::redrives::{RedriveDescription, RedriveRequest};
@@ -40,7 +41,7 @@ impl Service {
                 "there are no dead letters to redrive: topic {} does not exist",
                 scope.topic_name
             );
-            DetailedRejection::new(Rejection::UnknownTopicOrPartition, detail)
+            DetailedRejection::new(Rejection::InvalidRequest, detail)
         })?;
         let receiver = match request.shadow_group.as_deref() {
             Some(shadow) if shadow == group => {
@@ -48,6 +49,7 @@ impl Service {
                 return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
             }
             Some(shadow) => {
+                self.check_shadow_group(shadow, scope.source)?;
                 self.subscribe(shadow, scope.source, SubscriptionKind::Shadow, None)
                     .await?
             }
@@ -88,6 +90,19 @@ impl Service {
         )
         .await?;
         Ok(description)
+    }
+
+    /// A shadow subscription never receives the source's messages, which a group in regular use would miss.
+    fn check_shadow_group(&self, group: &str, source: TopicId) -> Result<(), DetailedRejection> {
+        self.require_group(GroupAccess::Read, group)?;
+        let subscriptions = self.all_subscriptions(group);
+        let is_regular = |it: &(_, _, SubscriptionKind)| it.2 != SubscriptionKind::Shadow;
+        if self.retry_topic(group, source).is_none() && subscriptions.iter().any(is_regular) {
+            let detail =
+                format!("group {group} consumes other topics; choose an unused shadow_group");
+            return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
+        }
+        Ok(())
     }
 
     /// The recent redrives of a group's dead letters that the principal may see, oldest first.
@@ -256,35 +271,32 @@ impl Service {
         result
     }
 
-    /// Uses the broker's authority, because a group that the principal cannot see may hold the
-    /// tenant's rate. The responses do not reach the client.
     async fn has_completed(&self, receiver: TopicId, id: RedriveId) -> bool {
-        let reports = fan_out(
-            IN_FLIGHT_REQUESTS_MAX,
-            self.partition_ids(receiver),
-            |log| {
-                let (origin, request) = (
-                    Origin::Broker(self.principal.tenant_id),
-                    Request::Share(log, ShareAction::Describe),
-                );
-                let sent = self
-                    .route(log)
-                    .map(|owner| self.shard.send_from(origin, owner, request));
-                async move {
-                    let Response::Share(response) = sent.ok()?.await.ok()? else {
-                        return None;
-                    };
-                    Some(
-                        DescribeShare::response(*response)?
-                            .redrives
-                            .iter()
-                            .find(|it| it.id == id)?
-                            .is_complete,
-                    )
+        let statuses = self.statuses_as_broker(receiver).await;
+        statuses.iter().all(|status| {
+            let mut redrives = status.iter().flat_map(|it| &it.redrives);
+            redrives.any(|it| it.id == id && it.is_complete)
+        })
+    }
+
+    /// The status of each available retry log of a topic. Uses the broker's authority, because a
+    /// decision can depend on a subscription that the principal cannot see. The result must not reach
+    /// the client.
+    pub(super) async fn statuses_as_broker(&self, topic: TopicId) -> Vec<Option<ShareStatus>> {
+        fan_out(IN_FLIGHT_REQUESTS_MAX, self.partition_ids(topic), |log| {
+            let origin = Origin::Broker(self.principal.tenant_id);
+            let request = Request::Share(log, ShareAction::Describe);
+            let sent = self
+                .route(log)
+                .map(|owner| self.shard.send_from(origin, owner, request));
+            async move {
+                match sent.ok()?.await.ok()? {
+                    Response::Share(response) => DescribeShare::response(*response),
+                    _ => None,
                 }
-            },
-        );
-        reports.await.iter().all(|it| *it == Some(true))
+            }
+        })
+        .await
     }
 
     fn redrive_audit_name(&self, group: &str, description: &RedriveDescription) -> String {

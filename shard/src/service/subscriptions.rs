@@ -181,26 +181,37 @@ impl Service {
         group: &str,
     ) -> Result<Vec<(TopicId, TopicId, SubscriptionKind)>, Rejection> {
         self.require_group(GroupAccess::Describe, group)?;
+        let mut found = self.all_subscriptions(group);
+        found.retain(|(source, ..)| self.permits_topic(TopicAccess::Describe, *source));
+        Ok(found)
+    }
+
+    /// Like [`Self::subscriptions`], without authorization.
+    pub(super) fn all_subscriptions(
+        &self,
+        group: &str,
+    ) -> Vec<(TopicId, TopicId, SubscriptionKind)> {
         let entry = |topic: &Topic| {
             topic
                 .subscription
                 .as_ref()
                 .map(|it| (it.source, topic.id, it.kind))
         };
-        let mut found: Vec<_> = self.shard.image(|image| {
+        self.shard.image(|image| {
             image
                 .retry_topics_of(&self.principal.tenant, group)
                 .filter_map(entry)
                 .collect()
-        });
-        found.retain(|(source, ..)| self.permits_topic(TopicAccess::Describe, *source));
-        Ok(found)
+        })
     }
 
     /// Removes a subscription, if it exists, with its parked messages.
     pub async fn unsubscribe(&self, group: &str, source: TopicId) -> Result<(), DetailedRejection> {
         self.require_group(GroupAccess::Delete, group)?;
         self.authorize_topic(TopicAccess::Read, source)?;
+        if let Some(retry_topic) = self.retry_topic(group, source) {
+            self.require_no_leases(retry_topic).await?;
+        }
         let resource = format!("topic {}, group {group}", self.audit_name(source));
         let group = group.to_owned();
         let removal =
@@ -208,7 +219,7 @@ impl Service {
         self.audited("delete_subscription", resource, removal).await
     }
 
-    /// Deletes a group without members, with its offsets, subscriptions and settings.
+    /// Deletes a group without members or leases, with its offsets, subscriptions and settings.
     pub async fn delete_group(&self, group: &str) -> Result<(), Rejection> {
         self.require_group(GroupAccess::Delete, group)?;
         let tenant = self.principal.tenant_id;
@@ -223,6 +234,9 @@ impl Service {
         }
         if !description.members.is_empty() {
             return Err(Rejection::NonEmptyGroup);
+        }
+        for (_, retry_topic, _) in self.all_subscriptions(group) {
+            self.require_no_leases(retry_topic).await?;
         }
         let remove = || {
             let group = group.to_owned();
@@ -239,6 +253,16 @@ impl Service {
             // A worker may have subscribed between the two steps.
             Ok(()) => remove().await.map_err(|it| it.rejection),
             Err(rejection) => Err(rejection),
+        }
+    }
+
+    /// HTTP workers are not members, so only their leases show that they are running. An unavailable
+    /// retry log is ignored, so that a damaged subscription can be removed.
+    async fn require_no_leases(&self, retry_topic: TopicId) -> Result<(), Rejection> {
+        let statuses = self.statuses_as_broker(retry_topic).await;
+        match statuses.iter().flatten().any(|it| it.leased > 0) {
+            true => Err(Rejection::NonEmptyGroup),
+            false => Ok(()),
         }
     }
 
@@ -315,9 +339,13 @@ impl Service {
         for (name, value) in &change.values {
             let value = value.as_deref().map(str::trim).filter(|it| !it.is_empty());
             resource += &format!(", {name}={:.256}", value.unwrap_or("default"));
-            // The broker later publishes to this topic without a principal.
+            // The broker later copies messages to this topic without a principal.
             if let Some(topic) = value.filter(|_| name == GroupSetting::DeadLetterTopic.name()) {
                 self.topic_for(TopicAccess::Write, topic, |_| ())?;
+                self.require_group(GroupAccess::Read, group)?;
+                for (source, ..) in self.all_subscriptions(group) {
+                    self.authorize_topic(TopicAccess::Read, source)?;
+                }
             }
         }
         if validate_only {

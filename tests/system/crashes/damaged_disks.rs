@@ -8,9 +8,12 @@ use std::time::Duration;
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::http::Connection;
 use corelog_tests::scratch::Scratch;
-use corelog_tests::{message_api, power_cut};
+use corelog_tests::zones::TestCluster;
+use corelog_tests::{message_api, power_cut, wait};
+use serde_json::{Value, json};
 
 use super::{Disk, fetch_count};
+use crate::delivery::{Fixture, payloads, receipts};
 
 fn publish_until_rejected(http: &mut Connection, topic: &str) -> usize {
     let payload = "x".repeat(100_000);
@@ -89,6 +92,50 @@ fn full_disk_allows_restart_fetch_and_delete() {
         "publishing must resume once space is available"
     );
     assert_eq!(fetch_count(&mut http, "g3", "kept"), 2);
+}
+
+#[test]
+#[ignore = "requires root, FUSE"]
+fn settlements_on_a_full_disk_succeed_or_can_be_repeated() {
+    let disk = Disk::new(power_cut::Options::default());
+    let mut fixture = Fixture {
+        cluster: TestCluster::standalone(disk.start_broker()),
+    };
+    fixture.create_topic("jobs", 1, json!({}));
+    fixture.publish("jobs", &[("key", "done")]);
+    fixture.publish("jobs", &[("key", "failed"); 500]);
+    let leased = fixture.lease("workers", "jobs", 501);
+    let (done, failed) = leased.split_at(1);
+
+    // The ack fits into the preallocated space of the retry log, but the errors of the nacks do not.
+    disk.power().limit_free_bytes(Some(0));
+    fixture.ack("workers", done);
+    let nack = |message: &[Value]| json!({ "receipts": receipts(message), "error": "x".repeat(1_000), "delay_ms": 1 });
+    let (path, mut http) = (
+        "/v1/groups/workers/messages:nack",
+        fixture.broker().http().unwrap(),
+    );
+    let rejected = failed.chunks(1).enumerate().find_map(|(index, message)| {
+        let response = http
+            .request("POST", path, nack(message).to_string().as_bytes())
+            .unwrap();
+        (response.status != 200).then(|| (index, response.json().unwrap()))
+    });
+    let (confirmed, problem) = rejected.unwrap();
+    assert_ne!(problem["retry"].as_str().unwrap(), "never", "{problem}");
+
+    disk.power().limit_free_bytes(None);
+    let rest = nack(&failed[confirmed..]);
+    wait::for_state(
+        || fixture.request("POST", path, &rest).1,
+        |it| it["failed"] == 0,
+    );
+    fixture.restart();
+    let retried = fixture.lease("workers", "jobs", 500);
+    assert_eq!(payloads(&retried), ["failed"; 500]);
+    assert!(retried.iter().all(|it| it["attempt"] == 2));
+    fixture.ack("workers", &retried);
+    assert_eq!(fixture.get("/v1/groups/workers")["lag_records"], 0);
 }
 
 /// Recursively finds the files called `name` under `directory`.

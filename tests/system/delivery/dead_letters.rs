@@ -177,6 +177,48 @@ fn redrive_keeps_identity_history_and_key_order() {
 }
 
 #[test]
+fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
+    let fixture = Fixture::standalone();
+    for (name, redriven) in [("pause-key", 0), ("pause-partition", 0), ("dead-letter", 1)] {
+        let group = Group::create(&fixture, name, 1, name);
+        let reset = |to: &str| {
+            fixture.post(
+                &group.path("offsets:reset"),
+                json!({ "topic": name, "to": to }),
+            )
+        };
+        group.fail(0..1);
+        group.wait_listed(1);
+
+        // The reset delivers the message again, so redrives ignore it before and during its lease.
+        reset("earliest");
+        assert_eq!(group.redrive(json!({})), [0, 1, 0], "{name}");
+        assert_eq!(group.lease(1)[0]["attempt"], 1, "{name}");
+        assert_eq!(group.redrive(json!({})), [0, 1, 0], "{name}");
+        group.assert_idle();
+
+        // After a reset past the message, only an unordered contract allows its redrive.
+        reset("latest");
+        assert_eq!(
+            group.redrive(json!({})),
+            [redriven, 1 - redriven, 0],
+            "{name}"
+        );
+        if redriven > 0 {
+            assert_eq!(numbers(&group.lease(1)), [0]);
+        }
+        group.assert_idle();
+        let series = format!(
+            "corelog_share_events_total{{tenant=\"default\",group=\"{name}\",topic=\"{name}\",event=\"redrive_ignored\"}}"
+        );
+        wait::for_state(
+            || fixture.broker().counter(&series).unwrap(),
+            |it| *it == 3 - redriven,
+        );
+    }
+}
+
+#[test]
 fn filters_pages_and_redrive_controls() {
     let fixture = Fixture::standalone();
     let group = Group::create(&fixture, "g", 1, "dead-letter");
@@ -242,6 +284,52 @@ fn filters_pages_and_redrive_controls() {
     change(&slow, "resume");
     let [redriven, ignored, expired] = group.finish(&slow);
     assert!(expired > 0 && redriven + ignored + expired == 200);
+}
+
+#[test]
+fn shadow_run_needs_its_own_group_and_ends_with_its_origin() {
+    let fixture = Fixture::standalone();
+    let [group, other] = ["g", "other"].map(|it| Group::create(&fixture, it, 1, "dead-letter"));
+    other.assert_idle();
+    let body = json!({ "topic": "other" });
+    assert_eq!(
+        fixture.error(&other.path("redrives"), body),
+        "invalid_request"
+    );
+    other.fail(0..1);
+    // More dead letters than a redrive queues without workers.
+    for first in [0, 550] {
+        group.fail(first..first + 550);
+    }
+    group.wait_listed(1_100);
+    for (shadow, key, error) in [
+        ("other", 1, "wrong_group_type"),
+        ("trial", 2_000, "invalid_request"),
+    ] {
+        let body = json!({ "topic": "g", "shadow_group": shadow, "message_key": "k".repeat(key) });
+        assert_eq!(fixture.error(&group.path("redrives"), body), error);
+    }
+    assert_eq!(
+        fixture.request("GET", "/v1/groups/trial", &Value::Null).0,
+        404
+    );
+
+    let path = group.start(json!({ "shadow_group": "trial", "rate_per_s": 10_000 }));
+    wait::for_state(
+        || fixture.get(&path),
+        |it| it["progress"]["redriven"] == 1_024,
+    );
+    fixture.call("DELETE", "/v1/groups/g", &Value::Null);
+    wait::until("the tenant's rate is free", || {
+        fixture
+            .request(
+                "POST",
+                &other.path("redrives"),
+                &json!({ "topic": "other" }),
+            )
+            .0
+            < 300
+    });
 }
 
 #[test]
@@ -313,6 +401,12 @@ fn consumer_group_dead_letters_are_fenced_and_idempotent() {
     }
     fixture.publish("g", &[("k", "0"), ("k", "1")]);
     let anonymous = json!({ "topic": "g", "partition": 0, "offset": 0 });
+    assert_eq!(
+        fixture.error(&path, anonymous.clone()),
+        "group_id_not_found"
+    );
+    let commit = json!({ "topic": "g", "offsets": [{ "partition": 0, "offset": 0 }] });
+    fixture.post("/v1/groups/g/offsets:commit", commit);
     assert_eq!(fixture.post(&path, anonymous.clone())["status"], "stored");
     fixture.restart();
     assert_eq!(
@@ -383,4 +477,53 @@ fn zone_failures_neither_lose_nor_repeat_dead_letters() {
     assert_eq!(numbers(&received), Vec::from_iter(0..60));
     fixture.ack("g", &received);
     assert_eq!(group.redrive(json!({})), [0, 60, 0]);
+}
+
+#[test]
+fn dead_letters_are_stored_after_an_unsafe_recovery_of_the_retry_log() {
+    const RETRY_TOPIC: &str = "g~g.retry";
+    let mut fixture = Fixture::zones();
+    let group = Group::create(&fixture, "g", 1, "dead-letter");
+    group.fail(0..1);
+    group.wait_listed(1);
+    fixture.cluster.wait_converged(RETRY_TOPIC).unwrap();
+    let topic = fixture.get(&format!("/v1/topics/{RETRY_TOPIC}"));
+
+    // Broker 3 misses the second failure. The others lose only the retry log, so that the controller
+    // and the dead-letter topic remain available.
+    fixture.cluster.brokers[2].kill9().unwrap();
+    let group = Group(&fixture, "g");
+    fixture.publish("g", &[("1", "1")]);
+    let lost = group.lease(1);
+    fixture.nack("g", &lost, "permanent", "invalid");
+    group.wait_listed(2);
+    for broker in &mut fixture.cluster.brokers[..2] {
+        broker.kill9().unwrap();
+        let topics = broker.data_directory().join("topics");
+        std::fs::remove_dir_all(topics.join(topic["id"].as_str().unwrap())).unwrap();
+    }
+    for broker in &mut fixture.cluster.brokers {
+        broker.spawn().unwrap();
+    }
+    let address = fixture.broker().http_address();
+    let cluster = |arguments: &str| {
+        let script = format!("corelog cluster {arguments} --http {address} 2>&1 || true");
+        crate::readme::run(&script, &fixture.broker().kafka_address())
+    };
+    let leaderless = format!("leaderless: {RETRY_TOPIC}-0");
+    wait::for_state(|| cluster("health"), |it| it.contains(&leaderless));
+    let recover = format!("unsafe-recover {RETRY_TOPIC} 0 --survivors 3 --accept-loss-from 0");
+    wait::for_state(|| cluster(&recover), |it| it.contains("change accepted"));
+    fixture.cluster.wait_fully_replicated().unwrap();
+
+    // The next dead letter must not reuse the sequence numbers of the one that broker 3 missed.
+    let group = Group(&fixture, "g");
+    let repeated = group.lease(1);
+    assert_eq!(numbers(&repeated), [1]);
+    assert_ne!(repeated[0]["receipt"], lost[0]["receipt"]);
+    fixture.ack("g", &repeated);
+    group.fail(2..3);
+    assert_eq!(numbers(&group.wait_listed(3)), [0, 1, 2]);
+    assert_eq!(group.redrive(json!({})), [3, 0, 0]);
+    assert_eq!(numbers(&group.lease(3)), [0, 1, 2]);
 }

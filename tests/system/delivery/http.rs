@@ -267,7 +267,14 @@ fn failed_keys_wait_for_a_skip_or_a_reset(fixture: &Fixture) {
         queue.error("messages:ack", json!({ "receipts": receipts(&held) })),
         "stale_receipt"
     );
-    queue.expect(&["a1", "b1", "c1"]);
+
+    // The group can be deleted only after the last lease is settled.
+    for leased in queue.expect(&["a1", "b1", "c1"]) {
+        let (_, problem) = fixture.request("DELETE", "/v1/groups/keys", &Value::Null);
+        assert_eq!(problem["type"], "non_empty_group");
+        fixture.ack("keys", &[leased]);
+    }
+    fixture.call("DELETE", "/v1/groups/keys", &Value::Null);
 }
 
 fn failed_partition_waits_for_a_skip(fixture: &Fixture) {
@@ -356,6 +363,29 @@ fn expired_leases_are_redelivered_singly(fixture: &Fixture) {
     }
 }
 
+fn messages_of_one_response_get_an_isolated_attempt(fixture: &Fixture) {
+    let settings = json!({ "corelog.retry.max.attempts": "1", "corelog.retry.backoff.ms": "1", "corelog.lease.max.ms": LONG_LEASE_MS.to_string() });
+    fixture.create_topic("mates", 4, settings);
+    let queue = Queue(fixture, "mates");
+    let too_long = json!({ "topic": "mates", "lease_ms": LONG_LEASE_MS + 1 });
+    assert_eq!(queue.error("messages:fetch", too_long), "invalid_lease");
+    // A partition may still be reading, and then its message arrives in another response.
+    let leased = wait::for_value("a response has messages of three partitions", || {
+        publish_to_each(fixture, "mates", 4, 1);
+        fixture.ack("mates", &fixture.lease("mates", "mates", 1));
+        let rest = fixture.poll("mates", "mates", 3);
+        if rest.len() == 3 {
+            return Some(rest);
+        }
+        let missing = fixture.lease("mates", "mates", 3 - rest.len());
+        fixture.ack("mates", &[rest, missing].concat());
+        None
+    });
+    fixture.settle("mates", "extend", &leased, json!({ "lease_ms": 100 }));
+    let again = fixture.lease("mates", "mates", 3);
+    assert!(again.iter().all(|it| it["attempt"] == 2));
+}
+
 fn unsent_messages_lose_no_attempt(fixture: &Fixture) {
     fixture.create_topic("unsent", 1, json!({ "compression.type": "lz4" }));
     Queue(fixture, "unsent").expect_nothing();
@@ -420,6 +450,7 @@ fn run_cases(fixture: &Fixture) {
         delayed_messages_wait_until_they_are_due,
         limits_hold_and_no_partition_starves,
         expired_leases_are_redelivered_singly,
+        messages_of_one_response_get_an_isolated_attempt,
         unsent_messages_lose_no_attempt,
         lag_is_reported_for_both_group_types,
     ];

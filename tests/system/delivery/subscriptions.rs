@@ -211,6 +211,35 @@ fn settings_precede_the_group_and_are_deleted_with_it() {
 }
 
 #[test]
+fn interrupted_group_deletion_can_be_repeated_or_abandoned() {
+    let mut fixture = Fixture::standalone();
+    let groups = ["repeated", "abandoned"];
+    let subscribe = |fixture: &Fixture| {
+        fixture.create_topic("orders", 1, json!({}));
+        fixture.publish("orders", &[("key", "first")]);
+        for group in groups {
+            fixture.ack(group, &fixture.lease(group, "orders", 1));
+        }
+    };
+    subscribe(&fixture);
+    // Like the first step of a group deletion, this removes the subscriptions and leaves the groups.
+    fixture.call("DELETE", "/v1/topics/orders", &Null);
+    fixture.restart();
+    for group in groups {
+        let described = fixture.get(&format!("/v1/groups/{group}"));
+        assert_eq!(described["type"], "share");
+        assert_eq!(described["partitions"], json!([]));
+    }
+    for status in [204, 404] {
+        assert_eq!(
+            fixture.request("DELETE", "/v1/groups/repeated", &Null).0,
+            status
+        );
+    }
+    subscribe(&fixture);
+}
+
+#[test]
 fn tenant_is_charged_for_hidden_retry_logs_and_needs_write_access_for_dead_letters() {
     let secured = Setup::standalone()
         .cores(2)
@@ -229,6 +258,8 @@ fn tenant_is_charged_for_hidden_retry_logs_and_needs_write_access_for_dead_lette
     secured.allow("shop", "bob", "alter_configs", "group", "workers");
     assert_eq!(send("bob", "PATCH", SETTINGS, &change).status, 403);
     secured.allow("shop", "bob", "write", "topic", "failures");
+    assert_eq!(send("bob", "PATCH", SETTINGS, &change).status, 403);
+    secured.allow("shop", "bob", "read", "group", "workers");
     assert_eq!(send("bob", "PATCH", SETTINGS, &change).status, 200);
     assert_eq!(secured.get(OPERATOR, SETTINGS)["settings"], json!({}));
 
@@ -253,6 +284,10 @@ fn tenant_is_charged_for_hidden_retry_logs_and_needs_write_access_for_dead_lette
         secured.get(OPERATOR, "/v1/tenants/shop")["usage"]["stored_bytes"]["used"].as_u64()
             > Some(100_000)
     });
+    // The setting would now copy the messages of a topic that the user may not read.
+    assert_eq!(send("bob", "PATCH", SETTINGS, &change).status, 403);
+    secured.allow("shop", "bob", "read", "topic", "orders");
+    assert_eq!(send("bob", "PATCH", SETTINGS, &change).status, 200);
     assert_eq!(
         send("alice", "GET", &format!("/v1/topics/{RETRY_TOPIC}"), &Null).status,
         404

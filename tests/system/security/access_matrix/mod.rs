@@ -236,6 +236,10 @@ impl Target {
                 json!({ "messages": [{ "payload": "hidden" }] }),
             );
             post(
+                "/v1/groups/failing/offsets:commit",
+                json!({ "topic": "failing", "offsets": [{ "partition": 0, "offset": 0 }] }),
+            );
+            post(
                 "/v1/groups/failing/messages:dead-letter",
                 json!({ "topic": "failing", "partition": 0, "offset": 0 }),
             );
