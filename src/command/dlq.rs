@@ -1,7 +1,7 @@
 //! `dlq`: lists, shows and redrives the dead letters of a group.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use corelog_client::core::StartAt;
@@ -18,6 +18,9 @@ use crate::units::counted;
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a running redrive makes no progress before `--wait` explains why.
+const STALL_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 /// Subcommands of `dlq`.
 #[derive(Debug, Subcommand)]
@@ -70,12 +73,16 @@ struct Filter {
     /// Only source offsets below this one.
     #[arg(long)]
     to_offset: Option<u64>,
+    /// Read this former dead-letter topic of the group instead of the current one.
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<String>,
 }
 
 impl Filter {
     fn to_json(&self, topic: &str) -> Value {
         json!({
             "topic": topic,
+            "dead_letter_topic": self.dead_letter_topic,
             "message_key": self.key,
             "message_key_base64": self.key_base64,
             "error_class": self.error_class,
@@ -179,9 +186,9 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Value>
         arguments.filter.to_json(topic),
         arguments.max_records,
     );
-    let mut entries = connection
-        .discover()?
-        .pages(&path, query, "dead_letters", limit)?;
+    let brokers = connection.discover()?;
+    let mut entries = brokers.pages(&path, query, "dead_letters", limit)?;
+    note_pending(&brokers, &arguments.subscription, output);
     if entries.len() > limit {
         entries.truncate(limit);
         output.note(&format!(
@@ -190,6 +197,23 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Value>
         ));
     }
     Ok(entries)
+}
+
+/// Warns if the group has dead letters that their topic does not accept, since they cannot be selected.
+fn note_pending(brokers: &HttpBrokers, subscription: &SubscriptionArguments, output: &Output) {
+    let SubscriptionArguments { group, topic, .. } = subscription;
+    let description: Value = brokers.get(&group_path(group, "")).unwrap_or_default();
+    let partitions = description["partitions"].as_array().into_iter().flatten();
+    let pending: u64 = partitions
+        .filter(|it| it["topic"] == **topic && it["share"]["stall"] == "dead_letter_topic")
+        .filter_map(|it| it["share"]["dead_letters_pending"].as_u64())
+        .sum();
+    if pending > 0 {
+        output.note(&format!(
+            "{} not included, because the dead-letter topic is unavailable; check that it exists, and the quotas `partitions` and `stored_bytes`",
+            counted(pending, "dead letter")
+        ));
+    }
 }
 
 fn dead_letter_table(entries: &[Value]) -> Table {
@@ -289,6 +313,7 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
     body["rate_per_s"] = json!(arguments.rate);
     let brokers = connection.discover()?;
     let response: Value = brokers.post_json(&group_path(group, "/redrives"), &body)?;
+    note_pending(&brokers, &arguments.subscription, output);
     if arguments.dry_run {
         return output.result(&response, |counts| {
             let bound = if counts["truncated"] == true {
@@ -341,6 +366,7 @@ fn control(arguments: &ControlArguments, action: &str, output: &Output) -> Resul
 /// Waits until a redrive completes, and fails if it is canceled.
 fn wait(brokers: &HttpBrokers, group: &str, id: &str, output: &Output) -> Result<(), Failure> {
     let (stop, bar) = (stop_on_signal()?, output.progress(None, Unit::Steps));
+    let (mut progress, mut changed_at) = (Value::Null, None);
     while !stop.is_requested() {
         let redrive: Value = brokers.get(&redrive_path(group, id))?;
         let state = plain_text(&redrive["state"]);
@@ -354,6 +380,19 @@ fn wait(brokers: &HttpBrokers, group: &str, id: &str, output: &Output) -> Result
         if state == "completed" {
             bar.finish_and_clear();
             return output.list(&[redrive], redrive_table);
+        }
+        if progress != redrive["progress"] {
+            (progress, changed_at) = (redrive["progress"].clone(), Some(Instant::now()));
+        }
+        if state == "running"
+            && changed_at
+                .take_if(|it| it.elapsed() > STALL_NOTICE_DELAY)
+                .is_some()
+        {
+            let receiver = redrive["shadow_group"].as_str().unwrap_or(group);
+            bar.suspend(|| output.note(&format!(
+                "redrive {id} is not advancing; it continues when workers of group {receiver} process the queued messages"
+            )));
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -180,7 +180,7 @@ impl Problem {
             }
             "group_id_not_found" => "`corelog group list` shows the existing groups",
             "not_paused" => "`corelog group paused` shows the paused keys",
-            "non_empty_group" => "stop its consumers first",
+            "non_empty_group" => "stop its consumers first, and let their leases expire",
             "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
             "unknown_user" => "`corelog user list` shows the existing users",
             _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",
