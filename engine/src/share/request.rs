@@ -65,6 +65,10 @@ pub struct LeaseRequest {
     /// Whether the worker receives messages of other retry logs in the same response.
     #[cbor(n(4), default)]
     pub is_combined: bool,
+    /// The number of messages by which `messages_max` may be exceeded to complete a batch. The rest of a
+    /// split batch would have to be sent again.
+    #[cbor(n(5), default)]
+    pub messages_extra: u32,
 }
 
 /// One retry log of a fetch response. Logs without messages or an error are omitted.

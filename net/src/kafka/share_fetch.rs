@@ -46,7 +46,7 @@ pub fn has_acknowledgments(topics: &[ShareRequestTopic]) -> bool {
     requested_partitions(topics).any(|(_, batches)| !batches.is_empty())
 }
 
-/// The limits of a fetch. `max_records` is exact in both acquire modes (KIP-1206).
+/// The limits of a fetch, with `max_records` as an exact limit.
 ///
 /// # Errors
 /// [`Rejection::InvalidLease`].
@@ -67,6 +67,7 @@ pub fn lease_request(
         lease_ms: lease_duration(request.lease_ms, group_lease_ms)?,
         session: None,
         is_combined: false,
+        messages_extra: 0,
     })
 }
 

@@ -77,6 +77,7 @@ pub(super) async fn fetch(
             lease_ms,
             session: None,
             is_combined: false,
+            messages_extra: 0,
         },
         wait_until,
         // A counter could advance in step with other requests and always select the same partition.

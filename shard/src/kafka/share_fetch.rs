@@ -37,6 +37,9 @@ use crate::service::{Delivery, Leases, ShareFetchParameters};
 /// fetch without a backoff.
 const BACKOFF_MS: u64 = 50;
 
+/// The acquire mode in which the broker may exceed `max_records` to complete a batch (KIP-1206).
+const ACQUIRE_BATCH_OPTIMIZED: i8 = 0;
+
 /// ShareFetch. It starts after all earlier responses are sent, so a connection holds the records of one fetch.
 pub(super) fn fetch(connection: &Connection, call: Call, request: ShareFetchRequest) -> Pending {
     let sessions = Rc::clone(&connection.share_sessions);
@@ -149,6 +152,9 @@ impl Fetch<'_> {
         };
         lease.session = Some(session.id);
         lease.messages_max = lease.messages_max.min(capacity);
+        if request.share_acquire_mode == ACQUIRE_BATCH_OPTIMIZED {
+            lease.messages_extra = (lease.messages_max / 4).min(capacity - lease.messages_max);
+        }
         *wait_until = session.state.limit_wait(*wait_until, now());
         // The settlements are enqueued first, so the same commit can lease their successors.
         let leasing = async { if acquires { self.lease().await } else { None } };

@@ -6,8 +6,8 @@
 //! Invariants:
 //! 1. Every leased message belongs to a [`Leases`] or a [`PendingFetch`], which return it when they are
 //!    dropped. A message that is not sent therefore loses no attempt, unless its leader is unreachable.
-//! 2. A result has at most `messages_max` messages, and an isolated message is its only one. Only the
-//!    batches of the first core may exceed `bytes_max`.
+//! 2. A result has at most `messages_max` plus `messages_extra` messages, and an isolated message is its
+//!    only one. Only the batches of the first core may exceed `bytes_max`.
 //! 3. An unavailable log delays the messages of the others by a bounded time.
 //! 4. Access is checked again after the wait.
 
@@ -519,6 +519,7 @@ fn divide_lease<'a>(
                 messages_max,
                 bytes_max,
                 is_combined,
+                messages_extra: share(lease.messages_extra.into(), count) as u32,
                 ..lease
             }),
         )

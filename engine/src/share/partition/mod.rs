@@ -190,7 +190,7 @@ impl SharePartition {
         }
         let has_more_work = self.fill_window(cx);
         let Buffers { source, copies, .. } = &self.buffers;
-        match Selection::new((1, 0), &self.state, source, copies, cx) {
+        match Selection::new((1, 0, 0), &self.state, source, copies, cx) {
             Some(next) if next.is_isolated() => return Availability::Isolated,
             Some(_) => return Availability::Ready(selection::available(&self.state, cx)),
             None => {}
@@ -216,7 +216,11 @@ impl SharePartition {
         }
         self.fill_window(cx);
         let Buffers { source, copies, .. } = &self.buffers;
-        let limits = (request.messages_max, request.bytes_max);
+        let limits = (
+            request.messages_max,
+            request.messages_extra,
+            request.bytes_max,
+        );
         let selection = Selection::new(limits, &self.state, source, copies, cx)?;
         let progress = &mut self.state.progress;
         progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));

@@ -40,6 +40,7 @@ const ADDED_HEADER_BYTES: usize = 256;
 pub(super) struct Selection<'a> {
     parts: Vec<Part<'a>>,
     messages_left: u32,
+    messages_extra: u32,
     bytes_left: usize,
     is_isolated: bool,
     contract: Contract,
@@ -71,7 +72,7 @@ impl Part<'_> {
 impl<'a> Selection<'a> {
     /// Returns `None` if no message is both ready and cached.
     pub fn new(
-        (messages_max, bytes_max): (u32, usize),
+        (messages_max, messages_extra, bytes_max): (u32, u32, usize),
         state: &State,
         source: &'a SourceCache,
         copies: &'a Copies,
@@ -80,6 +81,7 @@ impl<'a> Selection<'a> {
         let mut selection = Self {
             parts: Vec::new(),
             messages_left: messages_max,
+            messages_extra,
             bytes_left: bytes_max,
             is_isolated: false,
             contract: cx.policy.contract,
@@ -115,7 +117,7 @@ impl<'a> Selection<'a> {
             self.messages_left = 0;
             return;
         }
-        self.messages_left -= part.run.count;
+        self.messages_left = self.messages_left.saturating_sub(part.run.count);
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.parts.push(part);
     }
@@ -163,8 +165,10 @@ impl<'a> Selection<'a> {
             while offset < end
                 && !self.is_full()
                 && let Lookup::Batch(batch) = source.lookup(offset)
-                && let count @ 1.. =
-                    batch.consecutive(offset, self.messages_left.min((end - offset) as u32))
+                && let count @ 1.. = batch.consecutive(
+                    offset,
+                    self.allowance(batch, offset).min((end - offset) as u32),
+                )
             {
                 let (count, bytes) = self.fit(batch, offset, count);
                 let run = run.with(count, Phase::Pending);
@@ -182,6 +186,15 @@ impl<'a> Selection<'a> {
             if self.is_full() || uncached == UNCACHED_RUNS_MAX {
                 return;
             }
+        }
+    }
+
+    /// The number of messages that may be taken from `offset` of a batch.
+    fn allowance(&self, batch: &SourceBatch, offset: u64) -> u32 {
+        let rest = u32::try_from(batch.end() - offset).unwrap_or(u32::MAX);
+        match rest.saturating_sub(self.messages_left) <= self.messages_extra {
+            true => rest,
+            false => self.messages_left,
         }
     }
 

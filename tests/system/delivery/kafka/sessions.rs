@@ -101,6 +101,28 @@ fn session_belongs_to_its_connection() {
 }
 
 #[test]
+fn default_acquire_mode_completes_a_nearly_complete_batch() {
+    let fixture = Fixture::standalone();
+    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    member.acquire(2);
+    for (mode, batch, expected) in [(0, 10, 10), (0, 11, 8), (1, 10, 8)] {
+        member.publish(batch);
+        let leased = wait::for_value("records are acquired", || {
+            let request = ShareFetchRequest {
+                share_acquire_mode: mode,
+                ..member.fetch_request(8, &[])
+            };
+            member.epoch += 1;
+            Some(acquired(&partition(member.call(&request))).len()).filter(|it| *it > 0)
+        });
+        assert_eq!(leased, expected);
+        if leased < batch {
+            member.acquire(batch - leased);
+        }
+    }
+}
+
+#[test]
 fn gap_for_a_real_record_releases_it() {
     let fixture = Fixture::standalone();
     let [mut member, _] = members(&fixture, "jobs", "pause-partition");

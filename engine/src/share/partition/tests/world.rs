@@ -166,6 +166,7 @@ impl World {
                 lease_ms: LEASE_MS as u32,
                 session: None,
                 is_combined: false,
+                messages_extra: 0,
             },
             batch_options: BatchOptions {
                 batch_bytes_max: usize::MAX,

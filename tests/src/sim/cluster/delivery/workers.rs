@@ -182,6 +182,7 @@ impl World {
         let new_session = SessionId(self.last_request + 1);
         let worker = self.worker(client);
         let lease = LeaseRequest {
+            messages_extra: if worker.uses_sessions { 2 } else { 0 },
             session: worker
                 .uses_sessions
                 .then(|| *worker.session.get_or_insert(new_session)),
