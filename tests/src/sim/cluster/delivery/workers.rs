@@ -352,7 +352,8 @@ impl World {
         let Ok(Response::ShareFetched(parts)) = result else {
             return Ok(());
         };
-        let (mut fetched, mut count_max) = (Vec::new(), request.messages_max as usize);
+        let mut fetched = Vec::new();
+        let mut count_max = (request.messages_max + request.messages_extra) as usize;
         for part in parts {
             if let Ok(leased) = &part.result {
                 fetched.extend(self.record_deliveries(part.log, span, request, leased)?);
