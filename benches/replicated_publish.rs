@@ -212,7 +212,10 @@ impl Cluster {
                 Effect::ReportToController(partition, log_id, report) => {
                     self.handle_report(partition, log_id, &report);
                 }
-                Effect::Report(_) | Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => {}
+                Effect::Report(_)
+                | Effect::Store { .. }
+                | Effect::Call { .. }
+                | Effect::CreateDeadLetterTopic(_) => {}
             }
         }
     }

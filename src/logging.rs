@@ -10,8 +10,9 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::failure::Failure;
 
-/// openraft logs every failed RPC as an error, so it is off unless `CORELOG_LOG` names it.
-const LIBRARY_DIRECTIVES: &str = "openraft=off";
+/// openraft logs every failed RPC as an error, and object_store logs every retry. `CORELOG_LOG` can
+/// override these levels.
+const LIBRARY_DIRECTIVES: &str = "openraft=off,object_store=warn";
 
 struct RateLimit(LogLimiter);
 

@@ -62,6 +62,9 @@ enum Command {
     /// Show cluster status and manage brokers, replicas and leaders.
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
+    /// Check the object store, and restore topics from it.
+    #[command(subcommand)]
+    Store(command::store::StoreCommand),
     /// Create, list, describe, alter and delete tenants.
     #[command(subcommand)]
     Tenant(command::tenant::TenantCommand),
@@ -141,6 +144,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Group(command) => command::group::run(&command, output),
         Command::Dlq(command) => command::dlq::run(&command, output),
         Command::Cluster(command) => command::cluster::run(&command, output),
+        Command::Store(command) => command::store::run(&command, output),
         Command::Tenant(command) => command::tenant::run(&command, output),
         Command::User(command) => command::user::run(&command, output),
         Command::Acl(command) => command::acl::run(&command, output),

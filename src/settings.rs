@@ -7,6 +7,7 @@
 mod authentication;
 mod auto;
 mod listeners;
+mod object_store;
 pub mod reference;
 
 use std::fmt::Display;
@@ -21,8 +22,8 @@ use serde::Deserialize;
 
 use corelog_shard::{
     AuthenticationMode, Capacity, ClientAuth, ClusterOptions, IoBackend, IoLimits, PeerTlsMode,
-    ProducerLimits, ResourceOptions, Secret, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions,
-    TopicLimits,
+    ProducerLimits, ResourceOptions, Secret, StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode,
+    TlsOptions, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
 
@@ -251,6 +252,36 @@ settings! {
     /// Memory for the leases, parked-message indexes and read buffers of share groups on each core, in bytes, in addition to
     /// `memory_bytes_per_core`. `auto`: a quarter of that. A partition that reaches its part takes on no new messages.
     share_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_SHARE_BYTES_PER_CORE", "start";
+    /// Object store for large payloads and tiered segments: `s3://BUCKET/PATH`, `gs://BUCKET/PATH`, `az://CONTAINER/PATH` or
+    /// `file:///DIRECTORY`. If empty, a standalone broker uses `objects` in `data_dir`, and a cluster has no store. Use the same
+    /// store on every broker.
+    object_store_url: String = String::new(), "CORELOG_OBJECT_STORE_URL", "start";
+    /// Comma-separated `key=value` options of the store, such as `region` or `endpoint`, without secrets. They override the
+    /// provider's environment variables.
+    object_store_options: String = String::new(), "CORELOG_OBJECT_STORE_OPTIONS", "start";
+    /// File with further options of the store, one `key = value` per line, including credentials; empty for none. It is
+    /// reloaded when it changes.
+    object_store_options_file: PathBuf = PathBuf::new(), "CORELOG_OBJECT_STORE_OPTIONS_FILE", "start";
+    /// Let clients transfer large payloads directly to and from an S3 store that passes the probe. Disable it if clients
+    /// cannot reach the store.
+    object_store_presigned_urls: bool = true, "CORELOG_OBJECT_STORE_PRESIGNED_URLS", "start";
+    /// Time limit of a request to the store including its retries, in milliseconds. One attempt may take a third of it.
+    object_store_timeout_ms: u64 = 60_000, "CORELOG_OBJECT_STORE_TIMEOUT_MS", "start";
+    /// Lifetime of upload sessions and of upload and download URLs, in milliseconds. Use the same value on every broker.
+    object_url_ttl_ms: u64 = StoreSettings::default().url_ttl_ms, "CORELOG_OBJECT_URL_TTL_MS", "start";
+    /// How long a large payload is kept after its last reference, in milliseconds. Must exceed `object_url_ttl_ms`. Use the
+    /// same value on every broker.
+    object_grace_ms: u64 = StoreSettings::default().grace_ms, "CORELOG_OBJECT_GRACE_MS", "start";
+    /// Interval between the listings of the store that find and delete orphaned objects, in milliseconds.
+    object_sweep_interval_ms: u64 = StoreSettings::default().sweep_interval_ms, "CORELOG_OBJECT_SWEEP_INTERVAL_MS", "start";
+    /// Cache of each core for reads of tiered segments, in bytes. At most a quarter of `memory_bytes_per_core` is used.
+    remote_cache_bytes_per_core: usize = StoreSettings::default().cache_bytes, "CORELOG_REMOTE_CACHE_BYTES_PER_CORE", "start";
+    /// Rate at which each core uploads segments, in bytes per second; 0 for no limit.
+    remote_upload_bytes_per_s_per_core: u64 = StoreSettings::default().upload_bytes_per_s, "CORELOG_REMOTE_UPLOAD_BYTES_PER_S_PER_CORE", "start";
+    /// Rate at which each core reads closed segments to find and repair corruption, in bytes per second; 0 disables it.
+    scrub_bytes_per_s_per_core: u64 = StoreSettings::default().scrub_bytes_per_s, "CORELOG_SCRUB_BYTES_PER_S_PER_CORE", "start";
+    /// Minimum time between the starts of two passes over the closed segments, in milliseconds.
+    scrub_interval_ms: u64 = StoreSettings::default().scrub_interval_ms, "CORELOG_SCRUB_INTERVAL_MS", "start";
     /// Kernel interface for I/O: `io_uring`, `epoll` (with a thread pool for files), or `auto`, which prefers io_uring and falls
     /// back to epoll with a warning. Durability is the same.
     io_backend: IoBackend = IoBackend::Auto, "CORELOG_IO_BACKEND", "start";
@@ -412,6 +443,7 @@ impl Settings {
         self.tls_options().check().map_err(Failure::usage)?;
         self.authentication_options()?;
         self.resources().check().map_err(Failure::usage)?;
+        self.check_store()?;
         self.check_ranges()
     }
 
@@ -589,6 +621,7 @@ mod tests {
         let settings = merged(SettingFlags::default(), "").unwrap();
         assert_eq!(settings.io_limits(), IoLimits::default());
         assert_eq!(settings.capacity(), Capacity::default());
+        assert_eq!(settings.store_options(), Default::default());
         for tunable in corelog_tuning::search::settings::TUNABLES {
             let rows = rows();
             let row = rows.iter().find(|row| row.key == tunable.setting).unwrap();

@@ -31,7 +31,9 @@ use ::monoio::io::IntoPollIo;
 use ::monoio::net::TcpStream;
 use ::monoio::net::tcp::stream_poll::TcpStreamPoll;
 use ::monoio::time::{Sleep, sleep_until};
+use bytes::Bytes;
 
+use crate::core::PayloadError;
 use crate::transport::{
     self, ClientError, ClientSettings, Exclusive, ProducerDriver, Runtime, Sealed,
 };
@@ -52,6 +54,10 @@ pub type Consumer = transport::Consumer<Monoio>;
 pub type ShareConsumer = transport::ShareConsumer<Monoio>;
 /// [`transport::Worker`] on monoio.
 pub type Worker = transport::Worker<Monoio>;
+/// [`transport::Payloads`] on monoio.
+pub type Payloads = transport::Payloads<Monoio>;
+/// [`transport::PayloadReader`] on monoio.
+pub type PayloadReader = transport::PayloadReader<Monoio>;
 /// [`transport::BrokerConnection`] on monoio.
 pub type BrokerConnection = transport::BrokerConnection<Monoio>;
 
@@ -66,6 +72,12 @@ impl Runtime for Monoio {
         Box::pin(transport::open(address, settings))
     }
     type Exclusive<T> = RefCell<T>;
+
+    type Loading = Pin<Box<dyn Future<Output = Result<Bytes, PayloadError>>>>;
+
+    fn load(reader: PayloadReader) -> Self::Loading {
+        Box::pin(reader.read_to_end())
+    }
 
     async fn connect(address: &str) -> io::Result<TcpStreamPoll> {
         let mut last_error = io::Error::new(

@@ -10,7 +10,9 @@ use std::time::Instant;
 
 use ::tokio::net::TcpStream;
 use ::tokio::time::{Sleep, sleep_until};
+use bytes::Bytes;
 
+use crate::core::PayloadError;
 use crate::transport::{
     self, ClientError, ClientSettings, Exclusive, ProducerDriver, Runtime, Sealed,
 };
@@ -31,6 +33,10 @@ pub type Consumer = transport::Consumer<Tokio>;
 pub type ShareConsumer = transport::ShareConsumer<Tokio>;
 /// [`transport::Worker`] on tokio.
 pub type Worker = transport::Worker<Tokio>;
+/// [`transport::Payloads`] on tokio.
+pub type Payloads = transport::Payloads<Tokio>;
+/// [`transport::PayloadReader`] on tokio.
+pub type PayloadReader = transport::PayloadReader<Tokio>;
 /// [`transport::BrokerConnection`] on tokio.
 pub type BrokerConnection = transport::BrokerConnection<Tokio>;
 
@@ -45,6 +51,12 @@ impl Runtime for Tokio {
         Box::pin(transport::open(address, settings))
     }
     type Exclusive<T> = Mutex<T>;
+
+    type Loading = Pin<Box<dyn Future<Output = Result<Bytes, PayloadError>> + Send>>;
+
+    fn load(reader: PayloadReader) -> Self::Loading {
+        Box::pin(reader.read_to_end())
+    }
 
     async fn connect(address: &str) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(address).await?;

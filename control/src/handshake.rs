@@ -49,6 +49,14 @@ impl Secret {
         Self(key)
     }
 
+    /// Derives a key for another `purpose`, which reveals nothing about the keys of the handshake.
+    pub fn derive(&self, purpose: &[u8]) -> [u8; 32] {
+        self.mac(b"derived key", &[purpose])
+            .finalize()
+            .into_bytes()
+            .into()
+    }
+
     /// Derives a key whose proofs are valid only in the TLS session that exported `binding`.
     pub(crate) fn bound_to(&self, binding: &[u8]) -> Self {
         let mut key = [0; 64];

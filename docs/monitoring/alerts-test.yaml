@@ -141,3 +141,23 @@ tests:
           - {labels: '{alertname="CorelogRetentionApproachesGroup"}', value: 1}
           - {labels: '{alertname="CorelogMessagesExpired"}', value: 1}
       - {expr: 'ALERTS', eval_time: 60m, exp_samples: []}
+
+  - name: the object store has a brief failure, then an outage with damage, and recovers
+    interval: 1m
+    input_series:
+      - {series: 'corelog_store_request_failures_total{instance="a", operation="put"}', values: "0x4 3x14 4+5x20 104x100"}
+      - {series: 'corelog_remote_upload_lag_seconds{instance="a"}', values: "5x19 1000+60x20 0x100"}
+      - {series: 'corelog_remote_read_failures_total{instance="a", reason="lost"}', values: "0x29 1x110"}
+      - {series: 'corelog_orphaned_objects_deleted_total{instance="a"}', values: "0x4 20x24 5000x110"}
+      - {series: 'corelog_scrub_errors_total{instance="a"}', values: "0x29 1x110"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[19m])', eval_time: 19m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="CorelogStoreFailing"}', value: 1}
+          - {labels: '{alertname="CorelogUploadLag"}', value: 1}
+          - {labels: '{alertname="CorelogObjectLost"}', value: 1}
+          - {labels: '{alertname="CorelogOrphanedObjects"}', value: 1}
+          - {labels: '{alertname="CorelogScrubErrors"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 120m, exp_samples: []}

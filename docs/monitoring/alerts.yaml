@@ -190,3 +190,40 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "retention deleted messages of {{ $labels.topic }} before group {{ $labels.group }} of tenant {{ $labels.tenant }} processed them"
+
+      - alert: CorelogStoreFailing
+        expr: sum by (instance) (rate(corelog_store_request_failures_total[5m])) > 0
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: requests to the object store are failing"
+
+      - alert: CorelogUploadLag
+        expr: max by (instance) (corelog_remote_upload_lag_seconds) > 900
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: segments have awaited upload for over 15 minutes"
+
+      - alert: CorelogObjectLost
+        # The series for payloads starts above zero, which increase() alone would miss.
+        expr: >
+          sum by (instance) (increase(corelog_remote_read_failures_total{reason="lost"}[10m])) > 0
+          or sum by (instance) (increase(corelog_payload_transfers_total{outcome="object_lost"}[10m])) > 0
+          or sum by (instance) (corelog_payload_transfers_total{outcome="object_lost"}
+          unless corelog_payload_transfers_total offset 10m) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: an object in the store is missing, truncated or corrupt"
+
+      - alert: CorelogOrphanedObjects
+        expr: sum by (instance) (increase(corelog_orphaned_objects_deleted_total[1h])) > 1000
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: many unreferenced objects were deleted from the store"
+
+      - alert: CorelogScrubErrors
+        expr: sum by (instance) (increase(corelog_scrub_errors_total[1h])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: the scrubber found a corrupt or unreadable segment"

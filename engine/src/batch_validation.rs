@@ -11,10 +11,12 @@
 //! would stop every consumer at its offset. It is stored as the producer built it unless the topic
 //! sets `compression.type`.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
+use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, replace_uploads};
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
     Decompressor, RecordError,
@@ -47,9 +49,46 @@ pub struct VerifiedBatch {
 pub struct VerifiedBatches {
     bytes: Bytes,
     batches: Vec<VerifiedBatch>,
+    references: Option<Box<References>>,
+}
+
+/// The payloads that the records of a publish refer to.
+#[derive(Clone, Debug, Default)]
+struct References {
+    payloads: Vec<PayloadRef>,
+    are_copies: bool,
 }
 
 impl VerifiedBatches {
+    /// The payloads that must be pinned before the batches are appended.
+    pub fn references(&self) -> &[PayloadRef] {
+        self.references.as_ref().map_or(&[], |it| &it.payloads)
+    }
+
+    /// Whether the references were copied from stored messages, and not supplied by a client.
+    pub fn has_copies(&self) -> bool {
+        self.references.as_ref().is_some_and(|it| it.are_copies)
+    }
+
+    /// Finds the references of uncompressed batches that the broker built from stored messages.
+    #[must_use]
+    pub fn with_references(mut self) -> Self {
+        let mut payloads = Vec::new();
+        for batch in &self.batches {
+            let body = &self.bytes[batch.start + corelog_batch::HEADER_BYTES..batch.end];
+            let records = corelog_batch::record_refs(&batch.header, body).map_while(Result::ok);
+            payloads.extend(records.filter_map(|it| PayloadRef::from_headers(it.headers)));
+        }
+        let are_copies = true;
+        self.references = (!payloads.is_empty()).then(|| {
+            Box::new(References {
+                payloads,
+                are_copies,
+            })
+        });
+        self
+    }
+
     /// The concatenated batches.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
@@ -97,6 +136,7 @@ impl VerifiedBatches {
         Self {
             bytes: bytes.freeze(),
             batches,
+            references: self.references,
         }
     }
 
@@ -161,18 +201,28 @@ impl VerifiedBatches {
                 start: 0,
                 end
             }],
+            references: None,
         }
     }
 }
 
-/// Encodes only the bytes.
+/// Encodes only the bytes, unless there are references, which require [`crate::metadata::FeatureLevel::OBJECTS`].
 impl<C> Encode<C> for VerifiedBatches {
     fn encode<W: encode::Write>(
         &self,
         encoder: &mut Encoder<W>,
         _: &mut C,
     ) -> Result<(), encode::Error<W::Error>> {
-        encoder.bytes(&self.bytes)?.ok()
+        let Some(references) = &self.references else {
+            return encoder.bytes(&self.bytes)?.ok();
+        };
+        encoder
+            .array(3)?
+            .bytes(&self.bytes)?
+            .bool(references.are_copies)?;
+        encoder.array(references.payloads.len() as u64)?;
+        (references.payloads.iter())
+            .try_for_each(|it| crate::objects::reference::encode(it, encoder, &mut ()))
     }
 }
 
@@ -180,7 +230,24 @@ impl<C> Encode<C> for VerifiedBatches {
 /// received them from the producer.
 impl<C> Decode<'_, C> for VerifiedBatches {
     fn decode(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
+        let has_references = decoder.datatype()? == minicbor::data::Type::Array;
+        if has_references && decoder.array()? != Some(3) {
+            return Err(decode::Error::message(
+                "a publish with references must have three fields",
+            ));
+        }
         let bytes = Bytes::copy_from_slice(decoder.bytes()?);
+        let mut references = None;
+        if has_references {
+            let (are_copies, count) = (decoder.bool()?, decoder.array()?.unwrap_or(u64::MAX));
+            crate::encoding::check_limit("reference count", count, UPLOADS_PER_BATCH_MAX as u64)?;
+            let payloads = (0..count).map(|_| crate::objects::reference::decode(decoder, &mut ()));
+            let payloads = payloads.collect::<Result<_, _>>()?;
+            references = Some(Box::new(References {
+                payloads,
+                are_copies,
+            }));
+        }
         let mut batches = Vec::new();
         let mut start = 0;
         for batch in corelog_batch::batches(bytes.clone()) {
@@ -196,7 +263,11 @@ impl<C> Decode<'_, C> for VerifiedBatches {
                 "batch count of a publish is zero or exceeds the limit",
             ));
         }
-        Ok(Self { bytes, batches })
+        Ok(Self {
+            bytes,
+            batches,
+            references,
+        })
     }
 }
 
@@ -318,6 +389,7 @@ pub struct BatchValidator {
     decompressor: Option<Decompressor>,
     checked_end: usize,
     has_wrong_max_timestamp: bool,
+    references: Option<Box<References>>,
 }
 
 impl BatchValidator {
@@ -330,6 +402,7 @@ impl BatchValidator {
             decompressor: None,
             checked_end: 0,
             has_wrong_max_timestamp: false,
+            references: None,
         }
     }
 
@@ -434,6 +507,24 @@ impl BatchValidator {
         if scan.deliver_at_ms_max > self.rules.deliver_at_ms_max || cannot_be_parked {
             return Err(Rejection::InvalidDelay.into());
         }
+        if let Some(index) = scan.reserved_header_at {
+            let (index, cause) = (index.unsigned_abs(), RecordError::ReservedHeader);
+            return Err(BatchError::Record { index, cause }.into());
+        }
+        if scan.has_uploads {
+            // The batch grows by its references, and because it is no longer compressed.
+            let bytes_max = (2 * self.rules.batch_bytes_max + (1 << 20)).min(BATCH_BYTES_MAX);
+            let (stored, payloads) = replace_uploads(&batch.header, body, bytes_max)?;
+            let references = &mut self.references.get_or_insert_default().payloads;
+            references.extend(payloads);
+            if references.len() > UPLOADS_PER_BATCH_MAX {
+                return Err(Rejection::InvalidRecord.into());
+            }
+            let (before, after) = (&self.bytes[..batch.start], &self.bytes[batch.end..]);
+            self.bytes = [before, &stored, after].concat().into();
+            batch.header = BatchHeader::parse(&stored)?;
+            batch.end = batch.start + stored.len();
+        }
         self.checked_end = batch.end;
         if batch.header.max_timestamp_ms != scan.max_timestamp_ms {
             batch.header.max_timestamp_ms = scan.max_timestamp_ms;
@@ -457,7 +548,12 @@ impl BatchValidator {
             Some(bytes.len()),
             "unvalidated bytes after the last batch"
         );
-        Ok(Progress::Done(VerifiedBatches { bytes, batches }))
+        let references = self.references.take();
+        Ok(Progress::Done(VerifiedBatches {
+            bytes,
+            batches,
+            references,
+        }))
     }
 }
 

@@ -6,7 +6,7 @@
 //! 2. A name is authorized before it is looked up, so the error does not reveal whether a
 //!    forbidden topic exists.
 //! 3. A catalog gives no access to the unfiltered image.
-//! 4. Retry topics are never listed. Only [`Catalog::administered_topic`] finds them.
+//! 4. Hidden topics are never listed. Only [`Catalog::administered_topic`] finds them.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -115,7 +115,7 @@ impl<'a> Catalog<'a> {
         self.topics().chain(
             all.into_iter()
                 .flatten()
-                .filter(move |topic| topic.tenant != self.tenant && !topic.is_retry_topic()),
+                .filter(move |topic| topic.tenant != self.tenant && !topic.is_hidden()),
         )
     }
 
@@ -124,7 +124,7 @@ impl<'a> Catalog<'a> {
         let topics = self
             .image
             .topics_of(self.tenant)
-            .filter(|it| !it.is_retry_topic());
+            .filter(|it| !it.is_hidden());
         topics.filter(move |topic| (self.authorize)(TopicAccess::Describe, &topic.name).is_ok())
     }
 
@@ -146,7 +146,7 @@ impl<'a> Catalog<'a> {
                 let (tenant, name) = name.split_once('/').unwrap_or((self.tenant, name));
                 self.image
                     .topic_named(tenant, name)
-                    .filter(|it| it.is_retry_topic())
+                    .filter(|it| it.is_hidden())
                     .ok_or(unknown)
             }
             found => found,
@@ -194,14 +194,14 @@ impl<'a> Catalog<'a> {
                 let topic = self
                     .image
                     .topic_named(tenant, name)
-                    .filter(|it| !it.is_retry_topic());
+                    .filter(|it| !it.is_hidden());
                 topic.ok_or(Rejection::UnknownTopicOrPartition)
             }
             TopicRef::Id(id) => {
                 let topic = self
                     .image
                     .topic(id)
-                    .filter(|it| !it.is_retry_topic())
+                    .filter(|it| !it.is_hidden())
                     .filter(|it| spans_tenants || it.tenant == self.tenant);
                 let topic = topic.ok_or(Rejection::UnknownTopicId)?;
                 check_tenant(&topic.tenant, &topic.name)?;

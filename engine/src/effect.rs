@@ -9,6 +9,7 @@ use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId, TenantId, Topi
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use crate::request::{Request, RequestId, RequestResult};
+use crate::store::{StoreId, StoreRequest, StoreResult};
 use crate::time::Wall;
 
 /// Correlates an [`Effect::Call`] with its response. Unique on its core until the broker restarts.
@@ -41,6 +42,13 @@ pub enum Event {
         operation: OperationId,
         /// The result.
         result: DiskResult,
+    },
+    /// A request to the object store completed.
+    Store {
+        /// The id of the request.
+        id: StoreId,
+        /// The result.
+        result: StoreResult,
     },
     /// The next record of the metadata log. Records arrive in order and without gaps.
     Metadata(MetadataRecord),
@@ -76,6 +84,13 @@ pub enum Effect {
         request: DiskRequest,
         /// Whether this is background work, which is paced and has lower priority.
         background: bool,
+    },
+    /// Perform a request to the object store and report [`Event::Store`], exactly once and within a bounded time.
+    Store {
+        /// The id to return with the result.
+        id: StoreId,
+        /// The operation.
+        request: StoreRequest,
     },
     /// Respond to a request. Emitted exactly once per request.
     Reply {
@@ -126,6 +141,10 @@ pub enum Report {
     /// A follower rejected a message from the log with this ID, for the given reason. Consecutive
     /// rejections for the same reason are reported once.
     PeerMessageRejected(PartitionId, LogId, &'static str),
+    /// The object at this path, which the partition's manifest refers to, is missing or corrupt.
+    ObjectLost(PartitionId, alloc::string::String),
+    /// The scrubber found corrupt or unreadable data, for the given reason.
+    ScrubFailed(PartitionId, alloc::string::String),
     /// A consumer group started or completed a rebalance.
     Rebalance(RebalanceEvent),
     /// Recovery of a partition completed.

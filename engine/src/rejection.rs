@@ -287,6 +287,28 @@ rejections! {
     UnknownRedrive, 42, 404, "unknown_redrive", Never, "no such redrive; list the group's redrives";
     /// The message to skip is being processed.
     MessageLeased, 42, 409, "message_leased", Later, "a worker holds the failed message; retry after it is settled or its lease has expired";
+    /// A payload exceeds the limit for large payloads, or the size of its upload session.
+    PayloadTooLarge, 10, 413, "payload_too_large", Never, "the payload exceeds 100 MiB, or the size that its upload session declared";
+    /// An uploaded body is shorter than declared or has another digest.
+    PayloadMismatch, 87, 400, "payload_mismatch", Never, "the body does not have the size and SHA-256 digest of its upload session; upload the declared content";
+    /// The topic has no such upload session or payload.
+    UnknownUpload, 87, 404, "unknown_upload", Never, "no such upload or payload in this topic; open an upload session for the topic";
+    /// The upload session has expired.
+    UploadExpired, 87, 410, "upload_expired", Never, "the upload session has expired; open a new one and upload the payload again";
+    /// The payload of an upload session is not in the store.
+    UploadIncomplete, 87, 409, "upload_incomplete", Never, "the payload has not been uploaded; PUT it to the URL of its session before publishing it";
+    /// A request to the object store failed. Kafka producers and consumers retry KAFKA_STORAGE_ERROR.
+    ObjectStoreUnavailable, 56, 503, "object_store_unavailable", Later, "the object store is unavailable; retry after a backoff, and see the broker's log";
+    /// An object that a log or a manifest refers to is missing, truncated or corrupt.
+    ObjectLost, 56, 502, "object_lost", Later, "an object is missing or corrupt in the object store; run `corelog store check`, and restore the object from a backup of the bucket";
+    /// The cluster has no object store.
+    ObjectStoreNotConfigured, 44, 501, "object_store_not_configured", Never, "large payloads and tiered storage need an object store; set object_store_url on every broker";
+    /// The catalog of objects is full.
+    TooManyObjects, 44, 409, "too_many_objects", Never, "the number of upload sessions and large payloads is at its limit; lower the retention of their topics";
+    /// The objects of a publish could not be pinned. Nothing was appended.
+    CatalogUnavailable, 19, 503, "object_catalog_unavailable", Later, "the catalog of large payloads has no leader or is loading; retry after a backoff";
+    /// Disk space is low and the partition has segments that are not uploaded yet.
+    UploadBacklog, 19, 507, "upload_backlog", Later, "the broker is low on disk space and the partition's segments are waiting for their upload; check the object store, or publish more slowly";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
 }

@@ -14,6 +14,7 @@ use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
 use crate::group::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus};
 use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, TenantId};
+use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
 use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
 use crate::share::{ShareAction, ShareFetch, ShareFetched, ShareResponse};
@@ -60,6 +61,12 @@ pub enum Request {
     /// An operation on a retry log.
     #[n(10)]
     Share(#[n(0)] PartitionId, #[n(1)] ShareAction),
+    /// An operation on a partition of the object catalog.
+    #[n(11)]
+    Object(#[n(0)] PartitionId, #[n(1)] alloc::boxed::Box<ObjectAction>),
+    /// Return the bounds of the payload references in a partition. Only for brokers.
+    #[n(12)]
+    ReferenceBounds(#[n(0)] PartitionId),
 }
 
 impl Request {
@@ -114,6 +121,12 @@ pub enum Response {
     /// Response to [`Request::Share`].
     #[n(10)]
     Share(#[n(0)] alloc::boxed::Box<ShareResponse>),
+    /// Response to [`Request::Object`].
+    #[n(11)]
+    Object(#[n(0)] ObjectResponse),
+    /// Response to [`Request::ReferenceBounds`].
+    #[n(12)]
+    ReferenceBounds(#[n(0)] ReferenceBounds),
 }
 
 /// One partition's part of a publish.
@@ -310,6 +323,12 @@ pub enum OffsetQuery {
     /// epoch.
     #[n(3)]
     AtOrAfterMs(#[n(0)] u64),
+    /// The oldest record of the local tier (Kafka: -4).
+    #[n(4)]
+    EarliestLocal,
+    /// The newest record of the remote tier, if there is one (Kafka: -5).
+    #[n(5)]
+    LatestTiered,
 }
 
 /// The response to [`FindOffset`].
@@ -366,9 +385,32 @@ pub struct PartitionDescription {
     /// The log end offset, including uncommitted records.
     #[n(3)]
     pub log_end_offset: Offset,
-    /// The size of the retained log in bytes, excluding preallocated space.
+    /// The size of the local log in bytes, excluding preallocated space.
     #[n(4)]
     pub log_bytes: u64,
+    /// The remote tier, if the partition is tiered.
+    #[n(5)]
+    pub remote: Option<RemoteDescription>,
+}
+
+/// The remote tier of a partition. It has the offsets from the log start offset to `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RemoteDescription {
+    /// The oldest offset of the local tier.
+    #[n(0)]
+    pub local_start: Offset,
+    /// The first offset that is not uploaded yet.
+    #[n(1)]
+    pub end: Offset,
+    /// The size of the remote segments, in bytes.
+    #[n(2)]
+    pub bytes: u64,
+    /// The size of the closed segments that wait for their upload, in bytes.
+    #[n(3)]
+    pub pending_bytes: u64,
+    /// The time of the last append to the oldest of them, in milliseconds since the Unix epoch, if known.
+    #[n(4)]
+    pub pending_since_ms: Option<u64>,
 }
 
 /// A group request, sent to the core that owns the group's partition of the offsets topic.

@@ -16,13 +16,16 @@ use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::{Address, Image};
 use corelog_engine::partition::protocol::ReplicationSettings;
 use corelog_engine::producer::ProducerLimits;
+use corelog_engine::store::StoreSettings;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
+use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
 use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{
     Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
     check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local, tenants,
 };
+use corelog_store::StoreOptions;
 use futures_lite::future::or;
 
 use crate::acceptor::accept;
@@ -39,6 +42,7 @@ use crate::links::{self, PeerIdentity};
 use crate::mesh::{
     CoreSenders, INBOX_MESSAGES_MAX, Inbox, Protocol, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
 };
+use crate::object_store;
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
 use crate::shard::{ApiSettings, Shard, TenantInboxes};
@@ -95,6 +99,10 @@ pub struct BrokerOptions {
     pub io_limits: IoLimits,
     /// See [`ProducerLimits::horizon_ms`].
     pub producer_horizon_ms: u64,
+    /// The object store. Without a URL, a standalone broker uses a subdirectory of `data_dir`, and a cluster has none.
+    pub object_store: StoreOptions,
+    /// Lifetimes, sizes and rates of tiered storage, large payloads and the scrubber.
+    pub store_settings: StoreSettings,
     /// Cluster membership settings, or `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
 }
@@ -149,6 +157,8 @@ impl BrokerOptions {
             io_backend: IoBackend::Auto,
             io_limits: IoLimits::default(),
             producer_horizon_ms: ProducerLimits::default().horizon_ms,
+            object_store: StoreOptions::default(),
+            store_settings: StoreSettings::default(),
             cluster: None,
         }
     }
@@ -229,6 +239,8 @@ impl Broker {
             Err(error) => return Err(BrokerError::new("failed to start a core", error)),
         };
         check_nodes(&options).map_err(|message| BrokerError { message })?;
+        let store_options = object_store::resolve(&options)
+            .map_err(|error| BrokerError::new("failed to configure the object store", error))?;
         let peer_host = options
             .cluster
             .as_ref()
@@ -291,6 +303,7 @@ impl Broker {
             .unzip();
         let mut support_options =
             support_options(&options, &certificates, &directory, &defaults, resources);
+        support_options.has_object_store = store_options.is_some();
         let authentication = AuthenticationSettings::start(
             &options.authentication,
             &options.http.advertised.host,
@@ -319,6 +332,15 @@ impl Broker {
         if api_settings.requires_authentication && !image.registry().has_operator() {
             notices.push(String::from("authentication is required, but the cluster has no operator; set initial_operator_password_file"));
         }
+        let prefix = object_store::prefix(&image, directory.cluster());
+        api_settings.store = object_store::open(
+            store_options,
+            prefix,
+            &image,
+            &options.data_dir,
+            &mut notices,
+        )
+        .map_err(|error| BrokerError::new("failed to open the object store", error))?;
         api_settings.controller_id = controller_id;
         api_settings.control_faults = control_faults;
         let mut replication = ReplicationSettings::default();
@@ -339,6 +361,7 @@ impl Broker {
                         memory_bytes: resources.producer_state_bytes,
                     },
                     replication,
+                    store: options.store_settings,
                     log: options.io_limits.log_settings(),
                     ..resources.apply(&options.capacity, CoreSettings::new(broker, core))
                 },
@@ -406,7 +429,7 @@ impl Broker {
         self.http
     }
 
-    /// Notices for the operator about CPU affinity and locked memory.
+    /// Notices for the operator, such as about CPU affinity and locked memory.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
@@ -671,6 +694,7 @@ fn support_options(
     });
     SupportOptions {
         initial_operator: None,
+        has_object_store: false,
         controller_id: Arc::default(),
         control_faults: Arc::default(),
         peers,
@@ -711,7 +735,18 @@ fn build_api_settings(
         shared_disk_window_bytes: options.io_limits.shared_disk_window_bytes,
         request_bytes_per_connection: options.io_limits.request_bytes_per_connection,
         initial_tls: certificates.current(),
+        // Every broker of a cluster serves the URLs of the others.
+        url_signer: match &options.cluster {
+            Some(cluster) => UrlSigner::new(
+                &cluster
+                    .secret
+                    .derive(format!("payload URLs of {}", directory.cluster()).as_bytes()),
+            ),
+            None => UrlSigner::new(&[random_id(), random_id()].concat()),
+        },
         peers: None,
+        store: None,
+        url_ttl_ms: options.store_settings.url_ttl_ms,
         controller_id: Arc::default(),
         control_faults: Arc::default(),
     }

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use corelog_control::transport::Outcome;
+use corelog_net::http::payloads::Direction;
 
 /// A counter and its labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +50,10 @@ pub enum Counter {
     LeaseReturned,
     /// An attempt to commit an offset past the end of its log.
     CommitPastEnd(PastEndOutcome),
+    /// A request for the URL of a large payload, by the kind of URL or the error.
+    PayloadUrl(Direction, &'static str),
+    /// A large payload that the broker streamed, by outcome.
+    PayloadTransfer(Direction, &'static str),
 }
 
 /// The reason why the broker closed a connection.

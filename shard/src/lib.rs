@@ -30,6 +30,7 @@ pub mod shard;
 mod service;
 pub mod kafka;
 pub mod http;
+pub mod object_store;
 pub mod broker;
 
 pub use authentication::{AuthenticationMode, AuthenticationOptions, OauthOptions};
@@ -38,8 +39,10 @@ pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;
 pub use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
 pub use corelog_engine::producer::ProducerLimits;
+pub use corelog_engine::store::StoreSettings;
 pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
 pub use corelog_runtime::{IoBackend, MachineShare, check_io_uring};
+pub use corelog_store::{StoreOptions, directory_url};
 pub use io_limits::IoLimits;
 pub use resources::{Capacity, ProcessLimits, ResourceOptions};
 pub use tls::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};

@@ -202,6 +202,8 @@ pub enum ToSupport {
         /// The broker incarnation that created the log.
         creator: IncarnationId,
     },
+    /// Proposes each record once, independently of the others. The reply follows the last outcome.
+    ProposeEach(Vec<MetadataRecord>, Reply<()>),
     /// A replica's report to the controller.
     Report(PartitionId, LogId, ReplicaReport),
     /// An admin command for the controller.

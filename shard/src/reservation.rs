@@ -29,6 +29,9 @@ pub(crate) const ADMIN_REQUEST_BYTES: usize = 64 << 10;
 /// Requests of at least this size use [`Pool::LargeRequests`].
 const LARGE_REQUEST_BYTES: usize = 4 << 20;
 
+/// [`Pool::Transfers`] holds the budget divided by this number.
+const TRANSFER_DIVISOR: usize = 4;
+
 /// The part of the budget that a reservation uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pool {
@@ -40,6 +43,8 @@ pub enum Pool {
     Responses,
     /// Incremental fetch sessions.
     FetchSessions,
+    /// Large payloads that are streamed to or from the object store.
+    Transfers,
     /// Never waits, so its users bound themselves: for example, one admin request or peer frame per connection.
     Unqueued,
 }
@@ -58,7 +63,7 @@ impl Pool {
 /// The pools of one core, indexed by [`Pool`].
 #[derive(Debug)]
 pub(crate) struct Pools {
-    pools: [RefCell<MemoryPool>; 5],
+    pools: [RefCell<MemoryPool>; 6],
     budget_bytes: usize,
     reserved_bytes: Cell<usize>,
     /// The part of `reserved_bytes` that is charged to the engine's budget.
@@ -67,9 +72,17 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// Divides a budget. The remaining sixteenth is left for replication and disk reads.
+    /// Transfers have no part of their own, and displace cached batches.
     pub fn new(budget_bytes: usize) -> Self {
         let part = budget_bytes / 16;
-        let limits = [4 * part, 4 * part, 6 * part, part, usize::MAX];
+        let limits = [
+            4 * part,
+            4 * part,
+            6 * part,
+            part,
+            budget_bytes / TRANSFER_DIVISOR,
+            usize::MAX,
+        ];
         Self {
             pools: limits.map(|limit| RefCell::new(MemoryPool::new(limit))),
             budget_bytes,
@@ -90,6 +103,11 @@ impl Pools {
             previous if previous < bytes => state.charge(bytes - previous),
             previous => state.budget().release(previous - bytes),
         }
+    }
+
+    /// The size of [`Pool::Transfers`].
+    pub fn transfer_bytes(&self) -> usize {
+        self.budget_bytes / TRANSFER_DIVISOR
     }
 
     /// Reserved bytes that the engine's budget does not include (invariant 4).

@@ -23,7 +23,7 @@ use corelog_engine::fairness::Share;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::lag::LagHistory;
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
+use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::Rejection;
@@ -51,9 +51,11 @@ use reports::log_report;
 
 mod calls;
 mod pending;
+mod proposals;
 mod routing;
 mod api_settings;
 mod reports;
+mod store_requests;
 mod tenant_inboxes;
 
 pub use api_settings::ApiSettings;
@@ -91,6 +93,7 @@ pub struct Shard {
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     support: Sender<ToSupport>,
+    proposals: proposals::ProposalQueue,
     disk: Rc<Disk>,
     disk_queue: RefCell<DiskQueue>,
     spare_effects: RefCell<Vec<Effects>>,
@@ -155,6 +158,7 @@ impl Shard {
             timer_deadline: Cell::new(None),
             cores,
             support,
+            proposals: Default::default(),
             disk: Rc::new(disk),
             disk_queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
             spare_effects: RefCell::default(),
@@ -293,6 +297,7 @@ impl Shard {
                 Effect::CreateDeadLetterTopic(retry) => {
                     Service::create_dead_letter_topic(self, retry)
                 }
+                Effect::Store { id, request } => store_requests::spawn(self, id, request),
                 Effect::Propose(record) => self.propose(record),
                 Effect::Send {
                     broker,
@@ -370,27 +375,6 @@ impl Shard {
             Some(Responder::Local(reply)) => drop(reply.send(response)),
             Some(Responder::Remote(reply)) => drop(reply.send(response)),
             None => {}
-        }
-    }
-
-    fn propose(self: &Rc<Self>, record: MetadataRecord) {
-        let MetadataRecord::LogInitialized {
-            partition,
-            log_id,
-            creator,
-        } = record
-        else {
-            return;
-        };
-        let support = self.support.clone();
-        let message = ToSupport::InitializeLog {
-            partition,
-            log_id,
-            creator,
-        };
-        if let Err(SendError::Full(message)) = support.try_send(message) {
-            // These tasks are bounded by the number of partitions on this core.
-            spawn_local(async move { drop(support.send(message).await) }).detach();
         }
     }
 

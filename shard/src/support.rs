@@ -42,6 +42,7 @@ use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 
 use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
@@ -79,6 +80,8 @@ pub struct SupportOptions {
     pub initial_operator: Option<InitialOperator>,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
+    /// Whether the broker has an object store.
+    pub has_object_store: bool,
     /// Disk thresholds and the preallocation budget.
     pub resources: Resources,
     /// The controller's broker ID plus one, or zero if there is no controller. Only the support
@@ -468,6 +471,13 @@ impl Support {
                 log_id,
                 creator,
             } => self.initialize_log(partition, log_id, creator).await,
+            ToSupport::ProposeEach(records, reply) => {
+                // The control plane stores concurrent proposals in one entry.
+                let propose = |record| controller::propose(self.control.clone(), vec![record]);
+                let proposals: JoinSet<()> = records.into_iter().map(propose).collect();
+                proposals.join_all().await;
+                let _ = reply.send(());
+            }
             ToSupport::DescribeQuorum(reply) => {
                 let _ = reply.send(self.control.describe_quorum().await.map_err(to_rejection));
             }
@@ -559,9 +569,12 @@ impl Support {
         + 'static,
     ) -> Result<TopicPlan, DetailedRejection> {
         let defaults = self.options.defaults.clone();
-        let level = *self.level.borrow();
+        let (level, has_store) = (*self.level.borrow(), self.options.has_object_store);
         let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
             let mut plan = plan(image, &defaults, level)?;
+            if !has_store {
+                reject_tiering(image, &plan)?;
+            }
             let records = std::mem::take(&mut plan.records);
             let has_changes = !records.is_empty();
             Ok((records, (plan, has_changes)))
@@ -628,6 +641,16 @@ impl Support {
             allocator.refill(block);
         }
     }
+}
+
+/// Rejects a plan that enables tiered storage.
+fn reject_tiering(image: &Image, plan: &TopicPlan) -> Result<(), DetailedRejection> {
+    let previous = image.topic(plan.topic).map(|topic| &topic.settings);
+    if plan.settings.is_tiered() && !previous.is_some_and(|settings| settings.is_tiered()) {
+        let detail = "remote.storage.enable=true needs an object store; set object_store_url on every broker";
+        return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+    }
+    Ok(())
 }
 
 fn to_rejection(error: ControlError) -> DetailedRejection {

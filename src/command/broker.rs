@@ -77,6 +77,10 @@ pub struct DevArguments {
     /// Kernel interface for I/O: auto, io_uring or epoll.
     #[arg(long, env = "CORELOG_IO_BACKEND", default_value = "auto")]
     pub io_backend: IoBackend,
+    /// Object store for large payloads and tiered segments, such as s3://BUCKET/PATH; by default
+    /// `objects` in the data directory. The provider's environment variables supply its options.
+    #[arg(long, env = "CORELOG_OBJECT_STORE_URL")]
+    pub object_store_url: Option<String>,
     /// Apply the settings in this file written by `corelog tune calibrate`.
     #[arg(long, env = "CORELOG_CALIBRATION_FILE")]
     pub calibration_file: Option<PathBuf>,
@@ -175,6 +179,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     let security = arguments.security()?;
     let flags = SettingFlags {
         calibration_file: arguments.calibration_file.clone(),
+        object_store_url: arguments.object_store_url.clone(),
         ..security
             .as_ref()
             .map(DevSecurity::settings)
@@ -195,6 +200,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             io_backend: arguments.io_backend,
             authentication: settings.authentication_options()?,
             tls: settings.tls_options(),
+            object_store: settings.store_options(),
             ..BrokerOptions::new(&arguments.data_dir)
         },
         security.as_ref(),
@@ -235,6 +241,8 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             io_limits: settings.io_limits(),
             producer_horizon_ms: settings.producer_horizon_ms,
             cluster: settings.cluster()?,
+            object_store: settings.store_options(),
+            store_settings: settings.store_settings(),
             io_backend: settings.io_backend,
             zone: settings.zone,
             ..BrokerOptions::new(&settings.data_dir)

@@ -12,6 +12,7 @@ use clap::builder::NonEmptyStringValueParser;
 use corelog_bench::StopRequest;
 use corelog_client::core::{
     ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, StartAt,
+    StoredPayload,
 };
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::transport::{ClientError, wall_ms};
@@ -20,6 +21,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::timeout;
 
 use super::record_format::{RecordFormat, RecordView, unescape};
+use super::spool::Spool;
 use super::{Bootstrap, check_own_topic, check_partition};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
@@ -72,7 +74,8 @@ pub struct ConsumeArguments {
     key_delimiter: Option<String>,
     /// Print records with a template such as '%t %p %o %k %v\n': %t topic, %p partition, %o offset,
     /// %k key, %v or %s value, %K key size, %V or %S value size, %T or %d timestamp, %h headers.
-    /// Keys and values take {hex} or {base64}. `json` prints JSON objects.
+    /// Keys and values take {hex} or {base64}. `json` prints JSON objects. '%v' writes payloads byte
+    /// for byte.
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with_all = ["print_key", "key_delimiter", "json"])]
     format: Option<RecordFormat>,
     /// Read only these partitions, separated by commas. -1 selects all.
@@ -211,6 +214,7 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
     };
     let settings = ConsumerSettings {
         metadata_max_age_ms: METADATA_MAX_AGE_MS,
+        load_payloads: false,
         ..ConsumerSettings::default()
     };
     let mut consumer = Consumer::new(client, settings);
@@ -333,7 +337,9 @@ async fn print_records(
         }
         match polled {
             Some(batch) => {
-                let printed = printer.print_batch(&batch)?;
+                let remaining = printer.remaining;
+                let failure = printer.print_batch(&batch, consumer, stop, output).await?;
+                let printed = (remaining - printer.remaining) as usize;
                 bar.inc(printed as u64);
                 // In a group, the next poll may commit this batch, so flush it first. Otherwise
                 // flush periodically for downstream readers.
@@ -341,7 +347,14 @@ async fn print_records(
                     printer.out.flush()?;
                     flushed_at = Instant::now();
                 }
-                if printed < batch.records.len() {
+                if let Some(error) = failure {
+                    // The position is the record that failed, so the next poll returns it again.
+                    if !error.is_retriable() {
+                        commit_within(FINAL_COMMIT_TIMEOUT, consumer).await?;
+                        return Err(error.into());
+                    }
+                    output.note(&format!("{error}; retrying"));
+                } else if printed < batch.records.len() {
                     // Commit only the records that were printed.
                     let next_offset = match batch.records.get(printed) {
                         Some(record) => record.offset(&batch.header),
@@ -406,19 +419,42 @@ struct RecordPrinter<'a> {
 }
 
 impl RecordPrinter<'_> {
-    /// Prints the records of a batch, up to the remaining limit, and returns the number printed.
-    fn print_batch(&mut self, batch: &ConsumedRecords) -> io::Result<usize> {
-        let mut printed = 0;
+    /// Prints the records of a batch until the limit is reached, a signal interrupts a download, or a
+    /// download fails. Returns the error of that download.
+    async fn print_batch(
+        &mut self,
+        batch: &ConsumedRecords,
+        consumer: &mut Consumer,
+        stop: &StopRequest,
+        output: &Output,
+    ) -> Result<Option<ClientError>, Failure> {
         for record in &batch.records {
             if self.remaining == 0 {
                 break;
             }
-            self.format
-                .write(&mut self.out, &RecordView::new(batch, record))?;
+            let mut spool = None;
+            if record.value.is_none()
+                && self.format.has_value()
+                && StoredPayload::of(&batch.topic, &record.headers).is_some()
+            {
+                self.out.flush()?;
+                let read = tokio::select! {
+                    biased;
+                    read = Spool::read(consumer, batch, record, output) => read,
+                    () = stop.until_requested() => break,
+                };
+                match read {
+                    Ok(read) => spool = Some(read),
+                    Err(error @ ClientError::Fetch(_)) => return Ok(Some(error)),
+                    // The position may be past this record, so nothing must be committed.
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            let view = RecordView::new(batch, record).with_spool(spool.as_ref());
+            self.format.write(&mut self.out, &view)?;
             self.remaining -= 1;
-            printed += 1;
         }
-        Ok(printed)
+        Ok(None)
     }
 }
 

@@ -1,18 +1,23 @@
 //! `dlq`: lists, shows and redrives the dead letters of a group.
 
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use corelog_client::core::StartAt;
+use corelog_client::core::{ConsumerSettings, StartAt};
+use corelog_client::tokio::Consumer;
 use serde_json::{Value, json};
 
 use super::consume::parse_start;
 use super::group::{SubscriptionArguments, group_path};
 use super::http_client::{ConnectionArguments, HttpBrokers, encode_path_segment};
+use super::spool::Spool;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::signals::stop_on_signal;
+use crate::signals::{runtime, stop_on_signal};
 use crate::table::{Table, bytes_text, cell, error_cell, plain_text, time_cell};
 use crate::units::counted;
 
@@ -22,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a running redrive makes no progress before `--wait` explains why.
 const STALL_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
+/// How long `show --payload-file` waits for the dead letter's record, in milliseconds.
+const FETCH_TIMEOUT_MS: u64 = 15_000;
+
 /// Subcommands of `dlq`.
 #[derive(Debug, Subcommand)]
 pub enum DlqCommand {
@@ -29,7 +37,7 @@ pub enum DlqCommand {
     #[command(visible_alias = "ls")]
     List(ListArguments),
     /// Show the values, headers and failed attempts of dead letters.
-    Show(ListArguments),
+    Show(ShowArguments),
     /// Deliver dead letters to their group again.
     Redrive(RedriveArguments),
     /// Show the progress of redrives.
@@ -112,6 +120,17 @@ pub struct ListArguments {
     subscription: SubscriptionArguments,
     #[command(flatten)]
     filter: Filter,
+}
+
+/// Arguments of `show`.
+#[derive(Args, Debug)]
+pub struct ShowArguments {
+    /// Write the payload of the only matching dead letter to this file, byte for byte. `-` writes it to
+    /// standard output in place of the description.
+    #[arg(long, value_name = "FILE")]
+    payload_file: Option<PathBuf>,
+    #[command(flatten)]
+    list: ListArguments,
 }
 
 /// Arguments of `redrive`.
@@ -244,7 +263,8 @@ fn dead_letter_table(entries: &[Value]) -> Table {
     )
 }
 
-fn show(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
+fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
+    let arguments = &show.list;
     let entries = dead_letters(arguments, output)?;
     if entries.is_empty() {
         let SubscriptionArguments { group, topic, .. } = &arguments.subscription;
@@ -252,17 +272,88 @@ fn show(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
             "no dead letter matches; list them with `corelog dlq list {group} --topic {topic}`"
         )));
     }
+    if let Some(path) = &show.payload_file {
+        let [entry] = entries.as_slice() else {
+            return Err(Failure::usage(format!(
+                "--payload-file needs one dead letter, but {} match; select one with --partition, --offset or --since",
+                entries.len()
+            )));
+        };
+        let spool = download_payload(arguments, entry, output)?;
+        if path == Path::new("-") {
+            let mut out = io::stdout().lock();
+            spool.for_each_chunk(|chunk| out.write_all(chunk))?;
+            return Ok(out.flush()?);
+        }
+        let copied = File::create(path).and_then(|mut file| io::copy(&mut &spool.file, &mut file));
+        copied.map_err(|error| Failure::io(path.display(), &error))?;
+    }
     entries
         .iter()
         .try_for_each(|entry| output.result(entry, format_dead_letter))
 }
 
+/// Reads the value of a dead letter from its record in the dead-letter topic.
+fn download_payload(
+    arguments: &ListArguments,
+    entry: &Value,
+    output: &Output,
+) -> Result<Spool, Failure> {
+    if entry["content_omitted"] == true {
+        return Err(Failure::new(
+            "the dead letter has no copy of the payload; read it from the source topic",
+        ));
+    }
+    let SubscriptionArguments {
+        group,
+        topic,
+        connection,
+    } = &arguments.subscription;
+    let topic = match &arguments.filter.dead_letter_topic {
+        Some(former) => former.clone(),
+        None => {
+            let query = format!(
+                "/dead-letters?page_size=1&topic={}",
+                encode_path_segment(topic)
+            );
+            let page: Value = connection.discover()?.get(&group_path(group, &query))?;
+            plain_text(&page["dead_letter_topic"])
+        }
+    };
+    let number = |field: &str| entry[field].as_i64().unwrap_or_default();
+    let (partition, offset) = (
+        number("dead_letter_partition") as i32,
+        number("dead_letter_offset"),
+    );
+    runtime()?.block_on(async {
+        let settings = ConsumerSettings { load_payloads: false, ..ConsumerSettings::default() };
+        let mut consumer = Consumer::new(connection.connect().await?, settings);
+        consumer.assign(&topic, partition, StartAt::Offset(offset)).await?;
+        let batch = consumer.next(FETCH_TIMEOUT_MS).await?;
+        let found = batch.as_ref().and_then(|batch| {
+            Some((batch, batch.records.iter().find(|it| it.offset(&batch.header) == offset)?))
+        });
+        let (batch, record) = found.ok_or_else(|| {
+            Failure::new(format!("failed to fetch offset {offset} of {topic}/{partition}; check `corelog cluster health`"))
+        })?;
+        Ok(Spool::read(&mut consumer, batch, record, output).await?)
+    })
+}
+
 fn format_dead_letter(entry: &Value) -> String {
     let items = |field: &str| entry[field].as_array().into_iter().flatten();
+    let value = match &entry["payload_ref"] {
+        Value::Null => bytes_text(entry, "payload"),
+        stored => format!(
+            "{} in the object store, SHA-256 {}; save it with --payload-file",
+            counted(&stored["size"], "byte"),
+            plain_text(&stored["sha256"])
+        ),
+    };
     let mut fields = vec![
         ("id", plain_text(&entry["message_id"])),
         ("key", bytes_text(entry, "message_key")),
-        ("value", bytes_text(entry, "payload")),
+        ("value", value),
         ("redriven", plain_text(&entry["redriven"])),
     ];
     fields.extend(items("headers").map(|header| {

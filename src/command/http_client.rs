@@ -66,6 +66,11 @@ impl ConnectionArguments {
         runtime()?.block_on(self.address.discover(&self.bootstrap))
     }
 
+    /// Connects over the Kafka protocol.
+    pub async fn connect(&self) -> Result<Client, Failure> {
+        self.bootstrap.connect().await
+    }
+
     /// The effective profile.
     pub fn profile(&self) -> Result<Profile, Failure> {
         self.address.profile(&self.bootstrap)

@@ -13,6 +13,8 @@ pub mod publish;
 pub mod quota;
 mod record_format;
 pub mod shell;
+mod spool;
+pub mod store;
 pub mod tenant;
 pub mod topic;
 mod topic_changes;

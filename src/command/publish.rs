@@ -1,11 +1,13 @@
-//! `publish`: publishes each argument or input line as a record.
+//! `publish`: publishes each argument or input line as a record, or a whole file as one record.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_bench::StopRequest;
+use corelog_client::batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_client::batch::{Codec, HeaderRef};
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer};
@@ -14,9 +16,11 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::fs::File;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader, stdin};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::record_format::unescape;
+use super::spool::temporary_file;
 use super::{Bootstrap, check_own_topic};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
@@ -52,6 +56,10 @@ pub struct PublishArguments {
     /// Input file. Defaults to standard input.
     #[arg(short = 'l', long)]
     file: Option<PathBuf>,
+    /// Publish this whole file, of up to 100 MiB, as one record. `-` reads standard input. A payload
+    /// above the topic's corelog.inline.max.bytes is streamed to the object store.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "key_field", "key_delimiter"])]
+    payload_file: Option<PathBuf>,
     /// Use this field of each line as the key, numbered from 1. The value is the whole line.
     #[arg(long, conflicts_with = "key", value_parser = clap::value_parser!(u32).range(1..))]
     key_field: Option<u32>,
@@ -101,6 +109,12 @@ impl PublishArguments {
     fn messages(&self) -> Vec<&String> {
         let first = self.topic.iter().filter(|_| self.topic_flag.is_some());
         first.chain(&self.messages).collect()
+    }
+
+    fn deliver_at_ms(&self) -> Option<u64> {
+        self.delay
+            .map(|delay_ms| delay_ms.saturating_add_signed(wall_ms()))
+            .or(self.deliver_at)
     }
 }
 
@@ -166,6 +180,11 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     if !messages.is_empty() && arguments.file.is_some() {
         return Err(Failure::usage("pass either messages or --file, not both"));
     }
+    if !messages.is_empty() && arguments.payload_file.is_some() {
+        return Err(Failure::usage(
+            "pass either messages or --payload-file, not both",
+        ));
+    }
     check_own_topic(arguments.topic())?;
     let stop = stop_on_signal()?;
     let (mut source, total) = open(arguments).await?;
@@ -180,6 +199,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             ..ProducerSettings::default()
         },
     );
+    let total = total.or(arguments.payload_file.as_ref().map(|_| 0));
     let bar = output.progress(total, Unit::Bytes);
     let headers: Vec<_> = arguments
         .headers
@@ -200,6 +220,9 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         bar,
     };
     let read = async {
+        if let Some(path) = &arguments.payload_file {
+            return publisher.publish_file(path).await;
+        }
         if messages.is_empty() {
             return publisher.read_lines(&mut source).await;
         }
@@ -217,6 +240,13 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     // Wait for the enqueued records even if reading failed.
     publisher.drain(&stop, output).await?;
     publisher.bar.finish_and_clear();
+    if arguments.payload_file.is_some() {
+        match read {
+            Ok(true) => {}
+            Ok(false) => return Err(Failure::interrupted("interrupted: nothing was published")),
+            Err(failure) => return Err(failure),
+        }
+    }
     let reached_eof = read.map_err(|failure| {
         Failure::new(format!(
             "{}; the preceding {} lines were sent and {} were acknowledged",
@@ -264,6 +294,25 @@ async fn open(arguments: &PublishArguments) -> Result<(Source, Option<u64>), Fai
     ))
 }
 
+/// Opens the value of `--payload-file`. An upload reads its source twice, so a pipe is first copied to
+/// a temporary file.
+fn open_payload(path: &Path) -> io::Result<std::fs::File> {
+    let source: Box<dyn Read> = match path == Path::new("-") {
+        true => Box::new(io::stdin()),
+        false => match std::fs::File::open(path)? {
+            file if file.metadata()?.is_file() => return Ok(file),
+            file => Box::new(file),
+        },
+    };
+    let mut copy = temporary_file()?;
+    match io::copy(&mut source.take(PAYLOAD_BYTES_MAX + 1), &mut copy)? {
+        ..=PAYLOAD_BYTES_MAX => Ok(copy),
+        _ => Err(io::Error::other(format!(
+            "the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes; split the payload"
+        ))),
+    }
+}
+
 struct Publisher<'a> {
     arguments: &'a PublishArguments,
     /// The fields that all records share.
@@ -277,6 +326,33 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
+    async fn publish_file(&mut self, path: &Path) -> Result<(), Failure> {
+        let owned = path.to_owned();
+        let file = spawn_blocking(move || open_payload(&owned)).await;
+        let file = file.unwrap_or_else(|error| Err(error.into()));
+        let file = file.map_err(|error| Failure::io(path.display(), &error))?;
+        let record = ProducerRecord {
+            key: self.arguments.key.as_deref().map(str::as_bytes),
+            deliver_at_ms: self.arguments.deliver_at_ms(),
+            ..self.template
+        };
+        let mut bytes = 0;
+        let on_progress = |sent, size| {
+            if std::mem::replace(&mut bytes, size) == 0 {
+                // The rate excludes the time spent on the digest.
+                self.bar.reset();
+            }
+            self.bar.set_length(size);
+            self.bar.set_position(sent);
+        };
+        let enqueued = self.producer.enqueue_from(&record, file, on_progress).await;
+        let delivery = enqueued
+            .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.failure())))?;
+        self.deliveries.push_back(delivery);
+        (self.summary.records, self.summary.bytes) = (1, bytes);
+        Ok(())
+    }
+
     async fn read_lines(&mut self, source: &mut Source) -> Result<(), Failure> {
         // The start of a line whose end has not been read yet.
         let mut partial_line: Vec<u8> = Vec::new();
@@ -342,10 +418,7 @@ impl Publisher<'_> {
         let record = ProducerRecord {
             key,
             value: Some(value),
-            deliver_at_ms: arguments
-                .delay
-                .map(|delay_ms| delay_ms.saturating_add_signed(wall_ms()))
-                .or(arguments.deliver_at),
+            deliver_at_ms: arguments.deliver_at_ms(),
             ..self.template
         };
         let enqueued = self.producer.enqueue(&record).await;
@@ -419,7 +492,10 @@ impl Publisher<'_> {
         if let Err(error) = outcome {
             let failure = error.failure();
             self.first_failure
-                .get_or_insert_with(|| format!("line {line}: {failure}"));
+                .get_or_insert_with(|| match &self.arguments.payload_file {
+                    Some(path) => format!("{}: {failure}", path.display()),
+                    None => format!("line {line}: {failure}"),
+                });
         }
     }
 }

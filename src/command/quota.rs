@@ -17,7 +17,7 @@ use crate::units::{BYTES, MILLISECONDS};
 #[derive(Debug, Subcommand)]
 pub enum QuotaCommand {
     /// Set quotas of a tenant. Its other quotas stay unchanged.
-    Set(SetArguments),
+    Set(Box<SetArguments>),
     /// Remove quotas of a tenant.
     Unset(UnsetArguments),
     /// Show the quotas of a tenant and its usage.
@@ -73,6 +73,18 @@ struct Limits {
     /// Requests that await a response.
     #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
     in_flight_requests: Option<u64>,
+    /// Bytes of large payloads in the object store, including open upload sessions.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    payload_bytes: Option<u64>,
+    /// Bytes of log segments in the object store.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    tiered_bytes: Option<u64>,
+    /// Bytes of large payloads uploaded per second.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    upload_bytes_per_s: Option<u64>,
+    /// Bytes of large payloads downloaded per second.
+    #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
+    download_bytes_per_s: Option<u64>,
 }
 
 impl Limits {

@@ -5,9 +5,12 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use corelog_client::batch::payload::PayloadRef;
 use corelog_client::batch::{Record, RecordHeaders};
 use corelog_client::core::{ConsumedRecords, Message};
 use serde_json::{Value, json};
+
+use super::spool::Spool;
 
 /// The printable fields of a record or of a share group's message.
 pub struct RecordView<'a> {
@@ -17,6 +20,8 @@ pub struct RecordView<'a> {
     timestamp_ms: i64,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
+    /// Replaces `value` if the payload is in the object store.
+    spool: Option<&'a Spool>,
     headers: &'a RecordHeaders,
     message: Option<&'a Message>,
 }
@@ -31,9 +36,15 @@ impl<'a> RecordView<'a> {
             timestamp_ms: record.timestamp_ms(&batch.header),
             key: record.key.as_deref(),
             value: record.value.as_deref(),
+            spool: None,
             headers: &record.headers,
             message: None,
         }
+    }
+
+    /// Sets the downloaded payload.
+    pub fn with_spool(self, spool: Option<&'a Spool>) -> Self {
+        Self { spool, ..self }
     }
 }
 
@@ -46,6 +57,7 @@ impl<'a> From<&'a Message> for RecordView<'a> {
             timestamp_ms: message.timestamp_ms,
             key: message.key.as_deref(),
             value: message.value.as_deref(),
+            spool: None,
             headers: &message.headers,
             message: Some(message),
         }
@@ -102,6 +114,11 @@ impl RecordFormat {
         Self([key.unwrap_or_default(), value].concat())
     }
 
+    /// Whether the format contains the value. Otherwise a stored payload need not be downloaded.
+    pub fn has_value(&self) -> bool {
+        (self.0.iter()).any(|part| matches!(part, Part::Value(_) | Part::Json))
+    }
+
     /// Writes a record. A null key or value is empty and has the size -1.
     pub fn write(&self, out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
         let size = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i64);
@@ -114,8 +131,14 @@ impl RecordFormat {
                 Part::Timestamp => write!(out, "{}", record.timestamp_ms)?,
                 Part::Key(encoding) => encoding.write(out, record.key)?,
                 Part::KeySize => write!(out, "{}", size(record.key))?,
-                Part::Value(encoding) => encoding.write(out, record.value)?,
-                Part::ValueSize => write!(out, "{}", size(record.value))?,
+                Part::Value(encoding) => match record.spool {
+                    Some(spool) => spool.for_each_chunk(|it| encoding.write(out, Some(it)))?,
+                    None => encoding.write(out, record.value)?,
+                },
+                Part::ValueSize => match PayloadRef::from_headers(record.headers.refs()) {
+                    Some(reference) => write!(out, "{}", reference.size)?,
+                    None => write!(out, "{}", size(record.value))?,
+                },
                 Part::Headers => {
                     let headers = record
                         .headers
@@ -123,7 +146,7 @@ impl RecordFormat {
                         .map(|header| [header.key, header.value.unwrap_or_default()].join(&b'='));
                     out.write_all(&headers.collect::<Vec<_>>().join(&b','))?;
                 }
-                Part::Json => out.write_all(json_line(record).as_bytes())?,
+                Part::Json => write_json(out, record)?,
             }
         }
         Ok(())
@@ -206,16 +229,22 @@ pub fn unescape(text: &str) -> Result<String, String> {
 
 /// Escapes strings with `Value`'s `Display`, which is compiled in serde_json. A serializer would be
 /// compiled in this crate, without optimization.
-fn json_line(record: &RecordView<'_>) -> String {
+fn write_json(out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
     let mut line = format!(
-        r#"{{"topic":{},"partition":{},"offset":{},"timestamp_ms":{},{},{}"#,
+        r#"{{"topic":{},"partition":{},"offset":{},"timestamp_ms":{},{},"#,
         Value::from(record.topic),
         record.partition,
         record.offset,
         record.timestamp_ms,
         json_field("key", record.key),
-        json_field("value", record.value),
     );
+    match record.spool {
+        Some(spool) => {
+            out.write_all(std::mem::take(&mut line).as_bytes())?;
+            write_json_value(out, spool)?;
+        }
+        None => line += &json_field("value", record.value),
+    }
     if !record.headers.is_empty() {
         let headers = record.headers.refs().map(|header| {
             let name = json_field("name", Some(header.key));
@@ -236,7 +265,23 @@ fn json_line(record: &RecordView<'_>) -> String {
             Value::from(version)
         );
     }
-    line + "}\n"
+    line += "}\n";
+    out.write_all(line.as_bytes())
+}
+
+/// Like [`json_field`], in chunks.
+fn write_json_value(out: &mut impl Write, spool: &Spool) -> io::Result<()> {
+    if spool.for_each_text(|_| Ok(())).is_ok() {
+        out.write_all(br#""value":""#)?;
+        spool.for_each_text(|text| {
+            let quoted = Value::from(text).to_string();
+            out.write_all(&quoted.as_bytes()[1..quoted.len() - 1])
+        })?;
+    } else {
+        out.write_all(br#""value_base64":""#)?;
+        spool.for_each_chunk(|chunk| Encoding::Base64.write(out, Some(chunk)))?;
+    }
+    out.write_all(b"\"")
 }
 
 /// Formats valid UTF-8 under `name`, and other bytes as base64 under `name_base64`.

@@ -1,5 +1,6 @@
 //! `topic create|list|describe|alter|delete-records|delete`.
 
+use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
@@ -126,8 +127,21 @@ struct PartitionDescription {
     /// `None` while the partition has no leader.
     earliest: Option<i64>,
     latest: Option<i64>,
+    /// The size of the leader's local log, from the HTTP API.
+    local_bytes: Option<u64>,
+    /// `None` unless the topic is tiered.
+    remote: Option<RemoteDescription>,
     /// Replica details from the HTTP API.
     replica_states: Vec<ReplicaDescription>,
+}
+
+/// The remote tier of a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct RemoteDescription {
+    local_start_offset: u64,
+    end_offset: u64,
+    bytes: u64,
+    pending_bytes: u64,
 }
 
 /// One replica of a partition.
@@ -152,6 +166,8 @@ struct HttpPartition {
     partition: i32,
     log_start_offset: Option<i64>,
     high_watermark: Option<i64>,
+    log_bytes: Option<u64>,
+    remote: Option<RemoteDescription>,
     replicas: Vec<ReplicaDescription>,
 }
 
@@ -281,6 +297,8 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             latest: kafka_offsets.map_or(state.and_then(|entry| entry.high_watermark), |entry| {
                 Some(entry.latest)
             }),
+            local_bytes: state.and_then(|entry| entry.log_bytes),
+            remote: state.and_then(|entry| entry.remote),
             replica_states: state.map_or_else(Vec::new, |entry| entry.replicas.clone()),
         }
     });
@@ -351,6 +369,26 @@ fn format_description(description: &TopicDescription) -> String {
         ],
         replicas,
     );
+    let tiers = description.partitions.iter().filter_map(|entry| {
+        let remote = entry.remote?;
+        Some([
+            cell(entry.partition),
+            cell(remote.local_start_offset),
+            optional_cell(entry.local_bytes.map(ByteSize)),
+            cell(ByteSize(remote.bytes)),
+            cell(ByteSize(remote.pending_bytes)),
+        ])
+    });
+    let tiers = Table::new(
+        [
+            "PARTITION",
+            "EARLIEST LOCAL",
+            "LOCAL SIZE",
+            "REMOTE SIZE",
+            "AWAITING UPLOAD",
+        ],
+        tiers,
+    );
     let settings = description.settings.iter();
     let settings = Table::new(
         ["SETTING", "VALUE"],
@@ -366,6 +404,9 @@ fn format_description(description: &TopicDescription) -> String {
         .any(|entry| !entry.replica_states.is_empty())
     {
         text += &format!("\n\n{replicas}");
+    }
+    if description.partitions.iter().any(|it| it.remote.is_some()) {
+        text += &format!("\n\n{tiers}");
     }
     if !description.settings.is_empty() {
         text += &format!("\n\n{settings}");

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog_bench::local_cluster::{BrokerInfo, LocalCluster, LocalClusterOptions};
-use corelog_shard::IoBackend;
 use corelog_shard::data_directory::DataDirectory;
+use corelog_shard::object_store::DEFAULT_DIRECTORY;
+use corelog_shard::{IoBackend, directory_url};
 use serde::Serialize;
 
 use super::broker::{DevArguments, HTTP_PORT, KAFKA_PORT};
@@ -49,9 +50,15 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     }
     let security = arguments.security()?;
     let security = security.as_ref();
-    let serve_arguments = security
+    let mut serve_arguments = security
         .map(DevSecurity::serve_arguments)
         .unwrap_or_default();
+    let store_url = match &arguments.object_store_url {
+        Some(url) => url.clone(),
+        None => directory_url(&directory.join(DEFAULT_DIRECTORY))
+            .map_err(|error| Failure::io(directory.display(), &error))?,
+    };
+    serve_arguments.extend([String::from("--object-store-url"), store_url]);
     // Port 0 keeps the ports of an existing cluster.
     let default_port = |port| {
         if LocalCluster::exists(directory, arguments.zones) {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::access::{Access, Stream};
 
 /// Maximum size of a response body.
-const BODY_BYTES_MAX: usize = 64 << 20;
+const BODY_BYTES_MAX: usize = 128 << 20;
 /// Maximum length of a status or header line.
 const LINE_BYTES_MAX: u64 = 16 << 10;
 /// Must be long enough for long polls.

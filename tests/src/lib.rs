@@ -14,6 +14,7 @@ pub mod http;
 pub mod issuer;
 pub mod kafka;
 pub mod message_api;
+pub mod object_store;
 pub mod package_index;
 pub mod power_cut;
 pub mod scratch;

@@ -6,7 +6,7 @@
 //! level changes:
 //!
 //! ```sh
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_7.tar.gz cargo test --test system current_format
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_8.tar.gz cargo test --test system current_format
 //! ```
 //!
 //! Never modify an existing archive. Each contains batches in every codec, closed segments with
@@ -14,7 +14,8 @@
 //! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
 //! retention is disabled. From number 5, each also has a tenant with users, ACLs, a quota, a producer
 //! and group offsets. From number 6, each has a share group with settings, an acknowledged message and
-//! a paused key with its dead letter.
+//! a paused key with its dead letter. From number 7, each has a tiered topic and a large payload, in the default
+//! object store inside the directory.
 //!
 //! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
@@ -51,6 +52,8 @@ struct Manifest {
     tenant: Option<Box<Manifest>>,
     /// Whether the directory has the state of [`populate_share_group`].
     has_share_group: bool,
+    /// Whether the directory has the state of [`populate_object_store`].
+    has_objects: bool,
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -88,6 +91,7 @@ impl Manifest {
             "producers": producers.collect::<Vec<_>>(),
             "tenant": self.tenant.as_deref().map(Self::to_json),
             "has_share_group": self.has_share_group,
+            "has_objects": self.has_objects,
         })
     }
 
@@ -101,6 +105,7 @@ impl Manifest {
         let mut manifest = Self {
             tenant: tenant.map(Self::from_json).map(Box::new),
             has_share_group: document["has_share_group"] == true,
+            has_objects: document["has_objects"] == true,
             ..Self::default()
         };
         for entry in entries("batches") {
@@ -276,7 +281,8 @@ fn populate_directory(data: &Path) -> Manifest {
     manifest.offsets.insert(key, messages.len() as i64);
     manifest.tenant = Some(Box::new(populate_tenant(&broker)));
     populate_share_group(&broker);
-    manifest.has_share_group = true;
+    populate_object_store(&broker);
+    (manifest.has_share_group, manifest.has_objects) = (true, true);
     broker.kill9().unwrap();
     manifest
 }
@@ -295,6 +301,53 @@ fn process_job(http: &mut http::Connection, payload: &str, verb: &str, mut body:
     body["receipts"] = json!([message["receipt"]]);
     http.post(&format!("/v1/groups/workers/messages:{verb}"), &body)
         .unwrap();
+}
+
+/// The payloads of the topic `archive`. Only the first is above the inline limit.
+fn archived_payloads() -> [Vec<u8>; 5] {
+    [(1, 300_000), (2, 40_000), (3, 40_000), (4, 40_000), (5, 10)]
+        .map(|(byte, size)| vec![byte; size])
+}
+
+fn populate_object_store(broker: &Broker) {
+    let mut http = broker.http().unwrap();
+    let settings = json!({
+        "retention.ms": "-1",
+        "segment.bytes": "65536",
+        "remote.storage.enable": "true",
+        "local.retention.bytes": "1",
+    });
+    http.post(
+        "/v1/topics",
+        &json!({ "name": "archive", "partitions": 1, "settings": settings }),
+    )
+    .unwrap();
+    for payload in archived_payloads() {
+        let response = http.request_with(
+            "POST",
+            "/v1/topics/archive/messages:publish",
+            "content-type: application/octet-stream\r\n",
+            &payload,
+        );
+        assert!(response.unwrap().status < 300);
+    }
+    wait::for_value("the first segments to be remote only", || {
+        let topic = http
+            .request("GET", "/v1/topics/archive", &[])
+            .ok()?
+            .json()
+            .ok()?;
+        (topic["partition_states"][0]["remote"]["local_start_offset"] == 3).then_some(())
+    });
+}
+
+fn assert_object_store(broker: &Broker) {
+    let mut http = broker.http().unwrap();
+    for (offset, payload) in archived_payloads().into_iter().enumerate() {
+        let path = format!("/v1/topics/archive/partitions/0/messages/{offset}");
+        let response = http.request_with("GET", &path, "accept: application/octet-stream\r\n", &[]);
+        assert!(response.unwrap().body == payload, "offset {offset}");
+    }
 }
 
 fn populate_share_group(broker: &Broker) {
@@ -444,6 +497,9 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
     assert_accepts_writes(&broker, manifest);
     if manifest.has_share_group {
         assert_share_group(&broker);
+    }
+    if manifest.has_objects {
+        assert_object_store(&broker);
     }
 }
 

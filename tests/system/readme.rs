@@ -71,6 +71,19 @@ fn poison_message_is_retried_dead_lettered_and_redriven_in_key_order() {
 }
 
 #[test]
+fn large_payload_is_read_back() {
+    let (broker, scratch) = (
+        Broker::start(Options::default()).unwrap(),
+        Scratch::new("readme").unwrap(),
+    );
+    let script = examples("### Store large payloads and old records").concat();
+    run(
+        &format!("cd {:?}\n{script}", scratch.path()),
+        &broker.kafka_address(),
+    );
+}
+
+#[test]
 fn failover_example_loses_no_records() {
     let zones = TestCluster::start().unwrap();
     let bootstrap = zones.addresses().join(",");

@@ -1,13 +1,14 @@
-//! Disables each safety rule of replication and delivery in turn, and checks that the simulator
-//! reports the violation that the rule prevents. A rule is broken for the whole process, so this
+//! Disables each safety rule of replication, delivery and object storage in turn, and checks that the
+//! simulator reports the violation that the rule prevents. A rule is broken for the whole process, so this
 //! binary has a single test.
 
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
 use corelog_tests::delivery;
+use corelog_tests::sim::cluster::objects;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::{Run, Workload, search};
 
-use Runs::{Delivery, Replicated, Scripted};
+use Runs::{Delivery, Objects, Replicated, Scripted};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -22,6 +23,7 @@ const TRUNCATION: &str = "requires truncation at offset";
 enum Runs {
     Replicated,
     Delivery,
+    Objects,
     /// A scenario, for a violation that random runs rarely cause.
     Scripted(&'static str),
 }
@@ -105,6 +107,20 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::BacklogBypassed => (delivery::STARVATION, Delivery),
         Rule::SettlementUsesReserve => (delivery::ADMISSION, Delivery),
         Rule::LagIncludesParked => (delivery::LAG, Delivery),
+        Rule::CommittedUpload => (
+            objects::COMMITTED_UPLOADS,
+            Scripted("segment-with-uncommitted-tail"),
+        ),
+        Rule::UploadVerified => (objects::COMPLETE_MANIFESTS, Objects),
+        Rule::VerifiedBeforeDeletion => (objects::BOTH_TIERS, Objects),
+        Rule::ManifestFenced => (objects::FENCED_MANIFESTS, Objects),
+        Rule::LaterEpochKept => (objects::KEPT_OBJECTS, Scripted("sweep-by-deposed-leader")),
+        Rule::OrphansSwept => (objects::NO_GARBAGE, Objects),
+        Rule::UploadConfirmed
+        | Rule::PinnedBeforeAppend
+        | Rule::PinOutlivesAttempt
+        | Rule::DeletionIsFinal => (objects::LOG_REFERENCES, Objects),
+        Rule::RetryLogAsked => (objects::DELIVERED_REFERENCES, Objects),
     }
 }
 
@@ -116,6 +132,7 @@ fn is_detected(rule: Rule) -> bool {
             (scenario.flat_map(Scenario::workloads).collect(), 200)
         }
         Delivery => (vec![Workload::Delivery(1), Workload::Delivery(3)], 3_000),
+        Objects => (vec![Workload::Objects(1), Workload::Objects(3)], 3_000),
         Replicated => (
             vec![Workload::Replicated(3), Workload::Replicated(4)],
             3_000,

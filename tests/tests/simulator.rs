@@ -88,6 +88,42 @@ fn share_groups_survive_random_faults() {
 }
 
 #[test]
+fn object_storage_survives_random_faults() {
+    let coverage = sweep(&[1, 3, 4].map(Workload::Objects), 40, 5_000);
+    let mut missing = vec![
+        "store outage",
+        "effect after a failure",
+        "damaged write",
+        "failed upload or sweep",
+        "proposal of a deposed leader",
+        "manifest with pages",
+        "remote read",
+        "remote timestamp lookup",
+        "remote retention",
+        "DeleteRecords in the remote tier",
+        "DeleteRecords inside a batch",
+        "tiering enabled",
+        "tiering disabled",
+        "recreated topic",
+        "purged topic",
+        "deleted orphan",
+        "listing with several pages",
+        "scrubbed segment",
+        "streamed upload",
+        "late upload",
+        "rejected upload",
+        "expired session",
+        "published payload",
+        "payload lookup",
+        "dead letter with a payload",
+        "payload delivered after retention",
+        "deleted payload",
+    ];
+    missing.retain(|situation| !coverage.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
+}
+
+#[test]
 fn all_scenario_variants_pass() {
     let workloads: Vec<Workload> = scenarios::all().flat_map(Scenario::workloads).collect();
     sweep(&workloads, 1, 10);
@@ -117,6 +153,7 @@ fn same_seed_produces_same_trace() {
         Workload::Replicated(3),
         Workload::Replicated(4),
         Workload::Delivery(3),
+        Workload::Objects(3),
     ] {
         let mut previous_hash = 0;
         for seed in 1..=6 {
@@ -137,6 +174,7 @@ fn replay_command_reproduces_the_trace() {
         Workload::Standalone(Some(Mode::Crash), Some(Mutant::LostTick)),
         Workload::Standalone(Some(Mode::Media), None),
         Workload::Delivery(1),
+        Workload::Objects(1),
         Workload::Replicated(4),
         scenarios::all()
             .flat_map(Scenario::workloads)

@@ -378,7 +378,9 @@ impl Connection {
 
     fn request_api_versions(&mut self, version: i16) -> Result<EncodedBytes, ConnectionError> {
         let request = ApiVersionsRequest {
-            client_software_name: WireString::from_static("corelog"),
+            client_software_name: WireString::from_static(
+                ApiVersionsRequest::CORELOG_SOFTWARE_NAME,
+            ),
             client_software_version: WireString::from_static(env!("CARGO_PKG_VERSION")),
         };
         self.enqueue(version, &request).map(|(_, bytes)| bytes)

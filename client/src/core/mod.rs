@@ -11,6 +11,7 @@ mod consumer;
 mod credentials;
 mod group;
 mod metadata;
+mod payload;
 mod prepared_batch;
 mod producer;
 #[cfg(any(feature = "monoio", feature = "tokio"))]
@@ -30,7 +31,10 @@ pub use credentials::{Credentials, Mechanism, SaslError, SaslSession, TokenFutur
 pub(crate) use group::CONSUMER_PROTOCOL_TYPE;
 pub use group::{GroupAction, GroupError, GroupMember, GroupSettings};
 pub use metadata::{BrokerAddress, Metadata, PartitionMetadata, TopicMetadata};
+pub use payload::{PayloadError, PayloadErrorKind, StoredPayload};
 pub use prepared_batch::{BatchStamp, PreparedBatch};
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+pub(crate) use producer::BATCH_BYTES_MAX;
 pub use producer::{
     BatchOutcome, Durability, EnqueueError, MESSAGE_ID_HEADER, MessageId, Outcome, OutgoingProduce,
     ProducerCore, ProducerRecord, ProducerSettings, PublishError, PublishFailure, PublishId,

@@ -129,10 +129,24 @@ impl<R: Runtime> Client<R> {
     /// The first connection error, if no broker is reachable, or a TLS or authentication error.
     pub async fn connect(bootstrap: &str, settings: ClientSettings) -> Result<Self, ClientError> {
         let bootstrap = bootstrap.split(',').map(str::trim).map(str::to_owned);
-        let mut client = Self {
+        let mut client = Self::unconnected(bootstrap.collect(), settings);
+        let response = client.call(&Metadata::request(Some(&[]), false)).await;
+        client
+            .metadata
+            .apply(&response.map_err(explain_early_disconnect)?);
+        Ok(client)
+    }
+
+    /// Creates a client for the same brokers, which connects on first use.
+    pub(super) fn duplicate(&self) -> Self {
+        Self::unconnected(self.addresses().into(), self.settings.clone())
+    }
+
+    fn unconnected(bootstrap: Vec<String>, settings: ClientSettings) -> Self {
+        Self {
             settings,
             clock: Clock::default(),
-            bootstrap: bootstrap.collect(),
+            bootstrap,
             metadata: Metadata::default(),
             connection: None,
             discovery: BrokerDiscovery::default(),
@@ -141,12 +155,7 @@ impl<R: Runtime> Client<R> {
             stale_reports: 0,
             was_resent: false,
             rng: Rng::new(random()),
-        };
-        let response = client.call(&Metadata::request(Some(&[]), false)).await;
-        client
-            .metadata
-            .apply(&response.map_err(explain_early_disconnect)?);
-        Ok(client)
+        }
     }
 
     /// The backoff after `attempts` failures, in milliseconds.
@@ -218,7 +227,7 @@ impl<R: Runtime> Client<R> {
         self.call_with_timeout(request, LOOKUP_TIMEOUT_MS).await
     }
 
-    async fn call_with_timeout<Q: Request>(
+    pub(super) async fn call_with_timeout<Q: Request>(
         &mut self,
         request: &Q,
         failover_ms: u64,

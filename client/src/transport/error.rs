@@ -5,7 +5,10 @@ use std::io;
 
 use corelog_wire::{ErrorCode, WireString};
 
-use crate::core::{ConnectionError, FetchError, GroupError, PublishError, PublishFailure};
+use crate::core::{
+    ConnectionError, FetchError, GroupError, PayloadError, PayloadErrorKind, PublishError,
+    PublishFailure,
+};
 
 /// An error from a client operation.
 pub enum ClientError {
@@ -81,6 +84,8 @@ pub enum ClientError {
     Fetch(FetchError),
     /// A consumer group operation failed.
     Group(GroupError),
+    /// Reading a payload from the object store failed.
+    Payload(PayloadError),
 }
 
 impl ClientError {
@@ -125,7 +130,10 @@ impl ClientError {
             Self::Rejected { code, .. } | Self::Group(GroupError::Rejected { code, .. }) => {
                 code.is_retriable()
             }
-            error => error.is_connection_error(),
+            error => {
+                error.is_connection_error()
+                    || (error.payload_error()).is_some_and(PayloadError::is_retriable)
+            }
         }
     }
 
@@ -169,10 +177,21 @@ impl ClientError {
                 error: crate::core::SaslError::Rejected { code, .. },
                 ..
             } => Some(*code),
-            Self::Publish(error) => match error.failure() {
-                PublishFailure::Rejected { code, .. } => Some(*code),
+            Self::Publish(error) if let PublishFailure::Rejected { code, .. } = error.failure() => {
+                Some(*code)
+            }
+            _ => match self.payload_error()?.kind() {
+                PayloadErrorKind::Rejected(code) => Some(code),
                 _ => None,
             },
+        }
+    }
+
+    fn payload_error(&self) -> Option<&PayloadError> {
+        match self {
+            Self::Payload(error)
+            | Self::Fetch(FetchError::Payload { error, .. })
+            | Self::Publish(PublishError::Failed(PublishFailure::Upload(error))) => Some(error),
             _ => None,
         }
     }
@@ -248,13 +267,15 @@ impl fmt::Display for ClientError {
             Self::Publish(error) => fmt::Display::fmt(error, f),
             Self::Fetch(error) => fmt::Display::fmt(error, f),
             Self::Group(error) => fmt::Display::fmt(error, f),
+            Self::Payload(error) => return fmt::Display::fmt(error, f),
         }?;
         match (self, self.code()) {
             (
                 Self::Rejected {
                     message: Some(_), ..
                 }
-                | Self::Publish(_),
+                | Self::Publish(_)
+                | Self::Fetch(FetchError::Payload { .. }),
                 _,
             ) => Ok(()),
             (_, Some(ErrorCode::POLICY_VIOLATION)) => {
@@ -275,7 +296,21 @@ impl fmt::Debug for ClientError {
     }
 }
 
-impl std::error::Error for ClientError {}
+impl std::error::Error for ClientError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            // The conversion to a `Nack` looks for this cause.
+            Self::Payload(error) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+impl From<PayloadError> for ClientError {
+    fn from(error: PayloadError) -> Self {
+        Self::Payload(error)
+    }
+}
 
 impl From<PublishError> for ClientError {
     fn from(error: PublishError) -> Self {

@@ -7,12 +7,15 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Instant;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::client::ClientSettings;
 use super::connection::BrokerConnection;
 use super::error::ClientError;
+use super::payloads::PayloadReader;
 use super::producer::ProducerDriver;
+use crate::core::PayloadError;
 
 /// Restricts [`Runtime`] to the runtimes that this crate is tested on.
 pub trait Sealed {}
@@ -33,6 +36,12 @@ pub trait Runtime: Sealed + Debug + Sized + 'static {
 
     /// Opens a connection to `host:port` that is ready for requests.
     fn open(address: String, settings: ClientSettings) -> Self::Connecting;
+
+    /// A download into memory. It is `Send` if the runtime moves tasks between threads.
+    type Loading: Future<Output = Result<Bytes, PayloadError>> + Unpin;
+
+    /// Reads the rest of a payload into memory.
+    fn load(reader: PayloadReader<Self>) -> Self::Loading;
 
     /// Connects to the first reachable address of `host:port` and sets `TCP_NODELAY`.
     fn connect(address: &str) -> impl Future<Output = io::Result<Self::Stream>>;

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::client::WantsClientCert;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 
 /// The trusted CAs and the optional client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +34,10 @@ pub struct CertificateFiles {
 
 /// A loaded TLS configuration. Clones share the same configuration.
 #[derive(Clone)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct Tls {
+    config: Arc<ClientConfig>,
+    roots: Arc<RootCertStore>,
+}
 
 impl Tls {
     /// Loads the certificates and the private key.
@@ -53,10 +57,8 @@ impl Tls {
                 "no trusted CA certificates found; install ca-certificates, or specify the broker's CA file",
             ));
         }
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots);
+        let roots = Arc::new(roots);
+        let config = builder(&roots)?;
         let config = match &settings.certificate {
             None => config.with_no_client_auth(),
             Some(files) => {
@@ -69,7 +71,18 @@ impl Tls {
                 })?
             }
         };
-        Ok(Self(Arc::new(config)))
+        let config = Arc::new(config);
+        Ok(Self { config, roots })
+    }
+
+    /// Also trusts the system's CAs. The URL of a payload may name a broker or a public object store.
+    pub(super) fn with_system_roots(&self) -> io::Result<Self> {
+        let mut roots = RootCertStore::clone(&self.roots);
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        let roots = Arc::new(roots);
+        let certificate = self.config.client_auth_cert_resolver.clone();
+        let config = Arc::new(builder(&roots)?.with_client_cert_resolver(certificate));
+        Ok(Self { config, roots })
     }
 
     /// Performs the TLS handshake and verifies the certificate against the host in `host:port`.
@@ -82,7 +95,7 @@ impl Tls {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        TlsConnector::from(self.0.clone())
+        TlsConnector::from(self.config.clone())
             .connect(name, stream)
             .await
     }
@@ -97,11 +110,18 @@ impl fmt::Debug for Tls {
 /// Compares by identity: only clones are equal.
 impl PartialEq for Tls {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.config, &other.config)
     }
 }
 
 impl Eq for Tls {}
+
+fn builder(roots: &Arc<RootCertStore>) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    Ok(builder.with_root_certificates(roots.clone()))
+}
 
 /// The process-wide crypto provider if one is installed, otherwise ring.
 fn provider() -> Arc<CryptoProvider> {

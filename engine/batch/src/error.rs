@@ -193,6 +193,10 @@ pub enum RecordError {
         /// The lowest and the highest valid offset delta.
         valid: (i32, i32),
     },
+    /// A producer set a header that only a broker may set.
+    ReservedHeader,
+    /// A record with an upload id has a value, the id is malformed, or the batch has too many uploads.
+    Upload,
     /// A record of a compressed batch is larger than the topic allows.
     TooLarge {
         /// Size of the decompressed record.
@@ -384,6 +388,12 @@ impl fmt::Display for RecordError {
             Self::Length(length) => write!(f, "length {length} is out of range"),
             Self::HeaderCount(count) => write!(f, "header count {count} is out of range"),
             Self::HeaderKey => f.write_str("header key is null"),
+            Self::ReservedHeader => f.write_str(
+                "only a broker may set corelog.object, corelog.dlq.* and the delivery headers; remove them",
+            ),
+            Self::Upload => f.write_str(
+                "corelog.upload-id must be the id of an upload session, on a record without a value, and at most 1024 per batch",
+            ),
             Self::BytesAfterFields(bytes) => write!(f, "{bytes} bytes after the last field"),
             Self::BytesAfterLastRecord(bytes) => write!(f, "{bytes} bytes after the last record"),
             Self::OffsetDelta {

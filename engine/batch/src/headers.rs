@@ -1,8 +1,8 @@
 //! The record headers that corelog defines. Numbers are decimal text, and times are milliseconds
 //! since the Unix epoch. If a name other than [`MESSAGE_ID`] is repeated, its last value applies.
 //!
-//! A share group sets the *delivery headers* when it re-encodes a record, and removes any that the
-//! producer set.
+//! A share group sets the *delivery headers* when it re-encodes a record. A broker rejects them in a
+//! publish, and removes those that an earlier version accepted.
 
 use std::str::FromStr;
 
@@ -12,6 +12,11 @@ use crate::records::HeaderRef;
 pub const MESSAGE_ID: &str = "corelog.message-id";
 /// The time before which share groups do not deliver the message.
 pub const DELIVER_AT: &str = "corelog.deliver-at";
+
+/// Set by a producer on a record without a value, to publish an uploaded payload ([`crate::payload`]).
+pub const UPLOAD_ID: &str = "corelog.upload-id";
+/// Set by the broker on a record whose payload is in object storage ([`crate::payload`]).
+pub const OBJECT: &str = "corelog.object";
 
 /// Delivery header: the attempt, from 1. The count continues after a redrive.
 pub const ATTEMPT: &str = "corelog.attempt";
@@ -68,6 +73,14 @@ pub fn is_delivery_header(name: &[u8]) -> bool {
     ]
     .iter()
     .any(|it| it.as_bytes() == name)
+}
+
+/// Whether only a broker may set `name`: [`OBJECT`], a delivery header or a dead-letter header.
+pub fn is_reserved(name: &[u8]) -> bool {
+    name.starts_with(b"corelog.")
+        && (name == OBJECT.as_bytes()
+            || name.starts_with(b"corelog.dlq.")
+            || is_delivery_header(name))
 }
 
 /// The id of a message without a [`MESSAGE_ID`] header: `{topic id in hex}-{partition}-{offset}`.

@@ -39,6 +39,7 @@ mod header;
 pub mod headers;
 mod decompression;
 mod partitioner;
+pub mod payload;
 mod records;
 mod split;
 mod stamp;

@@ -395,6 +395,10 @@ pub struct RecordScan {
     pub null_keys: u32,
     /// The latest [`DELIVER_AT`] header in milliseconds; 0 without one, and `u64::MAX` if one is malformed.
     pub deliver_at_ms_max: u64,
+    /// Whether a record has the header [`crate::headers::UPLOAD_ID`].
+    pub has_uploads: bool,
+    /// Offset delta of the first record with a header that only a broker may set.
+    pub reserved_header_at: Option<i32>,
 }
 
 /// Validates every record of a decompressed body and collects statistics. Does not allocate.
@@ -410,12 +414,18 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         max_timestamp_offset_delta: 0,
         null_keys: 0,
         deliver_at_ms_max: 0,
+        has_uploads: false,
+        reserved_header_at: None,
     };
     for record in record_refs(header, body) {
         let record = record?;
         let mut bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
         for HeaderRef { key, value } in record.headers.clone() {
             bytes += key.len() + value.map_or(0, <[u8]>::len);
+            scan.has_uploads |= key == crate::headers::UPLOAD_ID.as_bytes();
+            if crate::headers::is_reserved(key) {
+                scan.reserved_header_at.get_or_insert(record.offset_delta);
+            }
             if key == DELIVER_AT.as_bytes() {
                 let time_ms = value.and_then(number).unwrap_or(u64::MAX);
                 scan.deliver_at_ms_max = scan.deliver_at_ms_max.max(time_ms);

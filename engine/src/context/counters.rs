@@ -58,6 +58,8 @@ pub struct Counters {
     pub peer_messages_rejected: u64,
     /// I/O completions without a matching operation.
     pub stray_completions: u64,
+    /// The counters of tiered storage, large payloads and the scrubber.
+    pub store: crate::store::StoreCounters,
     /// Time from accepting a client's publish to acknowledging it.
     pub publish_latencies: LatencyHistogram,
     /// Time from the start of a fetch, or its last wakeup, to its response.
@@ -95,6 +97,7 @@ impl Default for Counters {
             appends_dropped: 0,
             peer_messages_rejected: 0,
             stray_completions: 0,
+            store: Default::default(),
             publish_latencies: LatencyHistogram::default(),
             fetch_latencies: LatencyHistogram::default(),
             rejections: [0; Rejection::ALL.len()],

@@ -8,12 +8,13 @@ use alloc::collections::BTreeSet;
 
 use crate::admission::ByteBudget;
 use crate::disk::DiskLevel;
-use crate::effect::{Effect, Effects, Event, Report};
+use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, PartitionId, TenantId};
 use crate::log::{DiskQueue, OperationIds};
 use crate::metadata::{Applied, Image};
 use crate::partition::{PeerReadThrottle, Scheduler};
 use crate::request::{RequestId, RequestResult};
+use crate::store::{StoreId, StoreRequest};
 use crate::time::{Monotonic, Now, Wall};
 
 pub use counters::Counters;
@@ -103,6 +104,7 @@ pub(crate) struct Resources {
     pub scheduler: Scheduler,
     peer_reads: PeerReadThrottle,
     operations: OperationIds,
+    last_id: u64,
 }
 
 impl Resources {
@@ -116,6 +118,7 @@ impl Resources {
             scheduler: Scheduler::default(),
             peer_reads: PeerReadThrottle::default(),
             operations: OperationIds::new(),
+            last_id: 0,
         }
     }
 
@@ -131,6 +134,7 @@ impl Resources {
             counters: &mut self.counters,
             scheduler: &mut self.scheduler,
             peer_reads: &mut self.peer_reads,
+            last_id: &mut self.last_id,
             queue: DiskQueue {
                 operations: &mut self.operations,
                 effects,
@@ -147,6 +151,8 @@ pub(crate) struct Context<'a> {
     pub counters: &'a mut Counters,
     pub scheduler: &'a mut Scheduler,
     pub peer_reads: &'a mut PeerReadThrottle,
+    /// The latest id of a call or a store request.
+    last_id: &'a mut u64,
     queue: DiskQueue<'a>,
 }
 
@@ -165,6 +171,18 @@ impl<'a> Context<'a> {
 
     pub fn emit(&mut self, effect: Effect) {
         self.queue.effects.push(effect);
+    }
+
+    pub fn next_call_id(&mut self) -> CallId {
+        *self.last_id += 1;
+        CallId(*self.last_id)
+    }
+
+    /// Sends a request to the object store.
+    pub fn store(&mut self, request: StoreRequest) -> StoreId {
+        let id = StoreId(self.next_call_id().0);
+        self.emit(Effect::Store { id, request });
+        id
     }
 
     /// Logs an event for the operator.

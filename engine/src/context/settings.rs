@@ -31,6 +31,8 @@ pub struct CoreSettings {
     pub group: group::Settings,
     /// The limits of share groups.
     pub share: ShareSettings,
+    /// The settings of tiered storage, large payloads and the scrubber.
+    pub store: crate::store::StoreSettings,
     /// Producer state expires this long after the last publish, in milliseconds of log time.
     pub producer_expiry_ms: u64,
     /// Limits on producer state.
@@ -53,6 +55,7 @@ impl CoreSettings {
             log: LogSettings::default(),
             group: group::Settings::default(),
             share: ShareSettings::default(),
+            store: Default::default(),
             producer_expiry_ms: 7 * 24 * 3_600_000,
             producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),

@@ -37,6 +37,7 @@ mod topics;
 mod tenants;
 mod subscriptions;
 mod retry_logs;
+mod restores;
 mod decisions;
 mod elections;
 mod internal_topics;
@@ -63,6 +64,7 @@ pub use brokers::{
 };
 pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
+pub use restores::{RestoreRequest, restore_topic, restored_id_prefix};
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
 pub use subscriptions::{
@@ -73,7 +75,7 @@ pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operat
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
-    ensure_offsets_topic,
+    ensure_objects_topic, ensure_offsets_topic,
 };
 
 use self::admin::{PendingCommands, not_controller};
@@ -561,6 +563,7 @@ impl Controller {
             | Applied::Tenant(_)
             | Applied::GroupConfig
             | Applied::Redrives(_)
+            | Applied::RemoteLog(_)
             | Applied::Broker(_)
             | Applied::CoresChanged(_)
             | Applied::TopicSettings(_)

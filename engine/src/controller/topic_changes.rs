@@ -141,6 +141,14 @@ fn changed_settings(
     if partitioner.is_some_and(|requested| requested != topic.partitioner) {
         return read_only_error(Setting::Partitioner.name());
     }
+    if topic.settings.is_tiered()
+        && !settings.is_tiered()
+        && !settings.flag(Setting::RemoteDeleteOnDisable)
+    {
+        let detail = "disabling remote.storage.enable deletes the remote segments; confirm it with \
+            remote.log.delete.on.disable=true, or keep them readable with remote.log.copy.disable=true";
+        return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+    }
     if !settings.explicit.contains(Setting::Durability) {
         let derived = durability(&settings, replication_factor(topic))?;
         // New replicas may still be catching up. Raise the durability only once each partition has

@@ -270,17 +270,54 @@ pub fn ensure_offsets_topic(
     if image.offsets_topic().is_some() {
         return Ok(Vec::new());
     }
+    let shape = (
+        OFFSETS_TOPIC,
+        OFFSETS_TOPIC_PARTITIONS,
+        OFFSETS_SEGMENT_BYTES,
+    );
+    create_internal_topic(shape, image, defaults, random_id)
+}
+
+/// Returns the record that creates the catalog of large payloads, unless it exists.
+///
+/// # Errors
+/// If a broker does not support the catalog, or too few brokers are available.
+pub fn ensure_objects_topic(
+    image: &Image,
+    defaults: &TopicDefaults,
+    random_id: RandomId<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    if image.objects_topic().is_some() {
+        return Ok(Vec::new());
+    }
+    let supported = image.require_feature_level(crate::metadata::FeatureLevel::OBJECTS);
+    supported
+        .map_err(|it| DetailedRejection::new(Rejection::UnsupportedVersion, it.to_string()))?;
+    let shape = (
+        crate::metadata::OBJECTS_TOPIC,
+        crate::objects::CATALOG_PARTITIONS,
+        CATALOG_SEGMENT_BYTES,
+    );
+    create_internal_topic(shape, image, defaults, random_id)
+}
+
+fn create_internal_topic(
+    (name, partitions, segment_bytes): (&str, u32, u64),
+    image: &Image,
+    defaults: &TopicDefaults,
+    random_id: RandomId<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     // A capacity cap must not prevent the broker from starting.
     let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, u32::MAX);
     let replicas = replication_factor(-1, defaults, &loads)?;
     let placement = Placement::Counts {
-        partitions: OFFSETS_TOPIC_PARTITIONS,
+        partitions,
         replicas,
     };
     let mut settings = TopicSettings {
         retention_ms: None,
         retention_bytes: None,
-        segment_bytes: OFFSETS_SEGMENT_BYTES,
+        segment_bytes,
         ..TopicSettings::default()
     };
     settings.durability = durability(&settings, replicas)?;
@@ -288,9 +325,9 @@ pub fn ensure_offsets_topic(
         topic: TopicId(random_id()),
         tenant: DEFAULT_TENANT.to_string(),
         tenant_id: None,
-        name: OFFSETS_TOPIC.to_string(),
+        name: name.to_string(),
         partitioner: Partitioner::Murmur2,
-        slots: slots(OFFSETS_TOPIC_PARTITIONS),
+        slots: slots(partitions),
         internal: true,
         settings,
         partitions: placement.place(&mut loads, random_id)?,
@@ -299,6 +336,8 @@ pub fn ensure_offsets_topic(
 
 /// Segments of the offsets topic are small, because a loading coordinator reads them in full.
 const OFFSETS_SEGMENT_BYTES: u64 = 64 << 20;
+/// Compaction of the catalog frees only whole segments.
+const CATALOG_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The requested replica placement: automatic from counts, or explicit.
 pub(super) enum Placement {

@@ -8,10 +8,13 @@
 use alloc::vec::Vec;
 
 use super::cache::Cache;
+use super::catalogs::Catalogs;
 use super::coordinators::Coordinators;
 use super::fetch::{Fetches, Sources};
 use super::lookups::Lookups;
+use super::pins::{Appenders, Pins};
 use super::producers::ProducerAdmission;
+use super::scrubber::Scrubber;
 use super::shares::Shares;
 use crate::context::{Context, Environment};
 use crate::effect::Event;
@@ -21,6 +24,7 @@ use crate::metadata::Applied;
 use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
 use crate::rejection::Rejection;
 use crate::request::{Request, RequestId, Response};
+use crate::tier::Tier;
 use crate::time::Monotonic;
 
 /// Interval between deadline checks of pending publishes, in milliseconds.
@@ -37,6 +41,10 @@ pub(super) struct Subsystems {
     pub cache: Cache,
     pub coordinators: Coordinators,
     pub shares: Shares,
+    pub catalogs: Catalogs,
+    pins: Pins,
+    tier: Tier,
+    scrubber: Scrubber,
     fetches: Fetches,
     lookups: Lookups,
     next_timeout_check: Monotonic,
@@ -51,6 +59,10 @@ impl Subsystems {
             cache: Cache::default(),
             coordinators: Coordinators::default(),
             shares: Shares::new(&env.settings),
+            catalogs: Catalogs::default(),
+            pins: Pins::new(&env.settings),
+            tier: Tier::new(&env.settings),
+            scrubber: Scrubber::default(),
             fetches: Fetches::new(&env.settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
@@ -59,7 +71,7 @@ impl Subsystems {
     }
 
     pub fn on_event(&mut self, event: Event, cx: &mut Context) {
-        let (partitions, cache) = (&mut self.partitions, &mut self.cache);
+        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         match event {
             Event::Request { id, request } => {
                 if let Some(response) = self.on_request(id, request, cx).transpose() {
@@ -69,10 +81,49 @@ impl Subsystems {
             Event::CompleteEarly(id) => {
                 self.coordinators.cancel(id, cx);
                 self.shares.complete_early(id, cx);
-                self.fetches
-                    .complete_early(id, &mut Sources { partitions, cache }, cx);
+                self.fetches.complete_early(
+                    id,
+                    &mut Sources {
+                        partitions,
+                        cache,
+                        tier,
+                    },
+                    cx,
+                );
             }
-            Event::Response { id, result } => self.shares.on_response(id, result, cx),
+            Event::Response { id, result } if self.catalogs.owns_call(id) => {
+                self.catalogs.on_response(id, result, partitions, cx)
+            }
+            Event::Response { id, result } => {
+                let producers = &mut self.producers;
+                self.pins.on_response(
+                    id,
+                    &result,
+                    &mut Appenders {
+                        producers,
+                        partitions,
+                    },
+                    cx,
+                );
+                self.shares.on_response(id, result, cx);
+            }
+            Event::Store { id, result } if self.catalogs.owns_store(id) => {
+                self.catalogs.on_store(id, result, partitions, cx)
+            }
+            Event::Store { id, result } => {
+                for id in tier.on_store(id, result, partitions, cx) {
+                    self.lookups.retry_remote(id, partitions, tier, cx);
+                    self.fetches.retry_remote(
+                        id,
+                        &mut Sources {
+                            partitions,
+                            cache,
+                            tier,
+                        },
+                        cx,
+                    );
+                }
+            }
             Event::Disk { operation, result } => {
                 if let Some((id, progress)) = partitions.on_disk(operation, result, cx) {
                     self.on_log_progress(id, progress, cx);
@@ -101,9 +152,26 @@ impl Subsystems {
             Event::OverStorageQuota(_) => {}
             Event::Tick => self.on_tick(cx),
             Event::Stop => {
-                self.fetches.stop(&mut Sources { partitions, cache }, cx);
+                self.fetches.stop(
+                    &mut Sources {
+                        partitions,
+                        cache,
+                        tier,
+                    },
+                    cx,
+                );
                 self.coordinators.stop(cx);
                 self.shares.stop(cx);
+                self.catalogs.stop(cx);
+                self.lookups.stop(cx);
+                let producers = &mut self.producers;
+                self.pins.maintain(
+                    &mut Appenders {
+                        producers,
+                        partitions,
+                    },
+                    cx,
+                );
                 partitions.stop(cx);
             }
             // Handled by `Environment::update`.
@@ -118,14 +186,34 @@ impl Subsystems {
         request: Request,
         cx: &mut Context,
     ) -> Result<Option<Response>, Rejection> {
-        let (partitions, cache, env) = (&mut self.partitions, &mut self.cache, cx.env);
+        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
+        let (producers, env) = (&mut self.producers, cx.env);
         match request {
-            Request::Publish(publish) => self.producers.publish(id, publish, partitions, cx)?,
+            Request::Publish(publish) => self.pins.publish(
+                id,
+                publish,
+                &mut Appenders {
+                    producers,
+                    partitions,
+                },
+                cx,
+            )?,
             Request::Fetch(fetch) => {
-                let sources = &mut Sources { partitions, cache };
+                let sources = &mut Sources {
+                    partitions,
+                    cache,
+                    tier,
+                };
                 self.fetches.start(id, fetch, sources, cx)?;
             }
-            Request::FindOffset(find) => self.lookups.start(id, find, partitions, cx),
+            Request::FindOffset(find) => self.lookups.start(id, find, partitions, tier, cx),
+            Request::Object(log, action) => {
+                self.catalogs.handle(id, (log, *action), partitions, cx)?
+            }
+            Request::ReferenceBounds(partition) => {
+                let bounds = self.pins.bounds(partition, partitions, cx)?;
+                return Ok(Some(Response::ReferenceBounds(bounds)));
+            }
             Request::Group(request) => self.coordinators.handle(id, request, partitions, cx)?,
             Request::ShareFetch(fetch) => self.shares.fetch(id, fetch, partitions, cx)?,
             Request::Share(log, action) => self.shares.handle(id, log, action, partitions, cx)?,
@@ -159,6 +247,11 @@ impl Subsystems {
         self.deliver_events(cx);
         for part in applied.parts() {
             self.coordinators.on_metadata(part, cx.env);
+            match part {
+                Applied::RemoteLog(id) => self.tier.on_changed(*id, &mut self.partitions, cx),
+                Applied::TopicSettings(_) | Applied::PartitionsAdded(_) => self.tier.invalidate(),
+                _ => {}
+            }
             if let Applied::TopicDeleted(topic) = part {
                 self.coordinators
                     .purge_topic(topic.id, &mut self.partitions, cx);
@@ -167,11 +260,22 @@ impl Subsystems {
     }
 
     fn on_tick(&mut self, cx: &mut Context) {
-        let (partitions, cache) = (&mut self.partitions, &mut self.cache);
+        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         partitions.fire_timers(cx);
-        self.fetches.expire(&mut Sources { partitions, cache }, cx);
+        self.fetches.expire(
+            &mut Sources {
+                partitions,
+                cache,
+                tier,
+            },
+            cx,
+        );
         self.coordinators.tick(partitions, cx);
         self.shares.tick(partitions, cx);
+        self.scrubber.advance(partitions, cx);
+        if tier.next_deadline().is_some_and(|it| it <= cx.now) {
+            tier.advance(partitions, cx);
+        }
         if cx.now >= self.next_timeout_check {
             self.next_timeout_check = cx.now.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
             partitions.expire_requests(cx);
@@ -185,6 +289,16 @@ impl Subsystems {
             self.shares.maintain(&mut self.partitions, cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
+            let (producers, partitions) = (&mut self.producers, &mut self.partitions);
+            self.tier.maintain(partitions, cx);
+            self.catalogs.maintain(partitions, cx);
+            self.pins.maintain(
+                &mut Appenders {
+                    producers,
+                    partitions,
+                },
+                cx,
+            );
         }
     }
 
@@ -253,6 +367,9 @@ impl Subsystems {
             cache,
             coordinators,
             shares,
+            catalogs,
+            tier,
+            scrubber,
             fetches,
             lookups,
             ..
@@ -260,23 +377,44 @@ impl Subsystems {
         match event {
             PartitionEvent::Cached { end, bytes } => cache.insert(id, end, bytes, partitions, cx),
             PartitionEvent::MemoryNeeded(bytes) => cache.evict_for(bytes, partitions, cx.memory),
-            PartitionEvent::HighWatermark => {
-                fetches.wake(id, &mut Sources { partitions, cache }, cx)
-            }
+            PartitionEvent::HighWatermark => fetches.wake(
+                id,
+                &mut Sources {
+                    partitions,
+                    cache,
+                    tier,
+                },
+                cx,
+            ),
             PartitionEvent::BatchFailed(start, rejection) => {
                 producers.on_rejected(id, start, rejection, cx.now)
             }
             PartitionEvent::CoordinatorAppend(token, outcome) => {
                 coordinators.on_appended(id, token, outcome, partitions, cx)
             }
-            PartitionEvent::RetryLogAppend(outcome) => {
-                shares.on_appended(id, outcome, partitions, cx)
+            PartitionEvent::StateLogAppend(outcome) => {
+                shares.on_appended(id, outcome, partitions, cx);
+                catalogs.on_appended(id, outcome, partitions, cx);
             }
             PartitionEvent::Read(read, result) => {
                 if fetches.owns_read(id, read) {
-                    fetches.on_read(id, read, result, &mut Sources { partitions, cache }, cx);
+                    fetches.on_read(
+                        id,
+                        read,
+                        result,
+                        &mut Sources {
+                            partitions,
+                            cache,
+                            tier,
+                        },
+                        cx,
+                    );
                 } else if cache.readahead.owns_read(id, read) {
                     cache.readahead.on_read(id, read, result, cx.memory);
+                } else if tier.owns_read(id, read) {
+                    tier.on_read(id, result.ok(), partitions, cx);
+                } else if scrubber.owns_read(id, read) {
+                    scrubber.on_read(result, cx);
                 } else if coordinators.owns_read(id, read) {
                     coordinators.on_read(id, result, partitions, cx);
                 } else {
@@ -285,30 +423,61 @@ impl Subsystems {
             }
             PartitionEvent::Found(read, result) => {
                 let result = result.map_err(|error| rejection_of(&error));
-                lookups.complete(id, read, result, partitions, cx);
+                lookups.complete(id, read, result, partitions, tier, cx);
             }
             PartitionEvent::LeaderReady => {
                 coordinators.load(id, partitions, cx);
                 shares.load(id, partitions, cx.env);
+                catalogs.load(id, partitions, cx);
+                tier.invalidate();
             }
             PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),
             PartitionEvent::SteppedDown => {
                 shares.unload(id, Rejection::NotLeader, cx);
+                catalogs.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
-                fetches.retry_parked(id, &mut Sources { partitions, cache }, cx);
+                fetches.retry_parked(
+                    id,
+                    &mut Sources {
+                        partitions,
+                        cache,
+                        tier,
+                    },
+                    cx,
+                );
             }
             PartitionEvent::LogFailed => {
                 shares.unload(id, Rejection::StorageError, cx);
+                catalogs.unload(id, Rejection::StorageError, cx);
                 coordinators.resign(id, cx);
-                fetches.wake(id, &mut Sources { partitions, cache }, cx);
+                fetches.wake(
+                    id,
+                    &mut Sources {
+                        partitions,
+                        cache,
+                        tier,
+                    },
+                    cx,
+                );
             }
             PartitionEvent::Closed => {
                 shares.unload(id, Rejection::NotLeader, cx);
+                catalogs.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 producers.on_closed(id);
                 cache.on_closed(id, cx.memory);
-                fetches.on_closed(id, &mut Sources { partitions, cache }, cx);
-                lookups.on_closed(id, partitions, cx);
+                fetches.on_closed(
+                    id,
+                    &mut Sources {
+                        partitions,
+                        cache,
+                        tier,
+                    },
+                    cx,
+                );
+                lookups.on_closed(id, partitions, tier, cx);
+                tier.on_closed(id);
+                scrubber.on_closed(id);
             }
         }
     }
@@ -320,6 +489,8 @@ impl Subsystems {
             self.fetches.next_deadline(),
             self.coordinators.next_deadline(),
             self.shares.next_deadline(),
+            self.tier.next_deadline(),
+            self.scrubber.next_deadline(),
         ];
         let deadlines = deadlines.into_iter().flatten();
         deadlines.fold(self.next_maintenance, Monotonic::min)

@@ -24,12 +24,17 @@ use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
 use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, RequestId, Response};
+use crate::tier::{Miss, Tier};
 use crate::time::Monotonic;
+
+/// How long a fetch without data may wait for the remote tier, even beyond its own deadline, in milliseconds.
+const REMOTE_WAIT_MS: u64 = 5_000;
 
 /// The subsystems that a fetch reads from.
 pub(super) struct Sources<'a> {
     pub partitions: &'a mut Partitions,
     pub cache: &'a mut Cache,
+    pub tier: &'a mut Tier,
 }
 
 /// The pending fetches of one core.
@@ -59,6 +64,12 @@ struct PendingFetch {
     started_at: Monotonic,
     /// Estimate of the bytes available to the fetch while it is parked.
     available_bytes: usize,
+    /// The time until which the fetch is parked.
+    deadline: Monotonic,
+    /// The end of its wait for the remote tier.
+    remote_deadline: Monotonic,
+    /// Whether more data of a partition may be loading from the remote tier.
+    is_loading: bool,
 }
 
 /// The result for one partition, or `None` while its disk read is in flight.
@@ -101,6 +112,9 @@ impl Fetches {
         let state = PendingFetch {
             id,
             tenant,
+            deadline: fetch.wait_until,
+            remote_deadline: cx.now.plus_ms(REMOTE_WAIT_MS),
+            is_loading: false,
             fetch,
             slots: Vec::new(),
             pending_reads: 0,
@@ -116,7 +130,7 @@ impl Fetches {
     /// Reads each partition once.
     fn serve(&mut self, mut state: PendingFetch, sources: &mut Sources, cx: &mut Context) {
         state.spare_bytes = state.fetch.bytes_max.min(FETCH_BYTES_MAX);
-        state.started_at = cx.now;
+        (state.started_at, state.is_loading) = (cx.now, false);
         for index in 0..state.fetch.partitions.len() {
             let slot = self.serve_partition(&mut state, index, sources, cx);
             state.slots.push(slot);
@@ -147,6 +161,29 @@ impl Fetches {
         if offset >= high_watermark || bytes_max == 0 {
             return Some(Ok(replica.store.fetched(BatchChunks::new())));
         }
+        if offset < replica.log().start() {
+            let remote = &mut sources.tier.cache;
+            return Some(
+                match remote.read(partition, (offset, high_watermark), bytes_max, cx) {
+                    Ok(chunks) => {
+                        cx.counters.store.remote_bytes_out += total_bytes(&chunks) as u64;
+                        state.claim(total_bytes(&chunks));
+                        state.is_loading = true;
+                        Ok(replica.store.fetched(chunks))
+                    }
+                    Err(Miss::Loading)
+                        if cx.now < state.remote_deadline.max(state.fetch.wait_until) =>
+                    {
+                        state.is_loading = true;
+                        Ok(replica.store.fetched(BatchChunks::new()))
+                    }
+                    Err(Miss::Loading) => {
+                        Err(replica.store.fetch_error(Rejection::ObjectStoreUnavailable))
+                    }
+                    Err(Miss::Failed(rejection)) => Err(replica.store.fetch_error(rejection)),
+                },
+            );
+        }
         if let Some(chunks) = replica.read_tail(offset, bytes_max, high_watermark) {
             cx.counters.cache_hits += 1;
             state.claim(total_bytes(&chunks));
@@ -170,7 +207,9 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut Context,
     ) -> Slot {
-        let Sources { partitions, cache } = sources;
+        let Sources {
+            partitions, cache, ..
+        } = sources;
         let requested = state.fetch.partitions[index];
         // A batch must stay readable even if it is larger than the whole budget.
         let reservation_max = DISK_READ_BYTES_MAX.max(cx.memory.budget.limit_bytes() / 2);
@@ -259,7 +298,8 @@ impl Fetches {
                 let fits =
                     state.is_empty_before(index) || bytes <= state.spare_bytes + reserved_bytes;
                 // Retention or truncation may have removed the offset during the first read.
-                if fits && replica.store.check_range(&requested) == Ok(None) {
+                let is_local = requested.offset >= replica.log().start();
+                if fits && is_local && replica.store.check_range(&requested) == Ok(None) {
                     state.spare_bytes += reserved_bytes;
                     self.serve_from_disk(&mut state, index, bytes, sources, cx)
                 } else {
@@ -279,11 +319,16 @@ impl Fetches {
         cx: &mut Context,
     ) {
         if state.pending_reads == 0 {
+            let is_due = cx.now >= state.fetch.wait_until;
+            state.deadline = match is_due && state.is_loading && state.response_bytes() == 0 {
+                true => state.fetch.wait_until.max(state.remote_deadline),
+                false => state.fetch.wait_until,
+            };
             if state.is_complete(cx.now) {
                 self.pending_limit.release(state.tenant, 1);
                 return state.respond(cx);
             }
-            self.deadlines.insert((state.fetch.wait_until, state.id));
+            self.deadlines.insert((state.deadline, state.id));
             // A replica may have been closed while the fetch was reading from another.
             for id in state
                 .partitions()
@@ -300,7 +345,7 @@ impl Fetches {
     /// Serves a parked fetch again.
     fn retry(&mut self, id: RequestId, sources: &mut Sources, cx: &mut Context) {
         let state = self.pending.remove(&id).expect("unknown fetch");
-        let was_parked = self.deadlines.remove(&(state.fetch.wait_until, id));
+        let was_parked = self.deadlines.remove(&(state.deadline, id));
         assert!(was_parked, "retried a fetch that is not parked");
         for partition in state.partitions() {
             if let Some(parked) = self.parked.get_mut(&partition) {
@@ -321,6 +366,20 @@ impl Fetches {
             let state = self.pending.get_mut(&id).expect("unknown fetch");
             let replica = sources.partitions.get(partition);
             if replica.is_none_or(|replica| state.has_min_bytes(replica)) {
+                self.retry(id, sources, cx);
+            }
+        }
+    }
+
+    /// Retries the parked fetches that wait for the partition's remote tier.
+    pub fn retry_remote(
+        &mut self,
+        partition: PartitionId,
+        sources: &mut Sources,
+        cx: &mut Context,
+    ) {
+        for id in self.parked_on(partition) {
+            if self.pending[&id].is_loading {
                 self.retry(id, sources, cx);
             }
         }
@@ -408,12 +467,16 @@ impl PendingFetch {
     /// Whether the fetch has expired, has enough data, or has a result that waiting cannot change.
     fn is_complete(&self, now: Monotonic) -> bool {
         self.complete_early
-            || now >= self.fetch.wait_until
+            || now >= self.deadline
             || self.response_bytes() >= self.fetch.bytes_min.max(1)
             || self.slots.is_empty()
             || self.slots.iter().flatten().any(|result| match result {
                 Ok(fetched) => fetched.diverging.is_some() || fetched.preferred_replica.is_some(),
-                Err(_) => true,
+                // Returning these at once would make the client repeat its fetch in a tight loop.
+                Err(it) => !matches!(
+                    it.rejection,
+                    Rejection::ObjectStoreUnavailable | Rejection::ObjectLost
+                ),
             })
     }
 
@@ -421,7 +484,7 @@ impl PendingFetch {
     /// tail cache; uncached data counts as sufficient.
     fn has_min_bytes(&mut self, replica: &Replica) -> bool {
         let bytes_min = self.fetch.bytes_min;
-        if bytes_min <= 1 {
+        if bytes_min <= 1 || self.deadline > self.fetch.wait_until {
             return true;
         }
         let index = self.partitions().position(|id| id == replica.partition());

@@ -4,21 +4,25 @@
 //! queued only while that limit is reached. The queue serves tenants by weight.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use crate::context::Context;
 use crate::fairness::{FairQueue, Share, SharedLimit};
-use crate::ids::PartitionId;
+use crate::ids::{Offset, PartitionId};
 use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
 use crate::log::{FoundRecord, ReadId, ReadStatus, TimeQuery};
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
 use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, Response};
+use crate::tier::{Miss, Tier};
 
 /// The pending timestamp lookups of one core.
 #[derive(Debug)]
 pub(super) struct Lookups {
     in_flight: BTreeMap<(PartitionId, ReadId), Lookup>,
     queued: FairQueue<(Share, RequestId, FindOffset)>,
+    /// The lookups that wait for a load from the remote tier. They count toward `queue_limit`.
+    remote: BTreeMap<PartitionId, Vec<(Share, RequestId, FindOffset)>>,
     queue_limit: SharedLimit,
 }
 
@@ -27,6 +31,7 @@ impl Default for Lookups {
         Self {
             in_flight: BTreeMap::new(),
             queued: FairQueue::default(),
+            remote: BTreeMap::new(),
             queue_limit: SharedLimit::new(LOOKUPS_WAITING_MAX),
         }
     }
@@ -37,6 +42,8 @@ struct Lookup {
     id: RequestId,
     /// Whether the lookup skips committed records that are not yet durable locally.
     is_partial: bool,
+    /// The remote record with the largest timestamp.
+    remote: Option<FoundRecord>,
 }
 
 impl Lookups {
@@ -45,9 +52,10 @@ impl Lookups {
         id: RequestId,
         request: FindOffset,
         partitions: &mut Partitions,
+        tier: &mut Tier,
         cx: &mut Context,
     ) {
-        if let Some(result) = self.find(id, request, partitions, cx).transpose() {
+        if let Some(result) = self.find(id, request, partitions, tier, cx).transpose() {
             cx.reply(id, result.map(Response::OffsetFound));
         }
     }
@@ -58,25 +66,46 @@ impl Lookups {
         id: RequestId,
         request: FindOffset,
         partitions: &mut Partitions,
+        tier: &mut Tier,
         cx: &mut Context,
     ) -> Result<Option<FoundOffset>, Rejection> {
-        let by_time = !matches!(request.query, OffsetQuery::Earliest | OffsetQuery::Latest);
+        let by_time = matches!(
+            request.query,
+            OffsetQuery::MaxTimestamp | OffsetQuery::AtOrAfterMs(_)
+        );
         if by_time && self.in_flight.len() >= CONCURRENT_LOOKUPS_MAX {
-            let share = Share::of_topic(&cx.env.image, request.partition.topic);
-            if !self.queue_limit.fits(share.tenant, 1) {
-                return Err(Rejection::Overloaded);
-            }
-            self.queue_limit.add(share.tenant, 1);
+            let share = self.reserve(request.partition, cx)?;
             self.queued.push_back(share.tenant, (share, id, request));
             return Ok(None);
         }
         let partition = request.partition;
         let replica = partitions.readable_leader(partition, request.leader_epoch, cx.env)?;
-        if request.query != OffsetQuery::Earliest {
+        if !matches!(
+            request.query,
+            OffsetQuery::Earliest | OffsetQuery::EarliestLocal
+        ) {
             replica.check_high_watermark()?;
         }
         let query = match request.query {
-            OffsetQuery::Earliest => return Ok(Some(earliest_offset(replica))),
+            OffsetQuery::Earliest => {
+                return Ok(Some(offset_at(replica.store.log_start(), replica)));
+            }
+            OffsetQuery::EarliestLocal => {
+                let start = replica.store.log_start().max(replica.log().start());
+                return Ok(Some(offset_at(start, replica)));
+            }
+            OffsetQuery::LatestTiered => {
+                let remote = replica
+                    .store
+                    .tiering()
+                    .remote
+                    .filter(|it| it.start < it.end);
+                return Ok(Some(FoundOffset {
+                    offset: remote.map(|it| Offset(it.end.0 - 1)),
+                    timestamp_ms: None,
+                    leader_epoch: remote.and_then(|it| it.end_epoch),
+                }));
+            }
             OffsetQuery::Latest => return Ok(Some(latest_offset(replica))),
             OffsetQuery::MaxTimestamp => TimeQuery::Largest,
             OffsetQuery::AtOrAfterMs(time_ms) => {
@@ -87,17 +116,73 @@ impl Lookups {
         let high_watermark = replica.high_watermark();
         let up_to = high_watermark.min(replica.log().durable_end());
         let is_partial = up_to < high_watermark;
-        // The largest timestamp may be among the skipped records.
-        if is_partial && query == TimeQuery::Largest {
+        // The largest timestamp may be among the skipped records, and any match among deleted ones.
+        if (is_partial && query == TimeQuery::Largest) || replica.follow_remote_start(cx) {
             return Err(Rejection::OffsetNotAvailable);
         }
-        let (lookup, disk) = (Lookup { id, is_partial }, cx.disk(partition));
+        let has_remote = replica.store.log_start() < replica.log().start();
+        let remote = match has_remote.then(|| tier.cache.find(partition, query, cx)) {
+            None => None,
+            Some(Ok(found)) => found,
+            Some(Err(Miss::Failed(rejection))) => return Err(rejection),
+            Some(Err(Miss::Loading)) => {
+                let share = self.reserve(partition, cx)?;
+                self.remote
+                    .entry(partition)
+                    .or_default()
+                    .push((share, id, request));
+                return Ok(None);
+            }
+        };
+        let (lookup, disk) = (
+            Lookup {
+                id,
+                is_partial,
+                remote,
+            },
+            cx.disk(partition),
+        );
+        if remote.is_some() && query != TimeQuery::Largest {
+            return lookup.result(None).map(Some);
+        }
         match replica.store.find_by_timestamp(query, up_to, disk) {
             ReadStatus::Ready(found) => lookup.result(found).map(Some),
             ReadStatus::Pending(read) => {
                 self.in_flight.insert((partition, read), lookup);
                 Ok(None)
             }
+        }
+    }
+
+    /// Takes a place in one of the queues.
+    fn reserve(&mut self, partition: PartitionId, cx: &Context) -> Result<Share, Rejection> {
+        let share = Share::of_topic(&cx.env.image, partition.topic);
+        if !self.queue_limit.fits(share.tenant, 1) {
+            return Err(Rejection::Overloaded);
+        }
+        self.queue_limit.add(share.tenant, 1);
+        Ok(share)
+    }
+
+    /// Repeats the lookups that wait for the partition's remote tier.
+    pub fn retry_remote(
+        &mut self,
+        partition: PartitionId,
+        partitions: &mut Partitions,
+        tier: &mut Tier,
+        cx: &mut Context,
+    ) {
+        for (share, id, request) in self.remote.remove(&partition).unwrap_or_default() {
+            self.queue_limit.release(share.tenant, 1);
+            self.start(id, request, partitions, tier, cx);
+        }
+    }
+
+    /// Fails the lookups that wait for the remote tier, so that a shutdown does not.
+    pub fn stop(&mut self, cx: &mut Context) {
+        for (share, id, _) in core::mem::take(&mut self.remote).into_values().flatten() {
+            self.queue_limit.release(share.tenant, 1);
+            cx.reply(id, Err(Rejection::NotLeader));
         }
     }
 
@@ -108,6 +193,7 @@ impl Lookups {
         read: ReadId,
         result: Result<Option<FoundRecord>, Rejection>,
         partitions: &mut Partitions,
+        tier: &mut Tier,
         cx: &mut Context,
     ) {
         let Some(lookup) = self.in_flight.remove(&(partition, read)) else {
@@ -121,7 +207,7 @@ impl Lookups {
         {
             self.queued.charge(share, 1);
             self.queue_limit.release(share.tenant, 1);
-            self.start(id, request, partitions, cx);
+            self.start(id, request, partitions, tier, cx);
         }
     }
 
@@ -130,11 +216,12 @@ impl Lookups {
         &mut self,
         partition: PartitionId,
         partitions: &mut Partitions,
+        tier: &mut Tier,
         cx: &mut Context,
     ) {
         while let Some(&(_, read)) = self.in_flight.keys().find(|key| key.0 == partition) {
             let error = Err(Rejection::UnknownTopicOrPartition);
-            self.complete(partition, read, error, partitions, cx);
+            self.complete(partition, read, error, partitions, tier, cx);
         }
     }
 
@@ -145,6 +232,11 @@ impl Lookups {
 
 impl Lookup {
     fn result(&self, found: Option<FoundRecord>) -> Result<FoundOffset, Rejection> {
+        let is_newer = |it: &FoundRecord| {
+            self.remote
+                .is_none_or(|old| it.timestamp_ms > old.timestamp_ms)
+        };
+        let found = found.filter(is_newer).or(self.remote);
         if found.is_none() && self.is_partial {
             return Err(Rejection::OffsetNotAvailable);
         }
@@ -156,8 +248,7 @@ impl Lookup {
     }
 }
 
-fn earliest_offset(replica: &Replica) -> FoundOffset {
-    let start = replica.log().start();
+fn offset_at(start: Offset, replica: &Replica) -> FoundOffset {
     if start == replica.log().end() {
         return latest_offset(replica);
     }

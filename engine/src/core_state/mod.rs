@@ -11,6 +11,10 @@
 //! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
 //! | [`shares`] | The delivery state of the retry logs that this core leads. |
+//! | [`catalogs`] | The partitions of the object catalog that this core leads. |
+//! | [`pins`] | Publishes that wait for the pins of their payloads. |
+//! | [`crate::tier`] | Uploads, sweeps and the cache of remote reads. |
+//! | [`scrubber`] | The position of the background check of closed segments. |
 //!
 //! Invariants:
 //! 1. Every request gets exactly one response (`Effect::Reply`), including canceled fetches.
@@ -19,13 +23,18 @@
 //!    lookups, of at most one batch each, are outside the budget.
 
 mod cache;
+mod calls;
+mod catalogs;
 mod coordinators;
 mod dispatch;
 mod fetch;
 mod lookups;
+mod pins;
 mod producers;
 mod readahead;
+mod scrubber;
 mod shares;
+mod writer;
 #[cfg(test)]
 mod tests;
 
@@ -172,7 +181,16 @@ impl CoreState {
                     Quota::StoredBytes,
                     replica.log().retained_bytes(),
                 );
+                let remote = image.remote_log(replica.partition());
+                table.add_used(
+                    tenant.id,
+                    Quota::TieredBytes,
+                    remote.map_or(0, |it| it.bytes()),
+                );
             }
+        }
+        for (tenant, bytes) in self.object_usage() {
+            table.add_used(tenant, Quota::PayloadBytes, bytes);
         }
         for (tenant, groups) in self.subsystems.coordinators.groups_by_tenant() {
             table.add_used(tenant, Quota::Groups, groups as u64);
@@ -235,6 +253,11 @@ impl CoreState {
     /// Memory that those retry logs use, in bytes.
     pub fn share_memory_bytes(&self) -> usize {
         self.subsystems.shares.memory_bytes()
+    }
+
+    /// The size of sessions and payloads in the catalog partitions that this core leads, in bytes. A tenant may repeat.
+    pub fn object_usage(&self) -> impl Iterator<Item = (crate::ids::TenantId, u64)> {
+        self.subsystems.catalogs.usage()
     }
 
     /// The core's counters.

@@ -87,4 +87,5 @@ pub use progress::{
     Appended, BatchChunks, FoundRecord, LogError, LogPhase, LogProgress, ReadId, ReadStatus,
     Recovered, TimeQuery,
 };
+pub use retention::RetentionLimits;
 pub use settings::LogSettings;

@@ -100,6 +100,10 @@ impl Repairer {
         repair.is_some_and(|repair| repair.cursor.base == base) && self.awaited_batch().is_none()
     }
 
+    pub fn is_idle(&self) -> bool {
+        self.current.is_none()
+    }
+
     pub fn cancel(&mut self) {
         self.current = None;
     }

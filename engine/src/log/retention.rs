@@ -6,7 +6,7 @@
 
 use super::DiskQueue;
 use super::appender::SegmentAppender;
-use super::io::Reply;
+use super::io::{LogIo, Reply};
 use super::progress::LogResult;
 use super::seal::{SEAL_FILE_BYTES, Seal};
 use super::store::Store;
@@ -14,6 +14,23 @@ use super::task::Task;
 use crate::disk::LogFile;
 use crate::ids::Offset;
 use crate::time::Now;
+
+/// The age and the size above which segments are deleted. `None` is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetentionLimits {
+    /// The age of a segment's last append, in milliseconds.
+    pub ms: Option<u64>,
+    /// The size of the log, in bytes.
+    pub bytes: Option<u64>,
+}
+
+impl RetentionLimits {
+    /// Whether a segment with this last append time has expired.
+    pub fn is_expired(&self, append_ms: u64, now_ms: u64) -> bool {
+        self.ms
+            .is_some_and(|ms| append_ms.saturating_add(ms) < now_ms)
+    }
+}
 
 /// Advances the log start past expired and excess segments, at most to `high_watermark`.
 pub(super) fn apply(
@@ -23,11 +40,37 @@ pub(super) fn apply(
     store: &mut Store,
     queue: &mut DiskQueue<'_>,
 ) {
-    let (segments, retention_ms) = (&store.segments, store.settings.retention_ms);
-    let is_expired =
-        |append_ms: u64| retention_ms.is_some_and(|ms| append_ms.saturating_add(ms) < now.wall.0);
-    let bytes_max = store.settings.retention_bytes;
-    let mut excess = bytes_max.map_or(0, |bytes_max| segments.bytes().saturating_sub(bytes_max));
+    let limits = RetentionLimits {
+        ms: store.settings.retention_ms,
+        bytes: store.settings.retention_bytes,
+    };
+    let start = find_start(limits, high_watermark, is_pinned, now, store, queue);
+    if start > store.state.latest().start {
+        store.state.advance_start(start, &mut store.status);
+    }
+    let segments = &store.segments;
+    let is_active_expired = segments.appenders().len() == 1
+        && !segments.appenders().any(SegmentAppender::is_empty)
+        && limits.is_expired(segments.last_append_ms(), now.wall.0);
+    if is_active_expired {
+        store.roll();
+    }
+}
+
+/// The offset after the expired and excess segments below `high_watermark`, or zero if there are none.
+pub(super) fn find_start(
+    limits: RetentionLimits,
+    high_watermark: Offset,
+    is_pinned: impl Fn(Offset) -> bool,
+    now: Now,
+    store: &mut Store,
+    queue: &mut DiskQueue<'_>,
+) -> Offset {
+    let segments = &store.segments;
+    let is_expired = |append_ms| limits.is_expired(append_ms, now.wall.0);
+    let mut excess = limits
+        .bytes
+        .map_or(0, |limit| segments.bytes().saturating_sub(limit));
     let mut start = Offset::ZERO;
     for (segment, next) in segments.iter().zip(segments.iter().skip(1)) {
         let base = segment.base();
@@ -36,23 +79,27 @@ pub(super) fn apply(
         }
         let append_ms = segment.last_append_ms();
         if segment.bytes() > excess && !append_ms.is_some_and(is_expired) {
-            let (task, seal) = (Task::ReadSeal(base), LogFile::Seal(base));
-            if retention_ms.is_some() && append_ms.is_none() && !store.io.is_running(task) {
-                store.io.read(queue, task, seal, 0, SEAL_FILE_BYTES);
+            if limits.ms.is_some() && append_ms.is_none() {
+                read_seal(base, &mut store.io, queue);
             }
             break;
         }
         excess = excess.saturating_sub(segment.bytes());
         start = next.base();
     }
-    if start > store.state.latest().start {
-        store.state.advance_start(start, &mut store.status);
-    }
-    let is_active_expired = segments.appenders().len() == 1
-        && !segments.appenders().any(SegmentAppender::is_empty)
-        && is_expired(segments.last_append_ms());
-    if is_active_expired {
-        store.roll();
+    start
+}
+
+/// Starts to read the seal of the segment at `base`, which has the time of its last append.
+pub(super) fn read_seal(base: Offset, io: &mut LogIo, queue: &mut DiskQueue<'_>) {
+    if !io.is_running(Task::ReadSeal(base)) {
+        io.read(
+            queue,
+            Task::ReadSeal(base),
+            LogFile::Seal(base),
+            0,
+            SEAL_FILE_BYTES,
+        );
     }
 }
 

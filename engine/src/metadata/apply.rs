@@ -64,6 +64,8 @@ pub enum Applied {
     GroupConfig,
     /// The redrives of the subscription that owns this retry topic changed.
     Redrives(TopicId),
+    /// A partition's remote tier changed.
+    RemoteLog(PartitionId),
     /// A topic was changed or deleted together with its retry topics. Never nested.
     Several(Vec<Applied>),
 }
@@ -112,6 +114,7 @@ impl Image {
                 self.change_registry(author.as_ref(), change)
             }
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
+            MetadataRecord::TopicRestored(restored) => self.restore_topic(restored),
             MetadataRecord::TopicDeleted { topic, expected } => {
                 self.delete_with_retry_topics(*topic, *expected, &[])
             }
@@ -124,6 +127,15 @@ impl Image {
             MetadataRecord::GroupConfigChanged(change) => self.change_group_config(change),
             MetadataRecord::RedriveChanged(retry_topic, change) => {
                 self.change_redrive(*retry_topic, change)
+            }
+            MetadataRecord::RemoteLogChanged {
+                partition,
+                epoch,
+                change,
+            } => self.change_remote_log(*partition, *epoch, *change),
+            MetadataRecord::RemoteTopicPurged(topic) => {
+                self.deleted_remote_topics.remove(topic);
+                Ok(Applied::Nothing)
             }
             MetadataRecord::TopicChanged {
                 topic,
@@ -336,7 +348,7 @@ impl Image {
         Ok(Applied::CoresChanged(id))
     }
 
-    fn create_topic(&mut self, created: &TopicCreated) -> Result<Applied, ApplyError> {
+    pub(super) fn create_topic(&mut self, created: &TopicCreated) -> Result<Applied, ApplyError> {
         let id = created.topic;
         if self.topics.contains_key(&id) {
             return Err(ApplyError::TopicIdTaken(id));
@@ -422,6 +434,9 @@ impl Image {
         }
         self.check_source_change(topic, settings, added.len())
             .map_err(ApplyError::Delivery)?;
+        if topic.settings.is_tiered() && !settings.is_tiered() {
+            self.cancel_first_uploads(id);
+        }
         let mut parts = alloc::vec![self.update_topic(id, settings, added)];
         parts.extend(self.change_retry_topics(id, settings, added));
         Ok(Applied::from_parts(parts))
@@ -430,6 +445,9 @@ impl Image {
     pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
         let topic = self.topics.remove(&id);
         let topic = topic.ok_or(ApplyError::UnknownTopic(id))?;
+        if topic.partitions.iter().any(|it| it.remote.is_some()) {
+            self.deleted_remote_topics.insert(id);
+        }
         let replicas = topic.partitions.iter().flat_map(|p| &p.replicas);
         for replica in replicas.filter(|replica| !replica.marked_lost) {
             if let Some(count) = self.core_count_mut(replica.broker, replica.core) {
@@ -626,6 +644,7 @@ impl Image {
                 loss_epoch: None,
                 replicas: assignment.replicas.iter().map(Replica::voter).collect(),
                 former_cores: Box::default(),
+                remote: None,
             }
         };
         added.iter().map(new).collect()

@@ -392,7 +392,7 @@ impl Image {
         Ok(Applied::Elections(alloc::vec![id]))
     }
 
-    fn partition_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+    pub(super) fn partition_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
         let topic = self.topics.get_mut(&id.topic)?;
         topic.partitions.get_mut(id.partition.0 as usize)
     }

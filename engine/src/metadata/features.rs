@@ -13,6 +13,7 @@ use minicbor::{Decode, Encode};
 
 use super::{Applied, ApplyError, Image, MetadataRecord};
 use crate::ids::BrokerId;
+use crate::tenant::RegistryChange;
 
 /// A version of the set of metadata records and their fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -28,6 +29,8 @@ impl FeatureLevel {
 
     /// Share groups, the consumer group protocol of KIP-848, and group settings.
     pub const DELIVERY: Self = Self(3);
+    /// Tiered storage and large payloads.
+    pub const OBJECTS: Self = Self(4);
 }
 
 impl Default for FeatureLevel {
@@ -57,7 +60,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::DELIVERY,
+        max: FeatureLevel::OBJECTS,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
@@ -82,8 +85,24 @@ impl MetadataRecord {
     pub fn min_feature_level(&self) -> FeatureLevel {
         match self {
             Self::Unsupported { level } => *level,
+            Self::RegistryChanged {
+                change:
+                    RegistryChange::CreateTenant {
+                        settings: patch, ..
+                    }
+                    | RegistryChange::AlterTenant { patch, .. },
+                ..
+            } if patch.quotas.keys().any(|it| it.limits_objects()) => FeatureLevel::OBJECTS,
             Self::RegistryChanged { .. } | Self::TenantProducerEpochBumped(..) => {
                 FeatureLevel::TENANTS
+            }
+            Self::RemoteLogChanged { .. } | Self::RemoteTopicPurged(_) | Self::TopicRestored(_) => {
+                FeatureLevel::OBJECTS
+            }
+            Self::TopicCreated(created)
+                if created.internal && created.name == super::OBJECTS_TOPIC =>
+            {
+                FeatureLevel::OBJECTS
             }
             Self::TopicCreated(created) if created.tenant_id.is_some() => {
                 FeatureLevel::TENANTS.max(created.settings.min_feature_level())

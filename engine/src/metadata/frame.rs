@@ -65,12 +65,12 @@ impl fmt::Display for DecodeError {
 impl core::error::Error for DecodeError {}
 
 /// The parameters of one framed format.
-pub(super) struct Format {
+pub(crate) struct Format {
     /// The name used in errors.
-    pub(super) name: &'static str,
-    pub(super) magic: &'static [u8],
-    pub(super) versions: RangeInclusive<u32>,
-    pub(super) body_bytes_max: usize,
+    pub(crate) name: &'static str,
+    pub(crate) magic: &'static [u8],
+    pub(crate) versions: RangeInclusive<u32>,
+    pub(crate) body_bytes_max: usize,
 }
 
 /// A frame with a valid checksum.
@@ -82,7 +82,7 @@ pub(super) struct Frame<'a> {
 }
 
 impl Format {
-    pub(super) fn encode(&self, version: u32, value: &impl Encode<()>) -> Vec<u8> {
+    pub(crate) fn encode(&self, version: u32, value: &impl Encode<()>) -> Vec<u8> {
         let header_bytes = self.magic.len() + HEADER_BYTES;
         let mut bytes = encoding::encode(value, header_bytes);
         let (header, body) = bytes.split_at_mut(header_bytes);
@@ -142,7 +142,7 @@ impl Format {
     }
 
     /// Decodes input that consists of exactly one frame, and returns its version and value.
-    pub(super) fn decode<'a, T: Decode<'a, ()>>(
+    pub(crate) fn decode<'a, T: Decode<'a, ()>>(
         &self,
         bytes: &'a [u8],
     ) -> Result<(u32, T), DecodeError> {

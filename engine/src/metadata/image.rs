@@ -1,7 +1,7 @@
 //! The metadata image and its lookups: brokers, topics and partitions.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -55,6 +55,8 @@ pub struct Image {
     pub(super) tenant_producer_epochs: BTreeMap<TenantId, ProducerEpochs>,
     #[cbor(n(7), skip_if = "BTreeMap::is_empty")]
     pub(super) group_configs: BTreeMap<TenantId, BTreeMap<String, GroupConfig>>,
+    #[cbor(n(8), skip_if = "BTreeSet::is_empty")]
+    pub(super) deleted_remote_topics: BTreeSet<TopicId>,
 }
 
 /// A tenant's topics by name.
@@ -164,7 +166,7 @@ pub struct Partition {
     #[n(2)]
     pub leadership: Leadership,
     /// The newest epoch whose epoch entry is known to be committed. It reaches `leader_epoch` once
-    /// the leader has reported the commit. Epoch zero has no predecessor and is established from
+    /// the leader has reported the commit. The first epoch has no predecessor and is established from
     /// the start.
     #[n(3)]
     pub established_epoch: LeaderEpoch,
@@ -178,6 +180,9 @@ pub struct Partition {
     /// that had a replica removed or marked lost in its current incarnation.
     #[cbor(n(6), decode_with = "bounded::<BROKERS_MAX, _, _>")]
     pub(super) former_cores: Box<[(BrokerId, CoreIndex)]>,
+    /// The remote tier, once the partition has been tiered.
+    #[n(7)]
+    pub remote: Option<Box<super::RemoteLog>>,
 }
 
 /// A replica of a partition.
@@ -252,6 +257,11 @@ impl Topic {
     /// Whether the partitions are the retry logs of a subscription, which clients cannot see.
     pub fn is_retry_topic(&self) -> bool {
         self.subscription.is_some()
+    }
+
+    /// Whether clients cannot see the topic: a retry topic or the catalog of large payloads.
+    pub fn is_hidden(&self) -> bool {
+        self.internal && self.name != OFFSETS_TOPIC
     }
 
     /// Whether the topic stores the data of all tenants, so that none is charged for it.
@@ -385,6 +395,7 @@ impl Image {
     pub fn user_topic_count(&self) -> usize {
         self.topics.len()
             - usize::from(self.offsets_topic().is_some())
+            - usize::from(self.objects_topic().is_some())
             - self.retry_topics().count()
     }
 
@@ -476,6 +487,12 @@ impl Image {
     /// The internal offsets topic, if it has been created.
     pub fn offsets_topic(&self) -> Option<&Topic> {
         self.topic_named(DEFAULT_TENANT, OFFSETS_TOPIC)
+    }
+
+    /// The catalog of large payloads, if it has been created.
+    pub fn objects_topic(&self) -> Option<&Topic> {
+        self.topic_named(DEFAULT_TENANT, super::OBJECTS_TOPIC)
+            .filter(|it| it.internal)
     }
 
     /// The partition of the offsets topic that stores `group`, or `None` before that topic is

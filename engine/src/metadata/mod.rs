@@ -30,6 +30,7 @@ pub mod record;
 pub mod recovery;
 mod redrives;
 mod rejection;
+mod remote_log;
 pub mod settings;
 pub mod snapshot;
 pub mod subscriptions;
@@ -43,13 +44,15 @@ pub use apply::Applied;
 pub use apply_error::ApplyError;
 pub use features::{FeatureLevel, FeatureRange};
 pub use frame::DecodeError;
+pub(crate) use frame::Format;
 pub use image::{Broker, Image, Partition, Replica, Topic, TopicTag, group_partition};
 pub use record::{
     Address, BrokerRegistered, ElectionStarted, GroupConfigChange, LeaderAssigned, LossAccepted,
     MetadataRecord, PartitionAssignment, RedriveChange, ReplicaAssignment, SubscriptionCreated,
-    TopicCreated,
+    TopicCreated, TopicRestored,
 };
 pub use rejection::DetailedRejection;
+pub use remote_log::{ManifestSummary, RemoteChange, RemoteLog};
 pub use settings::{
     GroupConfig, GroupSetting, KeyOrder, ListEdit, Partitioner, Setting, SettingDescription,
     SettingKind, TimestampType, TopicSettings,
@@ -59,6 +62,9 @@ pub use votes::{Leadership, VoterSet, Votes, commit_quorum, fence_quorum};
 
 /// The internal topic that stores groups and their offsets. The name is the same as in Kafka.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// The internal topic that stores the state of large payloads ([`crate::objects`]).
+pub const OBJECTS_TOPIC: &str = "__corelog_objects";
 
 /// Maximum length of a string in a metadata record, in bytes. Applies to hosts, zones and tenants.
 /// Topic names have a separate limit.

@@ -271,6 +271,39 @@ pub enum MetadataRecord {
     /// Adds or changes a redrive of the subscription that owns this retry topic.
     #[n(73)]
     RedriveChanged(#[n(0)] TopicId, #[n(1)] RedriveChange),
+    /// Changes the remote tier of a partition.
+    #[n(80)]
+    RemoteLogChanged {
+        /// The partition.
+        #[n(0)]
+        partition: PartitionId,
+        /// The epoch of the proposing leader. The record has no effect once that epoch has ended.
+        #[n(1)]
+        epoch: LeaderEpoch,
+        /// The change.
+        #[n(2)]
+        change: super::RemoteChange,
+    },
+    /// The remote tier no longer has objects of this deleted topic.
+    #[n(81)]
+    RemoteTopicPurged(#[n(0)] TopicId),
+    /// Creates a topic whose records are already in the remote tier.
+    #[n(82)]
+    TopicRestored(#[n(0)] Box<TopicRestored>),
+}
+
+/// A topic that is restored from the object store.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct TopicRestored {
+    /// The topic.
+    #[n(0)]
+    pub topic: TopicCreated,
+    /// The first leader epoch of all partitions. It exceeds every epoch of the restored objects.
+    #[n(1)]
+    pub epoch: LeaderEpoch,
+    /// The remote log of each partition.
+    #[cbor(n(2), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
+    pub logs: Vec<super::RemoteLog>,
 }
 
 /// A new subscription. The name and settings of its retry topic are derived from the source.

@@ -130,6 +130,16 @@ impl Image {
             |replica: &Replica| !replica.marked_lost && survivors.contains(&replica.broker);
         let (mut unclean_partitions, mut offline_partitions) = (0, 0);
         let mut topics = core::mem::take(&mut self.topics);
+        for topic in topics.values_mut() {
+            let is_tiered = topic.settings.is_tiered();
+            for partition in topic
+                .partitions
+                .iter_mut()
+                .filter(|it| is_tiered || it.remote.is_some())
+            {
+                partition.remote.get_or_insert_default().is_stale = true;
+            }
+        }
         for partition in topics.values_mut().flat_map(|topic| &mut topic.partitions) {
             partition.leader_epoch.0 += LEADER_EPOCH_GAP;
             partition.leadership = Leadership::Vacant;

@@ -36,7 +36,7 @@ impl Image {
             .map_err(|reason| FORMAT.invalid(reason))?;
         for (id, topic) in core::mem::take(&mut image.topics) {
             image
-                .restore_topic(id, topic)
+                .load_topic(id, topic)
                 .map_err(|reason| FORMAT.invalid(reason))?;
         }
         for topic in image.topics() {
@@ -55,7 +55,7 @@ impl Image {
     }
 
     /// Validates a decoded topic and adds it to the image, the name index and the brokers' counts.
-    fn restore_topic(&mut self, id: TopicId, mut topic: Topic) -> Result<(), String> {
+    fn load_topic(&mut self, id: TopicId, mut topic: Topic) -> Result<(), String> {
         if topic.id != id || self.topic_named(&topic.tenant, &topic.name).is_some() {
             return Err(format!("topic {id} has a conflicting id or name"));
         }

@@ -36,7 +36,7 @@ pub fn check_topic_name(name: &str) -> Result<(), DetailedRejection> {
 
 /// Whether the name is reserved for an internal topic.
 pub fn is_reserved(name: &str) -> bool {
-    name == OFFSETS_TOPIC
+    name == OFFSETS_TOPIC || name == super::OBJECTS_TOPIC
 }
 
 /// The name with `.` replaced by `_`, or `None` if it contains neither.

@@ -6,6 +6,7 @@
 //!    voter and on at least a quorum, so the next leader does not restore the records. A voter that
 //!    was down learns the offset from the first message it receives. If it is elected before that,
 //!    it serves the records again (`docs/limits.md`).
+//! 3. A tiered partition records the offset in the metadata first.
 
 use alloc::vec::Vec;
 
@@ -63,8 +64,13 @@ impl Deletions {
         let Some(target) = self.pending.iter().map(|it| it.start).max() else {
             return;
         };
-        store.advance_log_start(target, cx);
-        let (start, env) = (store.log.start(), cx.env);
+        match store.tiering().governing() {
+            Some(remote) if remote.start < target && store.log_start() < target => {
+                store.propose_start(target, cx)
+            }
+            _ => store.advance_log_start(target, cx),
+        }
+        let (start, env) = (store.log.start().min(store.log_start()), cx.env);
         let is_exempt =
             |it: &FollowerProgress| !it.is_voter || store.live_broker_of(it.log_id, env).is_none();
         for mut deletion in core::mem::take(&mut self.pending) {

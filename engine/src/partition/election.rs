@@ -98,6 +98,14 @@ impl Replica {
         let partition = self.store.metadata(cx.env);
         let (epoch, log_id) = (partition.leader_epoch, self.store.log.log_id());
         let target = TargetRole::new(partition, log_id, self.leadership_epochs, cx.env);
+        let leads = matches!(
+            target,
+            Some(TargetRole::Lead | TargetRole::LeadUnreplicated)
+        );
+        if leads && self.skips_to_remote_end(epoch, cx) {
+            self.is_role_stale = true;
+            return;
+        }
         match (target, self.role.leader_of(epoch)) {
             (None, _) => {}
             (Some(TargetRole::Promise), _) => {
@@ -214,7 +222,9 @@ impl Replica {
         self.store.log.initialize(queue);
         let mut leader = LeaderState::new(&self.store, partition, now);
         let was_elected = self.leadership_epochs.elected == Some(epoch);
-        leader.set_established(epoch == LeaderEpoch::ZERO || (is_only_voter && !was_elected));
+        leader.set_established(
+            epoch == partition.established_epoch || (is_only_voter && !was_elected),
+        );
         self.set_role(Role::Leader(Box::new(leader)));
         cx.counters.leaderships_acquired += 1;
         true

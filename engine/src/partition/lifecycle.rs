@@ -11,7 +11,6 @@ use super::repair::send_repair;
 use super::sender::Sender;
 use super::{PartitionEvent, Replica, Role, rejection_of};
 use crate::effect::Report;
-use crate::time::{Now, Wall};
 
 impl Replica {
     /// Handles the progress that concerns only this replica.
@@ -49,7 +48,10 @@ impl Replica {
                     follower.on_reset(start);
                 }
             }
-            LogProgress::LogStart(_) => self.advance_deletions(cx),
+            LogProgress::LogStart(_) => {
+                self.store.start_changed_at = cx.now;
+                self.advance_deletions(cx);
+            }
             LogProgress::NoSpace => {
                 if self.store.on_disk_full()
                     && let Some(follower) = self.role.follower_mut()
@@ -138,17 +140,17 @@ impl Replica {
         let (env, settings) = (cx.env, &cx.env.settings);
         let disk = cx.disk(self.store.partition);
         self.store.log.tick(env.now, disk);
-        // Time-based retention uses the earlier of the local clock and the controller's. Without the
-        // latter, a replicated log applies only size-based retention.
-        let until = |time: Wall| Now {
-            wall: env.now.wall.min(time),
-            ..env.now
+        let (now, deletable) = (self.retention_time(env), self.store.deletable_end());
+        let end = match self.role {
+            Role::Follower(_) => None,
+            Role::Unreplicated => Some(self.store.log.end()),
+            Role::Leader(_) => Some(self.store.high_watermark()),
         };
-        let (end, log) = (self.store.high_watermark(), &mut self.store.log);
-        match (&self.role, env.controller_time) {
-            (Role::Follower(_), _) => {}
-            (Role::Unreplicated, time) => log.apply_retention(time.map_or(env.now, until), disk),
-            (_, time) => log.apply_retention_below(end, until(time.unwrap_or_default()), disk),
+        if let Some(end) = end {
+            self.store
+                .log
+                .apply_retention_below(end.min(deletable), now, disk);
+            self.follow_remote_start(cx);
         }
         let (end, log_time_ms) = (self.store.log.end(), self.store.log.last_append_ms());
         let start = self.store.log.start();

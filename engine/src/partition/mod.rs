@@ -41,6 +41,7 @@ mod sender;
 mod store;
 mod table;
 mod tail_cache;
+mod tiering;
 
 use alloc::boxed::Box;
 
@@ -109,13 +110,17 @@ pub struct Replica {
 
 /// Derives log settings from a topic's settings and the defaults in `base`.
 pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings) -> LogSettings {
-    let expires = !internal && settings.applies_retention();
+    let retention = if internal {
+        Default::default()
+    } else {
+        settings.local_retention()
+    };
     LogSettings {
         segment_bytes_max: settings.segment_bytes,
         segment_ms: settings.segment_ms,
         segment_jitter_ms: settings.integer(Setting::SegmentJitterMs) as u64,
-        retention_ms: settings.retention_ms.filter(|_| expires),
-        retention_bytes: settings.retention_bytes.filter(|_| expires),
+        retention_ms: retention.ms,
+        retention_bytes: retention.bytes,
         ..*base
     }
 }
@@ -148,7 +153,11 @@ impl Replica {
         let topic = env.image.topic(partition.topic).expect(NOT_IN_METADATA);
         let metadata = topic.partition(partition.partition).expect(NOT_IN_METADATA);
         let target = TargetRole::new(metadata, replica.log_id, leadership_epochs, env);
-        let is_unreplicated = matches!(target, Some(TargetRole::LeadUnreplicated));
+        // Such a log may have to skip to the end of the remote log before it leads.
+        let may_be_behind =
+            metadata.remote.is_some() && (metadata.loss_epoch.is_some() || !replica.initialized);
+        let is_unreplicated =
+            matches!(target, Some(TargetRole::LeadUnreplicated)) && !may_be_behind;
         let settings = log_settings(&topic.settings, topic.internal, base);
         let role = match is_unreplicated {
             true => Role::Unreplicated,
@@ -162,6 +171,7 @@ impl Replica {
         let log = log.with_creators(env.settings.incarnation, creator);
         let mut store = Store::new(partition, log, metadata.leader_epoch, replica.initialized);
         store.set_unreplicated(is_unreplicated);
+        store.refresh_tiering(env);
         Self {
             store,
             role,
@@ -244,10 +254,11 @@ impl Replica {
     pub fn describe(&self) -> PartitionDescription {
         PartitionDescription {
             leader_epoch: self.store.epoch,
-            log_start_offset: self.store.log.start(),
+            log_start_offset: self.store.log_start(),
             high_watermark: self.store.high_watermark(),
             log_end_offset: self.store.log.end(),
             log_bytes: self.store.log.bytes(),
+            remote: self.store.describe_remote(),
         }
     }
 

@@ -30,8 +30,8 @@ pub(crate) enum Waiter {
     InSyncRequest(RequestId),
     /// The partition's group coordinator, with its append token.
     Coordinator(AppendToken),
-    /// The share partition of a retry log, which also waits for `min.insync.replicas`.
-    RetryLog,
+    /// The state machine of a retry log or of the object catalog, which also waits for `min.insync.replicas`.
+    StateLog,
 }
 
 /// An appended or duplicate publish that is waiting to be committed.
@@ -53,7 +53,7 @@ pub(super) struct PendingPublish {
 
 impl PendingPublish {
     fn needs_min_insync(&self) -> bool {
-        matches!(self.waiter, Waiter::InSyncRequest(_) | Waiter::RetryLog)
+        matches!(self.waiter, Waiter::InSyncRequest(_) | Waiter::StateLog)
     }
 
     fn complete(&self, partition: PartitionId, outcome: Result<(), Rejection>, cx: &mut Context) {
@@ -76,9 +76,9 @@ impl PendingPublish {
                 };
                 cx.reply(id, response);
             }
-            Waiter::RetryLog => cx.scheduler.notify(
+            Waiter::StateLog => cx.scheduler.notify(
                 partition,
-                PartitionEvent::RetryLogAppend(outcome.map(|()| self.end)),
+                PartitionEvent::StateLogAppend(outcome.map(|()| self.end)),
             ),
             Waiter::Coordinator(token) => {
                 let outcome = outcome.map(|()| self.published.first_offset);
@@ -185,7 +185,7 @@ impl Publishes {
         let end = original.map_or(store.log.end(), |it| it.end_offset());
         let published = Published {
             first_offset,
-            log_start_offset: store.log.start(),
+            log_start_offset: store.log_start(),
             append_time_ms,
             leader_epoch: original.map_or(store.epoch, |it| it.leader_epoch),
             durability: self.durability,

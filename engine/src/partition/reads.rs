@@ -55,7 +55,7 @@ impl Store {
     pub fn check_range(&self, requested: &FetchPartition) -> Result<Option<EpochEnd>, Rejection> {
         self.check_epoch(requested.leader_epoch)?;
         self.check_readable()?;
-        if requested.offset < self.log.start() {
+        if requested.offset < self.log_start() {
             return Err(self.out_of_range(requested.offset));
         }
         if let Some(last) = requested.last_fetched_epoch
@@ -71,7 +71,7 @@ impl Store {
     }
 
     pub(super) fn out_of_range(&self, offset: Offset) -> Rejection {
-        Rejection::out_of_range(offset, self.log.start(), self.high_watermark())
+        Rejection::out_of_range(offset, self.log_start(), self.high_watermark())
     }
 
     pub(crate) fn fetch_error(&self, rejection: Rejection) -> FetchRejection {
@@ -79,7 +79,7 @@ impl Store {
         let known = |offset: Offset| known.then_some(offset);
         FetchRejection {
             rejection,
-            log_start_offset: known(self.log.start()),
+            log_start_offset: known(self.log_start()),
             high_watermark: known(self.high_watermark()),
         }
     }
@@ -87,7 +87,7 @@ impl Store {
     pub(crate) fn fetched(&self, batches: BatchChunks) -> Fetched {
         Fetched {
             high_watermark: self.high_watermark(),
-            log_start_offset: self.log.start(),
+            log_start_offset: self.log_start(),
             batches,
             diverging: None,
             preferred_replica: None,
@@ -132,7 +132,14 @@ impl Store {
 
     /// The newest epoch at or below `epoch` and its end offset, or `None` if unknown.
     pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        EpochHistory::new(self, epoch).end_of(epoch)
+        let exact = EpochHistory::new(self, epoch).end_of(epoch);
+        // The history covers only the local tier. A consumer has read only committed records, so an upper
+        // bound suffices to continue in the remote tier.
+        let is_remote = self.log_start() < self.log.start() && epoch < self.epoch;
+
+        let end = self.log.start();
+        exact.or((is_remote && self.preceding(end).epoch > Some(epoch))
+            .then_some(EpochEnd { epoch, end }))
     }
 }
 
@@ -169,7 +176,10 @@ impl Replica {
         if let Some(follower) = self.role.follower() {
             let is_local = client_zone.is_some() && client_zone == env.zone_of(env.settings.broker);
             let has_contact = follower.has_leader_contact_since(env.lease_window_start());
-            if !is_local || !has_contact || self.election_epoch.is_some() {
+            // Only the leader reads the remote tier.
+            let is_remote =
+                self.store.tiering.is_some() && requested.offset < self.store.log.start();
+            if !is_local || !has_contact || is_remote || self.election_epoch.is_some() {
                 return Err(Rejection::NotLeader);
             }
         } else {
@@ -197,7 +207,7 @@ impl Replica {
         env: &Environment,
     ) -> Option<BrokerId> {
         let zone = client_zone.filter(|zone| env.zone_of(env.settings.broker) != Some(zone))?;
-        let log = self.store.leader_offsets();
+        let log = Some(self.store.leader_offsets()).filter(|it| it.start <= offset)?;
         let caught_up = self.role.followers().iter().filter(|follower| {
             follower.match_offset() >= Some(offset)
                 && follower.has_responded_since(env.lease_window_start())
@@ -214,6 +224,21 @@ impl Replica {
         let mut followers = self.role.followers().iter();
         self.last_read_at.is_some_and(is_recent)
             || followers.any(|it| it.has_responded_since(earliest) && it.match_offset() < Some(end))
+    }
+
+    /// An offset below which no replica serves records again, even after an election.
+    pub(crate) fn replicated_start(&self) -> Offset {
+        let (start, store) = (self.store.log_start(), &self.store);
+        let recorded = store.tiering().remote.unwrap_or_default().start;
+        // A follower acknowledges a message only once the log start offset in it is durable. The margin covers
+        // timestamps that were advanced to keep them distinct.
+        let since = store.start_changed_at.plus_ms(10);
+        let mut followers = self.role.followers().iter();
+        match followers.all(|it| it.match_offset() >= Some(start) && it.has_responded_since(since))
+        {
+            true => start,
+            false => recorded,
+        }
     }
 
     /// The offset up to which each replica durably matches this leader's log.

@@ -43,6 +43,7 @@ impl Replica {
         self.check_leader()?;
         self.store.check_epoch(publish.leader_epoch)?;
         self.role.check_control_lease(env)?;
+        self.check_remote_tier(env)?;
         if publish.ignores_min_insync {
             return Ok(());
         }

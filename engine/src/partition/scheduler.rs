@@ -24,7 +24,7 @@ pub(crate) enum PartitionEvent {
     /// A coordinator's append was committed at this offset, or failed.
     CoordinatorAppend(AppendToken, Result<Offset, Rejection>),
     /// An append to a retry log was committed up to this offset, or failed.
-    RetryLogAppend(Result<Offset, Rejection>),
+    StateLogAppend(Result<Offset, Rejection>),
     /// A read that another subsystem started has completed.
     Read(ReadId, Result<BatchChunks, LogError>),
     /// A timestamp lookup completed.

@@ -1,6 +1,7 @@
 //! A replica's log, and the in-memory state that must change together with it: the producer table,
 //! the tail cache and the high watermark. Appends, truncations and resets update all of them.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -10,8 +11,9 @@ use corelog_batch::BatchHeader;
 use super::protocol::mutations::{Rule, holds};
 use super::protocol::progress::LeaderOffsets;
 use super::protocol::validation::{LeaderMessage, StoredBatch};
-use super::protocol::{PeerBody, PeerMessage, Preceding};
+use super::protocol::{EpochStart, PeerBody, PeerMessage, Preceding};
 use super::tail_cache::TailCache;
+use super::tiering::Tiering;
 use super::{NOT_IN_METADATA, PartitionEvent, encode_producers};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment, Memory};
@@ -19,8 +21,9 @@ use crate::disk::{DiskResult, OperationId};
 use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::log::{DiskQueue, Log, LogPhase, LogProgress, Recovered};
-use crate::metadata::{Leadership, Partition, TimestampType};
+use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
+use crate::time::Monotonic;
 
 /// The highest offset below which this log was known to be committed, and the epoch in which that
 /// was learned.
@@ -76,6 +79,12 @@ pub(crate) struct Store {
     truncation_floor: TruncationFloor,
     /// Whether records are committed once they are durable locally.
     is_unreplicated: bool,
+    /// A copy of the metadata, unless the partition has never been tiered.
+    pub(super) tiering: Option<Box<Tiering>>,
+    /// The log start offset that was last proposed for both tiers, and when that may be repeated.
+    pub(super) proposed_start: (Offset, Monotonic),
+    /// When the local log start offset last advanced.
+    pub(super) start_changed_at: Monotonic,
 }
 
 impl Store {
@@ -94,6 +103,9 @@ impl Store {
             is_marked_corrupt: false,
             truncation_floor: TruncationFloor::default(),
             is_unreplicated: false,
+            tiering: None,
+            proposed_start: Default::default(),
+            start_changed_at: Monotonic::default(),
         }
     }
 
@@ -404,6 +416,31 @@ impl Store {
         let (start, time_ms) = (message.log_start_offset, message.append_time_ms);
         self.log
             .reset(start, &message.history, snapshot, time_ms, queue);
+    }
+
+    /// Resets the log of a future leader of `epoch` to an empty one that follows the remote log.
+    pub(super) fn reset_to_remote_end(
+        &mut self,
+        remote: &RemoteLog,
+        epoch: LeaderEpoch,
+        cx: &mut Context,
+    ) {
+        self.clear_tail(cx.memory);
+        let (now_ms, queue) = (cx.env.now.wall.0, cx.disk(self.partition));
+        self.make_promise(epoch, queue);
+        self.reset_producers = Some(ProducerTable::default());
+        let (offset, epoch) = (remote.end, Some(remote.end_epoch.unwrap_or_default()));
+        let entry = epoch.map(|epoch| EpochStart {
+            epoch,
+            first_offset: offset,
+        });
+        let start = Preceding { offset, epoch };
+        self.log
+            .reset(start, entry.as_slice(), Bytes::new(), now_ms, queue);
+    }
+
+    pub(super) fn is_resetting(&self) -> bool {
+        self.reset_producers.is_some()
     }
 
     /// Handles a completed reset to an empty log at `start`.

@@ -109,6 +109,12 @@ impl Partitions {
         self.replicas.values()
     }
 
+    /// The open replica that follows `id`.
+    pub fn after(&self, id: PartitionId) -> Option<PartitionId> {
+        let mut later = self.replicas.range((Bound::Excluded(id), Bound::Unbounded));
+        later.next().map(|it| *it.0)
+    }
+
     /// Starts a DeleteRecords request, unless the topic is internal or the core has too many.
     pub fn delete_records(
         &mut self,
@@ -164,6 +170,17 @@ impl Partitions {
             },
             Applied::Elections(changed) => changed.iter().for_each(|id| self.reconcile(*id, cx)),
             Applied::Replicas(id) => self.reconcile(*id, cx),
+            Applied::RemoteLog(id) => {
+                if let Some(replica) = self.get_mut(*id) {
+                    replica.store.refresh_tiering(cx.env);
+                    if replica.check_leader().is_ok() && replica.lacks_remote_records(cx.env) {
+                        replica.step_down(cx);
+                        replica.invalidate_role(cx);
+                    }
+                    replica.follow_remote_start(cx);
+                    replica.advance_deletions(cx);
+                }
+            }
             Applied::Leaders(changed) => changed.iter().for_each(|id| self.on_elected(*id, cx)),
             Applied::Established(changed) => {
                 for id in changed {
@@ -202,6 +219,7 @@ impl Partitions {
             let settings = super::log_settings(&topic.settings, topic.internal, &env.settings.log);
             replica.store.log.set_settings(settings);
             replica.publishes.configure(&topic.settings);
+            replica.store.refresh_tiering(env);
         }
     }
 
@@ -231,6 +249,7 @@ impl Partitions {
     fn reconcile(&mut self, id: PartitionId, cx: &mut Context) {
         match self.get_mut(id) {
             Some(replica) if is_in_metadata(id, replica.store.log.log_id(), cx.env) => {
+                replica.store.refresh_tiering(cx.env);
                 replica.invalidate_role(cx)
             }
             Some(_) => self.discard(id, cx),

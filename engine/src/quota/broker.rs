@@ -10,7 +10,7 @@ use super::broker_bucket::{BrokerBucket, Demand};
 use super::{DiskPressure, QuotaView, Rate, TokenGrant, TokenRequest, Usage, UsageTable};
 use crate::encoding::bounded_map;
 use crate::ids::{BrokerId, CoreIndex, TenantId};
-use crate::metadata::Image;
+use crate::metadata::{Image, Topic};
 use crate::tenant::Quota;
 use crate::tenant::limits::TENANTS_MAX;
 use crate::time::Monotonic;
@@ -251,6 +251,23 @@ impl BrokerQuotas {
             }
         }
         self.discount_leader_changes(image, &mut view.cluster);
+        // The metadata has the exact size, whereas two leaders may report the same partition.
+        for tenant in image
+            .registry()
+            .tenants()
+            .filter(|it| it.quotas.contains_key(&Quota::TieredBytes))
+        {
+            let partitions = image.topics_of(&tenant.name).flat_map(Topic::iter);
+            let bytes = partitions
+                .filter_map(|(_, it)| it.remote.as_ref())
+                .map(|it| it.bytes())
+                .sum();
+            view.cluster
+                .0
+                .entry((tenant.id, Quota::TieredBytes))
+                .or_default()
+                .used = bytes;
+        }
         view
     }
 

@@ -21,16 +21,22 @@ pub enum Rate {
     Cpu,
     /// One token per new producer id.
     ProducerIds,
+    /// One token per byte of a large payload that the broker receives.
+    UploadBytes,
+    /// One token per byte of a large payload that the broker sends.
+    DownloadBytes,
 }
 
 impl Rate {
     /// Every rate, in the order of the discriminants.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::IngressMessages,
         Self::IngressBytes,
         Self::EgressBytes,
         Self::Cpu,
         Self::ProducerIds,
+        Self::UploadBytes,
+        Self::DownloadBytes,
     ];
 
     /// The quota that limits this rate.
@@ -41,6 +47,8 @@ impl Rate {
             Self::EgressBytes => Quota::EgressBytesPerS,
             Self::Cpu => Quota::RequestCpuPercent,
             Self::ProducerIds => Quota::ProducerIdsPerS,
+            Self::UploadBytes => Quota::UploadBytesPerS,
+            Self::DownloadBytes => Quota::DownloadBytesPerS,
         }
     }
 

@@ -81,6 +81,30 @@ impl QuotaView {
         Ok(())
     }
 
+    /// Checks that `bytes` more fit in an amount quota, after `recent_bytes` that this view does not include.
+    ///
+    /// # Errors
+    /// [`Rejection::QuotaExceeded`], with the usage before the addition.
+    pub fn admit_bytes(
+        &self,
+        tenant: &Tenant,
+        quota: Quota,
+        recent_bytes: u64,
+        bytes: u64,
+    ) -> Result<(), Rejection> {
+        let used = self
+            .cluster
+            .get(tenant.id, quota)
+            .used
+            .saturating_add(recent_bytes);
+        match tenant.quotas.get(&quota) {
+            Some(&limit) if used.saturating_add(bytes) > limit => {
+                Err(Rejection::quota_exceeded(quota, limit, used))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The tenants that have reached their quota of stored bytes.
     pub fn over_storage_quota(&self, registry: &Registry) -> impl Iterator<Item = TenantId> {
         let stored = self.cluster.iter().filter(|it| it.1 == Quota::StoredBytes);

@@ -148,6 +148,10 @@ pub enum ShareAction {
     /// Selects the failure sequences whose dead letters were redriven.
     #[n(7)]
     FindRedriven(#[n(0)] Vec<u64>),
+    /// For each range of source offsets that the source has deleted, whether the retry log may still deliver or
+    /// dead-letter one of its messages. Only for brokers.
+    #[n(8)]
+    FindHeld(#[n(0)] Vec<(Offset, Offset)>),
 }
 
 /// Why a share session ended.
@@ -272,6 +276,9 @@ pub enum ShareResponse {
     /// Response to `FindRedriven`.
     #[n(5)]
     Redriven(#[n(0)] Vec<u64>),
+    /// Response to [`ShareAction::FindHeld`].
+    #[n(6)]
+    Held(#[n(0)] Vec<bool>),
 }
 
 /// The effect of a successful settlement.

@@ -41,11 +41,23 @@ pub enum Quota {
     /// Requests that have not been responded to yet.
     #[n(10)]
     InFlightRequests = 10,
+    /// Bytes of large payloads in the object store, including open upload sessions.
+    #[n(11)]
+    PayloadBytes = 11,
+    /// Bytes of log segments in the object store.
+    #[n(12)]
+    TieredBytes = 12,
+    /// Bytes of large payloads uploaded per second.
+    #[n(13)]
+    UploadBytesPerS = 13,
+    /// Bytes of large payloads downloaded per second.
+    #[n(14)]
+    DownloadBytesPerS = 14,
 }
 
 impl Quota {
     /// Every quota.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 15] = [
         Self::IngressMessagesPerS,
         Self::IngressBytesPerS,
         Self::EgressBytesPerS,
@@ -57,7 +69,16 @@ impl Quota {
         Self::Groups,
         Self::Connections,
         Self::InFlightRequests,
+        Self::PayloadBytes,
+        Self::TieredBytes,
+        Self::UploadBytesPerS,
+        Self::DownloadBytesPerS,
     ];
+
+    /// Whether this quota limits the use of the object store.
+    pub fn limits_objects(self) -> bool {
+        (Self::PayloadBytes..=Self::DownloadBytesPerS).contains(&self)
+    }
 
     /// The name in the HTTP API, in errors and in metrics.
     pub const fn name(self) -> &'static str {
@@ -73,6 +94,10 @@ impl Quota {
             Self::Groups => "groups",
             Self::Connections => "connections",
             Self::InFlightRequests => "in_flight_requests",
+            Self::PayloadBytes => "payload_bytes",
+            Self::TieredBytes => "tiered_bytes",
+            Self::UploadBytesPerS => "upload_bytes_per_s",
+            Self::DownloadBytesPerS => "download_bytes_per_s",
         }
     }
 }

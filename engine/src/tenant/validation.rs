@@ -49,10 +49,14 @@ impl Quota {
             Self::IngressMessagesPerS
             | Self::IngressBytesPerS
             | Self::EgressBytesPerS
+            | Self::UploadBytesPerS
+            | Self::DownloadBytesPerS
             | Self::RequestCpuPercent
             | Self::ProducerIdsPerS => 1..=QUOTA_MAX,
             Self::BurstMs => 0..=BURST_MS_MAX,
             Self::StoredBytes
+            | Self::PayloadBytes
+            | Self::TieredBytes
             | Self::Partitions
             | Self::Groups
             | Self::Connections

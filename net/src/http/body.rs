@@ -33,7 +33,7 @@ pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> 
     // serde would also accept a struct written as an array of its fields.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(Problem::invalid(
-            "line 1: request body must be a JSON object",
+            "line 1: request body must be a JSON object; send a raw payload as application/octet-stream",
         ));
     }
     serde_json::from_slice(body).map_err(|error| Problem::invalid(error.to_string()))

@@ -10,6 +10,7 @@ use super::body::{BASE64, json_enum};
 use super::fetch::{member_fence, validate_offset};
 use super::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use super::messages::{Message, split_message_id};
+use super::payloads::PayloadLink;
 use super::router::{FromTarget, Target};
 use super::{HttpResponse, Problem, query};
 #[cfg(test)]
@@ -193,6 +194,8 @@ pub struct DeadLetterEntry {
     pub dead_letter: DeadLetter,
     /// Whether it was redriven, or `None` if its retry log is unavailable.
     pub is_redriven: Option<bool>,
+    /// The URL of a large payload.
+    pub payload_ref: Option<Box<PayloadLink>>,
 }
 
 #[derive(Serialize)]
@@ -266,6 +269,7 @@ impl DeadLetterView {
                 message_id,
                 headers,
                 payload: message.value,
+                payload_ref: entry.payload_ref,
                 delivery: None,
             },
             attempts: message.history.attempts,

@@ -2,8 +2,10 @@
 
 use std::mem::replace;
 
+use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 
+use super::payloads::payload_too_large;
 use super::problem::Problem;
 use super::route::Route;
 
@@ -87,10 +89,18 @@ pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> 
             "only the 100-continue expectation is supported",
         ));
     }
-    if let Some(length) = head.content_length
-        && length > body_bytes_max as u64
-    {
-        return Err(body_too_large(body_bytes_max));
+    let is_payload = match route {
+        Route::Publish { .. } => is_raw_payload(head.content_type),
+        route => *route == Route::PutObject,
+    };
+    match head.content_length.unwrap_or(0) {
+        length if is_payload && length > PAYLOAD_BYTES_MAX => {
+            return Err(payload_too_large().into());
+        }
+        length if !is_payload && length > body_bytes_max as u64 => {
+            return Err(body_too_large(body_bytes_max));
+        }
+        _ => {}
     }
     // The content type is irrelevant on routes without a body.
     if body_bytes_max == 0 {
@@ -104,7 +114,9 @@ pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> 
         );
     }
     match head.content_type {
-        Some(content_type) if !matches_media_type(content_type, route.media_types()) => {
+        Some(content_type)
+            if !is_payload && !matches_media_type(content_type, route.media_types()) =>
+        {
             let types = route.media_types().join(" or ");
             Err(unsupported_media_type().with_detail(format!("content-type must be {types}")))
         }

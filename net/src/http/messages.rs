@@ -11,6 +11,8 @@ use std::fmt;
 
 use base64::Engine as _;
 use bytes::Bytes;
+use corelog_batch::headers::OBJECT;
+use corelog_batch::payload::PayloadRef;
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, Batches, Codec, DecompressStatus, Decompressor,
     Header, Record, RecordHeaders, records,
@@ -25,6 +27,7 @@ use super::MESSAGE_ID_HEADER;
 use super::body::BASE64;
 #[cfg(test)]
 use super::openapi::schema;
+use super::payloads::PayloadLink;
 use super::share::DeliveryFields;
 
 /// The HTTP representation of a record. Its byte fields are slices of the decompressed batch.
@@ -46,8 +49,18 @@ pub struct Message {
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// The payload; `None` is a tombstone.
     pub payload: Option<Bytes>,
+    /// Replaces `payload` in the response, for a message with a [reference](Self::reference).
+    pub payload_ref: Option<Box<PayloadLink>>,
     /// The receipt and history, if a share group leased the message.
     pub delivery: Option<Box<DeliveryFields>>,
+}
+
+impl Message {
+    /// The large payload to which the message refers.
+    pub fn reference(&self) -> Option<PayloadRef> {
+        let (_, value) = self.headers.iter().find(|(name, _)| name == OBJECT)?;
+        PayloadRef::from_upload_id(value.as_deref()?)
+    }
 }
 
 /// A failure to decode a fetched batch.
@@ -315,6 +328,7 @@ fn record_to_message(
         message_id,
         headers,
         payload: record.value,
+        payload_ref: None,
         delivery: None,
     }
 }
@@ -364,6 +378,9 @@ pub(super) struct MessageView<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
     payload_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    payload_ref: Option<&'a PayloadLink>,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(inline))]
     delivery: Option<&'a DeliveryFields>,
@@ -400,7 +417,10 @@ pub(super) fn encode_bytes(bytes: Option<&Bytes>) -> (PlainField<'_>, Option<Str
 impl Serialize for Message {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (message_key, message_key_base64) = encode_bytes(self.key.as_ref());
-        let (payload, payload_base64) = encode_bytes(self.payload.as_ref());
+        let (payload, payload_base64) = match self.payload_ref {
+            Some(_) => (None, None),
+            None => encode_bytes(self.payload.as_ref()),
+        };
         let view = MessageView {
             topic: &self.topic,
             partition: self.partition.get(),
@@ -412,6 +432,7 @@ impl Serialize for Message {
             headers: &self.headers,
             payload,
             payload_base64,
+            payload_ref: self.payload_ref.as_deref(),
             delivery: self.delivery.as_deref(),
         };
         view.serialize(serializer)

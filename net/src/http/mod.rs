@@ -39,6 +39,7 @@ pub mod limits;
 mod messages;
 pub mod offsets;
 pub mod paused;
+pub mod payloads;
 pub mod share;
 pub mod single_message;
 mod openapi;
@@ -55,6 +56,7 @@ pub mod topics;
 pub mod tenants;
 pub mod users;
 pub mod acls;
+pub mod store;
 
 #[cfg(test)]
 mod tests;

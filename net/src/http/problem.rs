@@ -20,6 +20,7 @@ pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
     "cross_origin_request",
     "expectation_failed",
     "host_not_allowed",
+    "invalid_signed_url",
     "method_not_allowed",
     "no_such_message",
     "no_such_route",

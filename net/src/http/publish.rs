@@ -86,6 +86,16 @@ impl<'a> PublishBody<'a> {
         }
     }
 
+    /// Like [`Self::from_raw_payload`], for a payload that was uploaded to the object store.
+    pub fn from_upload(parameters: &'a MessageParameters, upload_id: &'a str) -> Self {
+        let mut body = Self::from_raw_payload(parameters, &[]);
+        for message in &mut body.messages {
+            message.payload_bytes = None;
+            message.upload_id = Field::Text(Text(Cow::Borrowed(upload_id)));
+        }
+        body
+    }
+
     /// Returns the number of messages.
     pub fn message_count(&self) -> usize {
         self.messages.len()
@@ -120,6 +130,10 @@ pub(super) struct PublishMessage<'a> {
     #[serde(borrow, default)]
     #[cfg_attr(test, schema(value_type = Option<schema::Base64>))]
     pub(super) payload_base64: Field<'a>,
+    /// The id of a completed upload, in place of a payload.
+    #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = String))]
+    pub(super) upload_id: Field<'a>,
     /// The raw payload of a non-JSON request.
     #[serde(skip)]
     pub(super) payload_bytes: Option<&'a [u8]>,

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use corelog_batch::headers::DELIVER_AT;
+use corelog_batch::headers::{DELIVER_AT, UPLOAD_ID};
+use corelog_batch::payload::PayloadRef;
 use corelog_batch::{BatchBuilder, BatchOptions, BuildError, HeaderRef, partition_for_key};
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::rejection::Rejection;
@@ -174,10 +175,22 @@ fn decode_message<'m>(
         Some(payload) => DecodedField::Bytes(Cow::Borrowed(payload)),
         None => decode_field(&message.payload, &message.payload_base64, "payload")?,
     };
-    if payload == DecodedField::Absent {
-        return Err("payload or payload_base64 is required; use null for a tombstone".into());
-    }
     let mut headers = Vec::with_capacity(message.headers.0.len());
+    match (&message.upload_id, payload == DecodedField::Absent) {
+        (Field::Absent, false) => {}
+        (Field::Absent, true) => {
+            return Err("payload, payload_base64 or upload_id is required; use a null payload for a tombstone".into());
+        }
+        (Field::Text(id), true) if PayloadRef::from_upload_id(id.0.as_bytes()).is_some() => {
+            headers.push((UPLOAD_ID, DecodedField::Bytes(id.0.as_bytes().into())));
+        }
+        (_, true) => {
+            return Err(
+                "upload_id must be a value that POST /v1/topics/{topic}/uploads returned".into(),
+            );
+        }
+        (_, false) => return Err("upload_id and a payload are mutually exclusive".into()),
+    }
     for header in &message.headers.0 {
         let name = header.name.0.as_ref();
         if name.starts_with(RESERVED_HEADER_PREFIX) {
@@ -274,7 +287,7 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
             Rejection::MessageTooLarge,
             format!(
                 "message size of {content_bytes} bytes (key, payload, headers and id) exceeds \
-                 the inline limit of {} bytes",
+                 the inline limit of {} bytes; upload the payload, or publish it as a raw body",
                 context.inline_bytes_max
             ),
         );

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::str::FromStr;
 
+use corelog_batch::headers::{DELIVER_AT, MESSAGE_ID};
 use percent_encoding::percent_decode;
 use serde::Deserialize;
 use serde::de::value::MapDeserializer;
@@ -91,6 +92,27 @@ impl MessageParameters {
     /// Whether no parameter is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The bytes that the key, the headers and the id add to the record. For a delay, this is an upper bound.
+    pub fn record_bytes(&self) -> usize {
+        const GENERATED_ID_BYTES: usize = 32;
+        const TIME_BYTES_MAX: usize = 20;
+        let headers: usize = self
+            .headers
+            .iter()
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
+        let id = MESSAGE_ID.len()
+            + self
+                .message_id
+                .as_ref()
+                .map_or(GENERATED_ID_BYTES, String::len);
+        let delay = self
+            .delay_ms
+            .or(self.deliver_at_ms)
+            .map_or(0, |_| DELIVER_AT.len() + TIME_BYTES_MAX);
+        self.message_key.as_ref().map_or(0, String::len) + headers + id + delay
     }
 }
 

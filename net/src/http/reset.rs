@@ -208,6 +208,7 @@ mod tests {
             high_watermark: Offset(high_watermark),
             log_end_offset: Offset(high_watermark),
             log_bytes: 0,
+            remote: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The route table, from which [`Route`], the router, the metric labels and the OpenAPI document
 //! are derived.
 
+use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::ids::{Offset, PartitionIndex};
 
 use super::dead_letters::DeadLetterQueryString;
@@ -58,6 +59,12 @@ const PATCH_BODY: BodySpec = BodySpec {
 const PUBLISH_BODY: BodySpec = BodySpec {
     media_types: &[JSON, OCTET_STREAM, TEXT_PLAIN],
     bytes_max: PUBLISH_BODY_BYTES_MAX,
+};
+
+/// A large payload. Any media type is accepted.
+const OBJECT_BODY: BodySpec = BodySpec {
+    media_types: &[OCTET_STREAM],
+    bytes_max: PAYLOAD_BYTES_MAX as usize,
 };
 
 /// Defines the routes. Each entry has this form:
@@ -150,7 +157,27 @@ routes! {
     publish: POST "/v1/topics/{topic}/messages:publish"
     => Publish { topic: String, parameters: MessageParameters }, PUBLISH_BODY,
     [query::<MessageParameters>().request::<publish::PublishBody>()
-        .response::<publish_response::PublishResponse>(200).forwarded().errors(&[404, 409, 507])];
+        .response::<publish_response::PublishResponse>(200).forwarded()
+        .errors(&[404, 409, 410, 507])];
+
+    /// Open an upload session for a large payload.
+    create_upload: POST "/v1/topics/{topic}/uploads" => CreateUpload { topic: String }, JSON_BODY,
+    [request::<payloads::UploadBody>().response::<payloads::UploadSession>(201)
+        .forwarded().errors(&[404, 409, 410, 507])];
+
+    /// Get a download URL for the large payload of a message.
+    create_download: POST "/v1/topics/{topic}/downloads"
+    => CreateDownload { topic: String }, JSON_BODY,
+    [request::<payloads::DownloadBody>().response::<payloads::DownloadUrl>(200)
+        .forwarded().errors(&[404])];
+
+    /// Upload a large payload to a signed URL, which needs no credentials.
+    put_object: PUT "/v1/objects/{token}" => PutObject, OBJECT_BODY,
+    [request::<payloads::UploadBody>().no_content().forwarded().errors(&[410])];
+
+    /// Download a large payload from a signed URL, which needs no credentials.
+    get_object: GET "/v1/objects/{token}" => GetObject, NO_BODY,
+    [raw_response(OCTET_STREAM).forwarded().errors(&[502])];
 
     /// Delete the oldest messages of partitions.
     delete_messages: POST "/v1/topics/{topic}/messages:delete"
@@ -162,7 +189,7 @@ routes! {
     read_message: GET "/v1/topics/{topic}/partitions/{partition}/messages/{offset}"
     => ReadMessage { topic: String, partition: PartitionIndex, offset: Offset }, NO_BODY,
     [response::<messages::MessageView>(200).raw_response(OCTET_STREAM).raw_response(TEXT_PLAIN)
-        .no_content().forwarded().errors(&[404, 406, 416])];
+        .no_content().forwarded().errors(&[404, 406, 416, 502])];
 
     /// Allocate a producer id or bump its epoch.
     init_producer: POST "/v1/producers" => InitProducer, JSON_BODY,
@@ -374,6 +401,20 @@ routes! {
     /// Move leaders or replicas, or decommission a broker.
     change_cluster: POST "/v1/cluster/changes" => ChangeCluster, JSON_BODY,
     [request::<cluster::ClusterChange>().no_content().forwarded().errors(&[404, 409])];
+
+    /// List the tiered topics of all clusters in the object store.
+    list_stored_topics: GET "/v1/store/topics" => ListStoredTopics(Page), NO_BODY,
+    [query::<Page>().response::<store::StoredTopicList>(200).forwarded()];
+
+    /// Perform the next step of a check of the object store.
+    check_store: POST "/v1/store:check" => CheckStore, JSON_BODY,
+    [request::<store::CheckBody>().optional().response::<store::StoreProgress>(200)
+        .forwarded().errors(&[404])];
+
+    /// Perform the next step of restoring a topic from the object store.
+    restore_topic: POST "/v1/store:restore" => RestoreTopic, JSON_BODY,
+    [request::<store::RestoreBody>().response::<store::StoreProgress>(200)
+        .forwarded().errors(&[404, 409, 502])];
 
     /// Get the OpenAPI document.
     get_openapi: GET "/v1/openapi.json" => OpenApi, NO_BODY, [raw_response(JSON)];

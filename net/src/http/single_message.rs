@@ -150,6 +150,7 @@ mod tests {
     fn message(payload: Option<&'static [u8]>) -> Message {
         Message {
             delivery: None,
+            payload_ref: None,
             topic: "t".into(),
             partition: PartitionIndex(0),
             offset: Offset(7),

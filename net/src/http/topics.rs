@@ -213,7 +213,25 @@ struct LogView {
     log_start_offset: u64,
     high_watermark: u64,
     log_end_offset: u64,
+    /// The size of the local log.
     log_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline, nullable = false))]
+    remote: Option<RemoteView>,
+}
+
+/// The remote tier of a tiered partition.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct RemoteView {
+    /// The oldest offset of the local log.
+    local_start_offset: u64,
+    /// The first offset that is not uploaded.
+    end_offset: u64,
+    /// The size of the remote segments.
+    bytes: u64,
+    /// The size of the closed segments that await upload.
+    pending_bytes: u64,
 }
 
 impl<'a> TopicView<'a> {
@@ -257,6 +275,12 @@ pub fn describe_topic_response(
             high_watermark: description.high_watermark.get(),
             log_end_offset: description.log_end_offset.get(),
             log_bytes: description.log_bytes,
+            remote: description.remote.map(|remote| RemoteView {
+                local_start_offset: remote.local_start.get(),
+                end_offset: remote.end.get(),
+                bytes: remote.bytes,
+                pending_bytes: remote.pending_bytes,
+            }),
         }),
         error: state
             .err()
@@ -364,6 +388,7 @@ mod tests {
             high_watermark: Offset(30),
             log_end_offset: Offset(31),
             log_bytes: 4_000,
+            remote: None,
         };
         let states = [
             (PartitionIndex(0), Ok(description)),

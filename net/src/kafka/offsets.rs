@@ -22,8 +22,8 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 pub enum OffsetSpec {
     /// An offset to look up in the log.
     Query(OffsetQuery),
-    /// A tiered storage offset. No data is tiered, so this offset never exists.
-    Tiered,
+    /// The first offset that awaits upload (KIP-1023), which follows the latest tiered one.
+    PendingUpload,
 }
 
 impl OffsetSpec {
@@ -34,9 +34,11 @@ impl OffsetSpec {
     pub fn from_request(partition: &ListOffsetsPartition) -> Result<Self, Rejection> {
         Ok(Self::Query(match partition.timestamp {
             LATEST => OffsetQuery::Latest,
-            EARLIEST | EARLIEST_LOCAL => OffsetQuery::Earliest,
+            EARLIEST => OffsetQuery::Earliest,
+            EARLIEST_LOCAL => OffsetQuery::EarliestLocal,
+            LATEST_TIERED => OffsetQuery::LatestTiered,
             MAX_TIMESTAMP => OffsetQuery::MaxTimestamp,
-            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Self::Tiered),
+            EARLIEST_PENDING_UPLOAD => return Ok(Self::PendingUpload),
             time_ms => match u64::try_from(time_ms) {
                 Ok(time_ms) => OffsetQuery::AtOrAfterMs(time_ms),
                 Err(_) => return Err(Rejection::UnsupportedVersion),

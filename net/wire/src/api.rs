@@ -444,12 +444,23 @@ apis! {
     /// Deletes a share group's state for topics.
     DeleteShareGroupOffsets = 92, advertised 0 to 0, supported from 0, flexible from 0:
         DeleteShareGroupOffsetsRequest => DeleteShareGroupOffsetsResponse;
+    /// Opens an upload session for a large payload. A corelog extension.
+    OpenUpload = 10000, advertised 0 to 0, supported from 0, flexible from 0:
+        OpenUploadRequest => OpenUploadResponse;
+    /// Returns the download URL of a large payload. A corelog extension.
+    LocateObject = 10001, advertised 0 to 0, supported from 0, flexible from 0:
+        LocateObjectRequest => LocateObjectResponse;
 }
 
 impl ApiKey {
     /// The numeric key.
     pub const fn code(self) -> i16 {
         self as i16
+    }
+
+    /// Whether corelog defines this API, and not Apache Kafka.
+    pub const fn is_extension(self) -> bool {
+        self.code() >= Self::OpenUpload.code()
     }
 
     /// Whether this crate implements the given version.

@@ -335,7 +335,20 @@ pub fn encode_unsupported_api_versions(correlation_id: i32) -> Result<EncodedByt
     encode_response(correlation_id, 0, &response)
 }
 
+impl ApiVersionsRequest {
+    /// The client software name that makes a broker advertise corelog's extensions.
+    pub const CORELOG_SOFTWARE_NAME: &str = "corelog";
+}
+
 impl ApiVersionsResponse {
+    /// Creates a broker's response to `request`. Only corelog's client is told of the extensions,
+    /// because other clients and proxies may reject an unknown key or use it as an array index.
+    pub fn answering(request: &ApiVersionsRequest) -> Self {
+        let is_corelog =
+            &*request.client_software_name == ApiVersionsRequest::CORELOG_SOFTWARE_NAME;
+        Self::advertising(|api| is_corelog || !api.is_extension())
+    }
+
     /// Creates a response that lists the APIs for which `is_served` returns true, so that a broker
     /// can omit APIs it does not implement.
     pub fn advertising(is_served: impl Fn(ApiKey) -> bool) -> Self {

@@ -10,6 +10,7 @@ use corelog_engine::tenant::Principal;
 use corelog_engine::time::Wall;
 use corelog_net::auth::certificate::ClientCertificate;
 use corelog_net::auth::{AuthError, Credentials, LOGIN_BYTES_MAX};
+use corelog_net::http::payloads::Grant;
 use corelog_runtime::{Stream, clock, sleep, timeout, yield_now};
 
 use super::{LOGIN_TIMEOUT, Login};
@@ -44,6 +45,8 @@ pub struct Session {
     /// The latest login and its service.
     current: RefCell<Option<(Login, Service)>>,
     anonymous: OnceCell<Service>,
+    /// Whether the client presented a valid signed URL.
+    has_grant: Cell<bool>,
     /// The mechanism and the claimed user of a password that awaits its verification.
     unverified: Cell<Option<(&'static str, String)>>,
     /// Whether the previous sweep found the login invalid.
@@ -65,6 +68,7 @@ impl Session {
             certificate: OnceCell::new(),
             current: RefCell::default(),
             anonymous: OnceCell::new(),
+            has_grant: Cell::new(false),
             unverified: Cell::new(None),
             is_closing: Cell::new(false),
             closed: Rc::default(),
@@ -88,7 +92,7 @@ impl Session {
     pub(crate) async fn ended(&self) {
         if self.shard.settings().requires_authentication {
             timeout(LOGIN_TIMEOUT, self.closed.wait()).await;
-            if self.user().is_none() {
+            if self.user().is_none() && !self.has_grant.get() {
                 self.close("login_timeout");
             }
         }
@@ -216,6 +220,18 @@ impl Session {
             .and_then(|user| Login::current(&self.shard, user).ok_or(AuthError::UnknownSubject))
             .and_then(|login| self.log_in("certificate", login, routing))
             .map_err(|error| self.record_failure("certificate", user.unwrap_or_default(), error))
+    }
+
+    /// The service for a verified signed URL, which lifts the limits that precede a login. `None` if the
+    /// tenant was deleted.
+    pub(crate) fn accept_grant(&self, grant: Grant) -> Option<Service> {
+        let service = Service::for_grant(&self.shard, grant)?;
+        if let Some(stream) = self.limited.take() {
+            stream.limit_reads(None);
+            self.slot.promote(Some(grant.tenant));
+            self.has_grant.set(true);
+        }
+        Some(service)
     }
 
     /// The service without credentials. It has no rights if authentication is required.

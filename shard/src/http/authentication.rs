@@ -5,11 +5,12 @@ use std::rc::Rc;
 use corelog_net::auth::Credentials;
 use corelog_net::auth::http::{check_host, check_origin, parse_authorization};
 use corelog_net::http::Problem;
+use corelog_net::http::payloads::{Direction, SIGNED_PATH_PREFIX, invalid_url};
 use hyper::body::Incoming;
 use hyper::header::{
     AUTHORIZATION, CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, WWW_AUTHENTICATE,
 };
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 
 use super::body::ResponseBody;
 use super::dispatch::reject_unrouted;
@@ -55,6 +56,15 @@ async fn identify(
     session: &Rc<Session>,
     request: &Request<Incoming>,
 ) -> Result<Service, Problem> {
+    if let Some(token) = request.uri().path().strip_prefix(SIGNED_PATH_PREFIX) {
+        match *request.method() {
+            Method::PUT => return accept_token(shard, session, token, Direction::Upload),
+            Method::GET | Method::HEAD => {
+                return accept_token(shard, session, token, Direction::Download);
+            }
+            _ => {}
+        }
+    }
     let header = |name: HeaderName| request.headers().get(name).map(HeaderValue::as_bytes);
     let count = |_: &Problem| {
         shard
@@ -78,6 +88,26 @@ async fn identify(
         shard.counters.increment(Counter::AnonymousRequest);
     }
     Ok(service)
+}
+
+/// A browser does not add the token by itself, so requests from other origins need no protection.
+fn accept_token(
+    shard: &Shard,
+    session: &Session,
+    token: &str,
+    direction: Direction,
+) -> Result<Service, Problem> {
+    let grant = shard
+        .settings()
+        .url_signer
+        .verify(token, direction, shard.now().wall.0);
+    grant
+        .and_then(|grant| session.accept_grant(grant).ok_or_else(invalid_url))
+        .inspect_err(|problem| {
+            shard
+                .counters
+                .increment(Counter::PayloadTransfer(direction, problem.kind()))
+        })
 }
 
 async fn log_in(session: &Rc<Session>, header: &[u8]) -> Result<Service, Problem> {

@@ -4,13 +4,15 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::{Problem, body_timeout, body_too_large};
-use corelog_runtime::timeout;
+use corelog_runtime::channel::Receiver;
+use corelog_runtime::{clock, timeout};
+use futures_lite::stream::{self, BoxedLocal, StreamExt};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
@@ -35,6 +37,8 @@ pub(super) struct BodyLimits {
     pub(super) content_length: Option<u64>,
     /// Maximum body size.
     pub(super) bytes_max: usize,
+    /// Reading stops once more than this many bytes have arrived.
+    pub(super) prefix_bytes_max: usize,
     /// Memory needed to process the body, as a multiple of its size.
     pub(super) memory_factor: usize,
     /// Whether the first [`ADMIN_REQUEST_BYTES`] are read without reserving memory.
@@ -43,10 +47,59 @@ pub(super) struct BodyLimits {
 
 /// A request body with its memory reservation.
 pub(super) struct ReservedBody {
-    /// The complete body.
+    /// The complete body, unless it is longer than [`BodyLimits::prefix_bytes_max`].
     pub(super) bytes: Bytes,
     /// Released when the request completes.
     pub(super) reservation: Reservation,
+}
+
+/// Enforces the minimum transfer rate of a body. Only the time spent waiting for the client counts.
+#[derive(Default)]
+pub(super) struct ClientPace {
+    bytes: u64,
+    waited_us: u64,
+}
+
+impl ClientPace {
+    /// Returns the next chunk of a request body. Trailers are ignored.
+    pub(super) async fn read(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, Problem> {
+        while let Some(frame) = self
+            .wait(READ_TIMEOUT, body.frame())
+            .await
+            .ok_or_else(body_timeout)?
+        {
+            let frame = frame.map_err(|error| {
+                Problem::invalid(format!("failed to read the request body: {error}"))
+            })?;
+            if let Ok(data) = frame.into_data() {
+                self.bytes += data.len() as u64;
+                return Ok(Some(data));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits for `send`, which queues `bytes` of a response body. `None` if the client is too slow.
+    pub(super) async fn write<T>(
+        &mut self,
+        bytes: usize,
+        send: impl Future<Output = T>,
+    ) -> Option<T> {
+        self.bytes += bytes as u64;
+        // The socket's write timeout detects a client that stops reading.
+        self.wait(Duration::MAX, send).await
+    }
+
+    async fn wait<T>(&mut self, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
+        let allowed = READ_TIMEOUT + Duration::from_millis(self.bytes * 1_000 / RATE_BYTES_MIN);
+        let (remaining, start) = (
+            allowed.checked_sub(Duration::from_micros(self.waited_us))?,
+            clock::monotonic(),
+        );
+        let result = timeout(limit.min(remaining), step).await;
+        self.waited_us += clock::monotonic().0 - start.0;
+        result
+    }
 }
 
 /// Rejects a body that can never fit the core's budget.
@@ -77,11 +130,11 @@ async fn grow(
         .ok_or(Rejection::Overloaded)
 }
 
-/// Reads the complete body. Fails if it is too large, too slow or incomplete, or if no memory
+/// Reads the body. Fails if it is too large, too slow or incomplete, or if no memory
 /// becomes available.
 pub(super) async fn read_body(
     shard: &Rc<Shard>,
-    mut body: Incoming,
+    body: &mut Incoming,
     limits: &BodyLimits,
 ) -> Result<ReservedBody, Problem> {
     let content_length = match limits.content_length.map(usize::try_from) {
@@ -92,7 +145,9 @@ pub(super) async fn read_body(
     check_budget(shard, content_length, limits)?;
     let size_bound = limits
         .content_length
-        .map_or(limits.bytes_max, |_| content_length);
+        .map_or(limits.bytes_max.min(limits.prefix_bytes_max), |_| {
+            content_length
+        });
     let mut reservation = Reservation::new(
         shard,
         Pool::for_request(size_bound.saturating_mul(limits.memory_factor)),
@@ -100,19 +155,10 @@ pub(super) async fn read_body(
     // Reserve memory as data arrives, because announcing a length costs the sender nothing.
     let mut reserved_bytes = content_length.min(FIRST_STEP_BYTES);
     grow(&mut reservation, reserved_bytes, limits).await?;
-    let started_at = shard.now().monotonic;
-    let mut buffer = BytesMut::new();
-    while let Some(frame) = timeout(READ_TIMEOUT, body.frame())
-        .await
-        .ok_or_else(body_timeout)?
+    let (mut pace, mut buffer) = (ClientPace::default(), BytesMut::new());
+    while buffer.len() <= limits.prefix_bytes_max
+        && let Some(data) = pace.read(body).await?
     {
-        let frame = frame.map_err(|error| {
-            Problem::invalid(format!("failed to read the request body: {error}"))
-        })?;
-        // Trailers are ignored.
-        let Ok(data) = frame.into_data() else {
-            continue;
-        };
         let needed_bytes = buffer.len().saturating_add(data.len());
         if needed_bytes > limits.bytes_max {
             return Err(body_too_large(limits.bytes_max));
@@ -145,11 +191,6 @@ pub(super) async fn read_body(
                 .min(limits.bytes_max),
         );
         buffer.extend_from_slice(&data);
-        let elapsed_ms = shard.now().monotonic.ms_since(started_at);
-        let allowed_ms = buffer.len() as u64 * 1_000 / RATE_BYTES_MIN;
-        if elapsed_ms > allowed_ms.saturating_add(READ_TIMEOUT.as_millis() as u64) {
-            return Err(body_timeout());
-        }
     }
     reservation.finish();
     Ok(ReservedBody {
@@ -158,9 +199,12 @@ pub(super) async fn read_body(
     })
 }
 
-/// A response body that is sent as a single frame.
-pub(super) struct ResponseBody {
-    bytes: Option<ResponseBytes>,
+/// A response body of known length.
+pub(super) enum ResponseBody {
+    /// A single frame, until it is sent.
+    Buffered(Option<ResponseBytes>),
+    /// Chunks, and the number of bytes that are still due.
+    Streamed(BoxedLocal<ResponseBytes>, u64),
 }
 
 /// Response data with its memory reservation.
@@ -169,13 +213,31 @@ pub(super) struct ResponseBytes {
     _reservation: Option<Reservation>,
 }
 
-impl ResponseBody {
+impl ResponseBytes {
     pub(super) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
-        let bytes = (!bytes.is_empty()).then_some(ResponseBytes {
+        Self {
             bytes,
             _reservation: reservation,
-        });
-        Self { bytes }
+        }
+    }
+}
+
+impl ResponseBody {
+    pub(super) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
+        Self::Buffered((!bytes.is_empty()).then(|| ResponseBytes::new(bytes, reservation)))
+    }
+
+    /// A body of `size` bytes that arrive in a channel.
+    pub(super) fn streamed(chunks: Receiver<ResponseBytes>, size: u64) -> Self {
+        let next = |chunks: Receiver<_>| async move { Some((chunks.recv().await.ok()?, chunks)) };
+        Self::Streamed(stream::unfold(chunks, next).boxed_local(), size)
+    }
+
+    fn remaining_bytes(&self) -> u64 {
+        match self {
+            Self::Buffered(bytes) => bytes.as_ref().map_or(0, |it| it.bytes.len() as u64),
+            Self::Streamed(_, bytes) => *bytes,
+        }
     }
 }
 
@@ -185,18 +247,23 @@ impl Body for ResponseBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _context: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<ResponseBytes>, Infallible>>> {
-        Poll::Ready(self.bytes.take().map(|bytes| Ok(Frame::data(bytes))))
+        let next = match &mut *self {
+            Self::Buffered(bytes) => bytes.take(),
+            Self::Streamed(chunks, remaining) => {
+                ready!(chunks.poll_next(context)).inspect(|it| *remaining -= it.bytes.len() as u64)
+            }
+        };
+        Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.bytes.is_none()
+        self.remaining_bytes() == 0
     }
 
     fn size_hint(&self) -> SizeHint {
-        let length = self.bytes.as_ref().map_or(0, |bytes| bytes.bytes.len());
-        SizeHint::with_exact(length as u64)
+        SizeHint::with_exact(self.remaining_bytes())
     }
 }
 

@@ -12,7 +12,8 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 
-use super::body::{BodyLimits, read_body};
+use super::body::{BodyLimits, ResponseBody, read_body};
+use crate::quotas::RequestPermit;
 use crate::reservation::Reservation;
 use crate::service::Service;
 use crate::shard::Shard;
@@ -60,6 +61,10 @@ pub(super) struct RequestContext {
     pub(super) body_reservation: Option<Reservation>,
     /// Memory reserved for the response until it is sent.
     pub(super) response_reservation: Option<Reservation>,
+    /// Replaces the body of the handler's response.
+    pub(super) response_stream: Option<ResponseBody>,
+    /// Counts the request against the tenant's `in_flight_requests`.
+    pub(super) permit: Option<RequestPermit>,
 }
 
 impl RequestContext {
@@ -75,13 +80,23 @@ impl RequestContext {
 
     /// Reads the body, reserving `memory_factor` times its size for processing.
     pub(super) async fn read_body(&mut self, memory_factor: usize) -> Result<Bytes, Problem> {
-        let Some((body, mut limits)) = self.body.take() else {
+        self.read_prefix(memory_factor, usize::MAX).await
+    }
+
+    /// Like [`Self::read_body`], but stops once it has more than `bytes_max` bytes. The rest stays unread.
+    pub(super) async fn read_prefix(
+        &mut self,
+        memory_factor: usize,
+        bytes_max: usize,
+    ) -> Result<Bytes, Problem> {
+        let Some((mut body, mut limits)) = self.body.take() else {
             return Ok(Bytes::new());
         };
-        limits.memory_factor = memory_factor;
-        let read = read_body(&self.shard, body, &limits).await?;
+        (limits.memory_factor, limits.prefix_bytes_max) = (memory_factor, bytes_max);
+        let read = read_body(&self.shard, &mut body, &limits).await?;
         self.body_reservation = Some(read.reservation);
-        self.has_unread_body = false;
+        self.has_unread_body = read.bytes.len() > bytes_max;
+        self.body = self.has_unread_body.then_some((body, limits));
         Ok(read.bytes)
     }
 

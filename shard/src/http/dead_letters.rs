@@ -1,5 +1,6 @@
 //! Dead letters and redrives, under `/v1/groups/{group}/`.
 
+use corelog_batch::payload::PayloadRef;
 use corelog_engine::share::RedriveState;
 use corelog_net::http::dead_letters::{
     DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response,
@@ -10,6 +11,7 @@ use corelog_net::http::redrives::{
 use corelog_net::http::{HttpResponse, Problem, parse_body};
 
 use super::context::{RequestContext, offload_if_large};
+use super::payloads;
 
 /// Returns a page of dead letters.
 pub(super) async fn list(
@@ -17,7 +19,17 @@ pub(super) async fn list(
     group: &str,
     query: &DeadLetterQuery,
 ) -> Result<HttpResponse, Problem> {
-    let (page, reservation) = context.service.list_dead_letters(group, query).await?;
+    let (mut page, reservation) = context.service.list_dead_letters(group, query).await?;
+    let links = page.entries.iter_mut().filter_map(|it| {
+        Some((
+            PayloadRef::from_headers(it.dead_letter.message.headers.refs())?,
+            &mut it.payload_ref,
+        ))
+    });
+    context
+        .service
+        .link_payloads(links, || payloads::origin(context))
+        .await;
     context.response_reservation = Some(reservation);
     let bytes = page
         .entries

@@ -22,8 +22,8 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
-    cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, producers, publish,
-    share, tenants, throttle, topics, users,
+    cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, payloads, producers,
+    publish, share, store, tenants, throttle, topics, users,
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -53,6 +53,7 @@ pub(super) async fn serve_request(
     let (parts, body) = request.into_parts();
     let id = request_id(&parts.headers);
     let has_body = has_body(&parts);
+    let mut response_stream = None;
     let (label, api_response, reservation, closes_connection) =
         match parse_head(&shard, service, stream, parts, body) {
             Ok((route, _)) if !slot.admit(is_admin(&route)) => {
@@ -63,7 +64,13 @@ pub(super) async fn serve_request(
             }
             Ok((route, mut context)) => {
                 let result = match throttle::admit(service, slot, &route, &mut context).await {
-                    Ok(_admitted) => handle(&route, &mut context).await,
+                    Ok(admitted) => {
+                        let (permit, _prepayment) = admitted.unzip();
+                        context.permit = permit;
+                        let result = handle(&route, &mut context).await;
+                        context.permit = None;
+                        result
+                    }
                     Err(rejection) => Err(rejection.into()),
                 };
                 if let Err(problem) = &result {
@@ -80,6 +87,7 @@ pub(super) async fn serve_request(
                 if context.has_unread_body {
                     context.drain_body().await;
                 }
+                response_stream = context.response_stream.take();
                 let reservation = context.response_reservation.take();
                 (
                     route.label(),
@@ -94,12 +102,13 @@ pub(super) async fn serve_request(
     shard
         .counters
         .increment(Counter::HttpResponse(label, status_class));
-    build_response(
+    let response = build_response(
         api_response,
         reservation,
         id,
         closes_connection || shard.is_stopping(),
-    )
+    );
+    response.map(|buffered| response_stream.unwrap_or(buffered))
 }
 
 /// Rejects a request before it is routed. Its body stays unread, so the connection closes.
@@ -147,6 +156,7 @@ fn parse_head(
     let rules = BodyLimits {
         content_length,
         bytes_max,
+        prefix_bytes_max: usize::MAX,
         memory_factor: 1,
         is_admin: is_admin(&route),
     };
@@ -161,6 +171,8 @@ fn parse_head(
         closes_connection: false,
         body_reservation: None,
         response_reservation: None,
+        response_stream: None,
+        permit: None,
     };
     Ok((route, context))
 }
@@ -177,6 +189,12 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::ChangeTopic { topic } => topics::change(context, topic).await,
         Route::DeleteTopic { topic } => topics::delete(context, topic).await,
         Route::Publish { topic, parameters } => publish::publish(context, topic, parameters).await,
+        Route::CreateUpload { topic } => Box::pin(payloads::create_upload(context, topic)).await,
+        Route::CreateDownload { topic } => {
+            Box::pin(payloads::create_download(context, topic)).await
+        }
+        Route::PutObject => Box::pin(payloads::put(context)).await,
+        Route::GetObject => Box::pin(payloads::get(context)).await,
         Route::DeleteMessages { topic } => messages::delete(context, topic).await,
         Route::ReadMessage {
             topic,
@@ -254,6 +272,9 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::DescribeCluster => cluster::describe(context),
         Route::ClusterHealth => cluster::health(context),
         Route::ChangeCluster => cluster::change(context).await,
+        Route::ListStoredTopics(page) => Box::pin(store::list(context, page)).await,
+        Route::CheckStore => Box::pin(store::check(context)).await,
+        Route::RestoreTopic => Box::pin(store::restore(context)).await,
         Route::OpenApi => Ok(openapi_response()),
         Route::Options { allow } => Ok(options_response(allow)),
         Route::Live => Ok(health::live()),
@@ -267,6 +288,9 @@ fn is_admin(route: &Route) -> bool {
     !matches!(
         route,
         Route::Publish { .. }
+            | Route::CreateUpload { .. }
+            | Route::PutObject
+            | Route::GetObject
             | Route::Fetch { .. }
             | Route::ReadMessage { .. }
             | Route::ListDeadLetters { .. }

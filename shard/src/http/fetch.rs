@@ -26,7 +26,7 @@ use futures_lite::future::or;
 
 use super::context::{RequestContext, next_request_number, offload_if_large};
 use super::decoder::BatchDecoder;
-use super::share;
+use super::{payloads, share};
 use crate::reservation::Reservation;
 use crate::service::{Delivery, FetchParameters};
 
@@ -73,7 +73,7 @@ pub(super) async fn fetch(
     }
     let mut planned = planned?;
     let mut starts = Vec::new();
-    let read = loop {
+    let mut read = loop {
         starts.extend(resolve_starts(context, &planned[starts.len()..]).await);
         let read_future = async {
             if planned.is_empty() {
@@ -108,6 +108,7 @@ pub(super) async fn fetch(
                 }),
         );
     };
+    payloads::link(context, &mut read.messages).await;
     // The partitions may have moved to another member since the last renewal.
     renew_lease(context, group, &request, &readable).await?;
     context.response_reservation = Some(read.reservation);

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};
 use corelog_engine::share::SubscriptionKind;
@@ -112,7 +112,7 @@ pub(super) fn combine(
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,
                     high_watermark: log.high_watermark,
-                    log_bytes: log.log_bytes,
+                    log_bytes: retained_bytes(&log),
                     oldest_unread_ms: None,
                 }),
             };
@@ -164,4 +164,16 @@ async fn oldest_unread_timestamps(
     let readers = zip(zip(reader(), reader()), zip(reader(), reader()));
     timeout(AGE_LOOKUP_TIMEOUT, readers).await;
     timestamps.into_inner()
+}
+
+/// Estimates the size of both tiers. Local records that are already uploaded count once.
+fn retained_bytes(log: &PartitionDescription) -> u64 {
+    let Some(remote) = log.remote else {
+        return log.log_bytes;
+    };
+    let records_from = |offset: Offset| log.log_end_offset.get().saturating_sub(offset.get());
+    let local_only = records_from(remote.end.max(remote.local_start));
+    let scaled = u128::from(log.log_bytes) * u128::from(local_only);
+    let local_bytes = scaled / u128::from(records_from(remote.local_start).max(1));
+    remote.bytes.saturating_add(local_bytes as u64)
 }

@@ -5,11 +5,12 @@ use corelog_engine::operation::DeleteRecords;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
 use corelog_net::http::single_message::{MessageFormat, message_response};
-use corelog_net::http::{HttpResponse, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
 use hyper::header::ACCEPT;
 
 use super::context::RequestContext;
 use super::fetch::read_one;
+use super::payloads;
 
 /// Deletes the messages below the given offset in each partition.
 pub(super) async fn delete(
@@ -38,7 +39,16 @@ pub(super) async fn read(
 ) -> Result<HttpResponse, Problem> {
     let format = MessageFormat::negotiate(context.header(ACCEPT))?;
     let id = context.service.require_partition(topic, partition.get())?;
-    let read = read_one(context, topic, id, offset).await;
+    let mut read = read_one(context, topic, id, offset).await;
+    let message = read.messages.first().filter(|it| it.offset == offset);
+    if let (MessageFormat::Payload(media_type), Some(reference)) =
+        (format, message.and_then(Message::reference))
+    {
+        // A task that holds response memory must not wait for the memory of a transfer.
+        drop(read);
+        return Box::pin(payloads::read(context, reference, media_type)).await;
+    }
+    payloads::link(context, &mut read.messages).await;
     context.response_reservation = Some(read.reservation);
     message_response(offset, format, &read.messages, &read.partitions)
 }

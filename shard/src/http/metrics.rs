@@ -13,6 +13,7 @@ mod groups;
 mod health;
 mod logs;
 mod requests;
+mod store;
 mod tenants;
 mod scheduling;
 mod tls;
@@ -61,6 +62,9 @@ struct Snapshot {
     zone: String,
     cluster: String,
     recoveries: u64,
+    store: Option<corelog_store::Store>,
+    /// The time of the scrape, in milliseconds since the Unix epoch.
+    now_ms: u64,
 }
 
 /// Collects and encodes the metrics of all cores.
@@ -99,6 +103,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         zone: settings.zone.clone(),
         cluster: settings.cluster.clone(),
         recoveries,
+        store: settings.store.clone(),
+        now_ms: shard.now().wall.0,
         cores,
     };
     // Each entry produces a few hundred bytes of output.
@@ -149,6 +155,8 @@ impl Collector for Snapshot {
         self.authentication(&mut out)?;
         self.protocols(&mut out)?;
         self.resources(&mut out)?;
+        self.store_requests(&mut out)?;
+        self.tiering(&mut out)?;
         self.cluster(&mut out)?;
         self.health.encode(&mut out)?;
         self.tenants.encode(&mut out)?;

@@ -16,6 +16,7 @@
 mod authentication;
 mod body;
 mod cluster;
+mod store;
 mod connection;
 mod context;
 mod dead_letters;
@@ -28,6 +29,7 @@ mod lag;
 mod messages;
 mod metrics;
 mod offsets;
+mod payloads;
 mod producers;
 mod publish;
 mod share;

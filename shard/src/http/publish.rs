@@ -2,8 +2,12 @@
 
 use std::num::NonZeroU32;
 
+use bytes::Bytes;
+use corelog_batch::payload::PayloadRef;
+use corelog_engine::ids::TopicId;
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::time::Wall;
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::{
     HttpResponse, MessageParameters, Problem, PublishContext, is_raw_payload, parse_body,
@@ -12,8 +16,9 @@ use corelog_net::http::{
 use hyper::header::CONTENT_TYPE;
 
 use super::context::{RequestContext, next_request_number, offload_if_large};
-use super::throttle;
+use super::{payloads, throttle};
 use crate::randomness::random_id;
+use crate::service::Service;
 
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
 const PUBLISH_TIMEOUT_MS: u64 = 30_000;
@@ -41,29 +46,42 @@ pub(super) async fn publish(
     context
         .service
         .publish_rules(topic, context.shard.now().wall)?;
-    let is_chunked = context.content_length().is_none();
-    let body = context.read_body(MEMORY_FACTOR).await?;
-    if is_chunked {
-        throttle::admit_chunked(&context.service, body.len()).await?;
-    }
-    let (service, now) = (&context.service, context.shard.now());
-    let (topic, partitions, rules) = service.publish_rules(topic, now.wall)?;
-    let partitions = NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?;
-    let publish_context = PublishContext {
-        partitions,
-        batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
-        timestamp_range_ms: rules.timestamps_ms,
-        inline_bytes_max: INLINE_BYTES_MAX,
-        now: now.wall,
-        unkeyed_partition_seed: next_request_number(),
-        message_id_seed: u128::from_be_bytes(random_id()),
+    let bytes_max = raw_bytes_max(context, topic, parameters).unwrap_or(usize::MAX);
+    let size = context.content_length();
+    let is_announced_large = is_payload && size.is_some_and(|size| size > bytes_max as u64);
+    let body = match is_announced_large {
+        true => Bytes::new(),
+        false => context.read_prefix(MEMORY_FACTOR, bytes_max).await?,
     };
+    let mut upload_id = None;
+    let body = if is_announced_large || body.len() > bytes_max {
+        // An invalid message must not leave an object behind.
+        let (_, publish_context) =
+            publish_context(&context.service, topic, context.shard.now().wall)?;
+        let placeholder = PayloadRef::default().upload_id();
+        let plan = plan_publish(
+            &PublishBody::from_upload(parameters, &placeholder),
+            &publish_context,
+        )?;
+        if plan.batches.is_empty() {
+            return Ok(publish_response(&plan, &[]));
+        }
+        upload_id = Some(Box::pin(upload(context, topic, size, body)).await?);
+        Bytes::new()
+    } else {
+        if size.is_none() {
+            throttle::admit_chunked(&context.service, body.len()).await?;
+        }
+        body
+    };
+    let (service, now) = (&context.service, context.shard.now());
+    let (topic, publish_context) = publish_context(service, topic, now.wall)?;
     let parameters = parameters.clone();
     let planned = offload_if_large(service, body.len(), move || {
-        let body = if is_payload {
-            PublishBody::from_raw_payload(&parameters, &body)
-        } else {
-            parse_body(&body)?
+        let body = match &upload_id {
+            Some(upload_id) => PublishBody::from_upload(&parameters, upload_id),
+            None if is_payload => PublishBody::from_raw_payload(&parameters, &body),
+            None => parse_body(&body)?,
         };
         plan_publish(&body, &publish_context)
     });
@@ -94,4 +112,46 @@ pub(super) async fn publish(
         outcomes.push(outcome.map_err(|error| error.rejection));
     }
     Ok(publish_response(&plan, &outcomes))
+}
+
+/// The size of the largest raw payload that is stored inline. `None` for a JSON body, or if the client
+/// may not publish to the topic.
+pub(super) fn raw_bytes_max(
+    context: &RequestContext,
+    topic: &str,
+    parameters: &MessageParameters,
+) -> Option<usize> {
+    is_raw_payload(context.header(CONTENT_TYPE)).then_some(())?;
+    let capacity = INLINE_BYTES_MAX.saturating_sub(parameters.record_bytes());
+    Some(context.service.inline_bytes_max(topic)?.min(capacity))
+}
+
+/// Streams a raw payload to the object store, and returns its upload id.
+async fn upload(
+    context: &mut RequestContext,
+    topic: &str,
+    size: Option<u64>,
+    prefix: Bytes,
+) -> Result<String, Problem> {
+    let mut streamed = context.service.start_streamed_upload(topic, size).await?;
+    payloads::receive(context, prefix, &mut streamed.upload).await?;
+    Ok(context.service.finish_streamed_upload(streamed).await?)
+}
+
+fn publish_context(
+    service: &Service,
+    name: &str,
+    now: Wall,
+) -> Result<(TopicId, PublishContext), Problem> {
+    let (topic, partitions, rules) = service.publish_rules(name, now)?;
+    let context = PublishContext {
+        partitions: NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?,
+        batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
+        timestamp_range_ms: rules.timestamps_ms,
+        inline_bytes_max: INLINE_BYTES_MAX,
+        now,
+        unkeyed_partition_seed: next_request_number(),
+        message_id_seed: u128::from_be_bytes(random_id()),
+    };
+    Ok((topic, context))
 }

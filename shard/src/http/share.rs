@@ -21,6 +21,7 @@ use futures_lite::future::or;
 use super::context::{RequestContext, offload_if_large};
 use super::decoder::BatchDecoder;
 use super::fetch::all_partitions;
+use super::payloads;
 use crate::randomness::random_id;
 use crate::service::{Delivery, Service, ShareFetchParameters};
 
@@ -122,7 +123,8 @@ pub(super) async fn fetch(
             rejection: errors.remove(log),
         },
     ));
-    let (messages, reservation) = decoder.finish();
+    let (mut messages, reservation) = decoder.finish();
+    payloads::link(context, &mut messages).await;
     context.response_reservation = Some(reservation);
     let response = offload_if_large(service, leases.bytes(), move || {
         fetch_response(&messages, &partitions)

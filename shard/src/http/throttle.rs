@@ -6,6 +6,7 @@ use corelog_net::http::Route;
 use corelog_runtime::clock;
 
 use super::context::RequestContext;
+use super::publish;
 use crate::connection_limit::ConnectionSlot;
 use crate::quotas::{Prepayment, RequestKind, RequestPermit};
 use crate::service::Service;
@@ -56,6 +57,14 @@ pub(super) async fn admit<'a>(
         kind
     };
     let bytes = context.content_length().unwrap_or(0);
+    // A large payload pays for the upload rate as it arrives.
+    let is_streamed = match route {
+        Route::Publish { topic, parameters } => {
+            publish::raw_bytes_max(context, topic, parameters).is_some_and(|max| bytes > max as u64)
+        }
+        route => *route == Route::PutObject,
+    };
+    let bytes = if is_streamed { 0 } else { bytes };
     let deadline = clock::monotonic().plus_ms(DELAY_MS_MAX);
     let admitted = meter
         .admit_request(kind, bytes, Overflow::Reject, deadline)

@@ -27,6 +27,8 @@ pub(super) struct Call {
     pub service: Service,
     /// The client's address.
     pub peer: SocketAddr,
+    /// Whether the connection uses TLS.
+    pub is_tls: bool,
     /// How brokers and cores map to Kafka nodes on this connection.
     pub addressing: Addressing,
     /// The API version of the request.

@@ -234,6 +234,7 @@ async fn start_request(
         shard: Rc::clone(&connection.shard),
         service: connection.service.clone(),
         peer: connection.stream.peer_address(),
+        is_tls: connection.stream.is_tls(),
         addressing: connection.addressing,
         version: header.version,
         correlation_id: header.correlation_id,

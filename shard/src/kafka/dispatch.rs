@@ -15,8 +15,8 @@ use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
     cluster, configs, fetch, group_heartbeats, group_offsets, groups, logs, offsets, partitions,
-    produce, quorum, replicas, sasl, share_acknowledge, share_fetch, share_offsets, tenants,
-    topics,
+    payloads, produce, quorum, replicas, sasl, share_acknowledge, share_fetch, share_offsets,
+    tenants, topics,
 };
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -85,8 +85,8 @@ pub(super) async fn handle_request(
         ApiKey::ListGroups => deferred(call, body, groups::list)?,
         ApiKey::DeleteGroups => deferred(call, body, groups::delete)?,
         ApiKey::ApiVersions => {
-            let _: ApiVersionsRequest = decode(body, version)?;
-            call.ready(&ApiVersionsResponse::advertising(|_| true))
+            let request: ApiVersionsRequest = decode(body, version)?;
+            call.ready(&ApiVersionsResponse::answering(&request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,
         ApiKey::DeleteTopics => deferred(call, body, topics::delete)?,
@@ -136,6 +136,8 @@ pub(super) async fn handle_request(
         ApiKey::DescribeShareGroupOffsets => deferred(call, body, share_offsets::describe)?,
         ApiKey::AlterShareGroupOffsets => deferred(call, body, share_offsets::alter)?,
         ApiKey::DeleteShareGroupOffsets => deferred(call, body, share_offsets::delete)?,
+        ApiKey::OpenUpload => deferred(call, body, payloads::open_upload)?,
+        ApiKey::LocateObject => deferred(call, body, payloads::locate_object)?,
         ApiKey::SaslAuthenticate => immediate(call, body, sasl::out_of_sequence)?,
         ApiKey::SaslHandshake => {
             // The connection handles SaslHandshake and the exchange that follows it.

@@ -27,6 +27,7 @@ mod logs;
 mod offsets;
 mod oversized;
 mod partitions;
+mod payloads;
 mod produce;
 mod quorum;
 mod replicas;

@@ -23,8 +23,7 @@ pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
             let partition = call.service.partition(&topic.name, entry.partition_index)?;
             let query = match OffsetSpec::from_request(entry)? {
                 OffsetSpec::Query(query) => query,
-                // Only checks leadership. The offset is discarded below.
-                OffsetSpec::Tiered => OffsetQuery::Earliest,
+                OffsetSpec::PendingUpload => OffsetQuery::LatestTiered,
             };
             Ok(FindOffset {
                 partition,
@@ -38,9 +37,13 @@ pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
     for topic in request.topics {
         let entries = topic.partitions.iter().zip(&mut results);
         let partitions = entries.map(|(entry, result)| {
-            let exists = OffsetSpec::from_request(entry) != Ok(OffsetSpec::Tiered);
-            let result = result.map(|found| exists.then_some(found));
-            let mut result = list_offsets_result(entry.partition_index, result);
+            let mut result = list_offsets_result(entry.partition_index, result.map(Some));
+            if result.offset >= 0
+                && OffsetSpec::from_request(entry) == Ok(OffsetSpec::PendingUpload)
+            {
+                // The next record may belong to a later epoch.
+                (result.offset, result.leader_epoch) = (result.offset.saturating_add(1), -1);
+            }
             if result.error_code == ErrorCode::OFFSET_NOT_AVAILABLE
                 && call.version < NOT_AVAILABLE_FROM
             {

@@ -176,8 +176,8 @@ impl<'a> Exchange<'a> {
 
     async fn api_versions(&mut self, length: usize) -> Result<(), Disconnect> {
         match self.read_request::<ApiVersionsRequest>(length).await {
-            Ok(_) => {
-                self.respond(&ApiVersionsResponse::advertising(|_| true))
+            Ok(request) => {
+                self.respond(&ApiVersionsResponse::answering(&request))
                     .await
             }
             Err(Disconnect::Header(HeaderError::UnsupportedVersion { correlation_id, .. })) => {

@@ -41,6 +41,8 @@ pub(super) struct Account {
     pub connections: Cell<u64>,
     /// Bytes published since the last view arrived.
     pub recent_bytes: Cell<u64>,
+    /// Bytes of large payloads admitted since the last view arrived.
+    pub recent_payload_bytes: Cell<u64>,
     /// The records and bytes of the last published batch.
     pub last_batch: Cell<Option<(u64, u64)>>,
     /// The expected size of a fetch response.

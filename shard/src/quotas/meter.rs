@@ -34,6 +34,9 @@ const FETCH_MS_MAX: u64 = 250;
 /// can occupy that quota indefinitely.
 const OTHER_START_MS_MAX: u64 = 1_000;
 
+/// How long one chunk of a large payload waits for its tokens, in milliseconds.
+const CHUNK_DELAY_MS_MAX: u64 = 60_000;
+
 /// Determines the quotas that apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
@@ -337,6 +340,61 @@ impl Meter {
             view.admit_publish(tenant, account.recent_bytes.get()).err()
         });
         rejection.map_or(Ok(()), Err)
+    }
+
+    /// Whether the tenant has a quota for `rate`.
+    pub fn is_limited(&self, rate: Rate) -> bool {
+        self.account.quota(&self.shard, rate.quota()).is_some()
+    }
+
+    /// Waits for the tokens of the next chunk of a large payload and spends them. Returns the size of
+    /// the chunk, from 1 to `bytes_max`.
+    pub async fn pace(&self, rate: Rate, bytes_max: usize) -> Result<usize, Rejection> {
+        let cost = |limit: RateLimit| limit.tokens_in(FETCH_MS_MAX).min(bytes_max as u64);
+        let wait = (
+            Overflow::Delay,
+            clock::monotonic().plus_ms(CHUNK_DELAY_MS_MAX),
+        );
+        let acquired = self.account.acquire(&self.shard, rate, cost, wait).await;
+        let tokens = acquired.map_err(|rejection| self.count(rejection))?;
+        let bytes = if tokens == 0 {
+            bytes_max
+        } else {
+            tokens as usize
+        };
+        self.account.spend(rate, bytes as u64, tokens);
+        Ok(bytes)
+    }
+
+    /// Checks that a payload of `bytes` fits in [`Quota::PayloadBytes`].
+    pub fn admit_payload(&self, bytes: u64) -> Result<(), Rejection> {
+        self.admit_bytes(
+            Quota::PayloadBytes,
+            self.account.recent_payload_bytes.get(),
+            bytes,
+        )
+    }
+
+    /// Admits a payload, and counts it until the next view of the cluster's usage arrives.
+    pub fn charge_payload(&self, bytes: u64) -> Result<(), Rejection> {
+        self.admit_payload(bytes)?;
+        self.account
+            .recent_payload_bytes
+            .update(|recent| recent.saturating_add(bytes));
+        Ok(())
+    }
+
+    /// Checks that the tenant is below [`Quota::TieredBytes`].
+    pub fn admit_tiered(&self) -> Result<(), Rejection> {
+        self.admit_bytes(Quota::TieredBytes, 0, 1)
+    }
+
+    fn admit_bytes(&self, quota: Quota, recent_bytes: u64, bytes: u64) -> Result<(), Rejection> {
+        let view = self.shard.quotas.view.borrow();
+        let rejection = self.account.read(&self.shard, |tenant| {
+            view.admit_bytes(tenant, quota, recent_bytes, bytes).err()
+        });
+        rejection.map_or(Ok(()), |rejection| Err(self.count(rejection)))
     }
 
     async fn prepay(

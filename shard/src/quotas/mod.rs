@@ -67,6 +67,7 @@ impl CoreQuotas {
                 self.reported.replace(reported);
                 for account in self.accounts.borrow().values() {
                     account.recent_bytes.set(0);
+                    account.recent_payload_bytes.set(0);
                 }
                 let groups = view.cluster.iter().filter(|it| it.1 == Quota::Groups);
                 let remote = groups.map(|(id, quota, _)| (id, self.remote_amount(id, quota)));

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::{DetailedRejection, Image};
+use corelog_engine::objects::ObjectAction;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupRequest, Request};
 use corelog_engine::tenant::{
@@ -121,8 +122,25 @@ impl Service {
             }
             Request::Share(log, action) => return self.authorize_share_action(log.topic, action),
             Request::Group(request) => return self.authorize_group_request(request),
+            Request::Object(_, action) => return self.authorize_object_action(action),
+            // Brokers send this request without a principal.
+            Request::ReferenceBounds(_) => return Err(Rejection::ClusterAuthorizationFailed(None)),
         };
         self.authorize_topic(access, partition.topic)
+    }
+
+    fn authorize_object_action(&self, action: &ObjectAction) -> Result<(), Rejection> {
+        match action {
+            ObjectAction::Open(open) => self.authorize_topic(TopicAccess::Write, open.topic),
+            ObjectAction::Finish(finish) => self.authorize_topic(TopicAccess::Write, finish.topic),
+            ObjectAction::Find(find) => self.authorize_topic(TopicAccess::Read, find.topic),
+            ObjectAction::List(_) => self.authorize(Action::DescribeCluster),
+            ObjectAction::Adopt(_) => self.authorize(Action::AlterCluster),
+            // Brokers send these without a principal.
+            ObjectAction::Pin(_) | ObjectAction::Settle(_) => {
+                Err(Rejection::ClusterAuthorizationFailed(None))
+            }
+        }
     }
 
     fn authorize_group_request(&self, request: &GroupRequest) -> Result<(), Rejection> {
@@ -198,7 +216,8 @@ impl Service {
 
     fn with_authorizer<T>(&self, read: impl FnOnce(Authorizer<'_>, &Image) -> T) -> T {
         let policy = AccessPolicy {
-            trusts_anonymous: !self.shard.settings().requires_authentication,
+            trusts_anonymous: !self.shard.settings().requires_authentication
+                && self.grant.is_none(),
             is_stale: self.shard.has_stale_credentials(),
         };
         self.shard.image(|image| {

@@ -273,6 +273,7 @@ impl Service {
                         stored_in: partition,
                         dead_letter,
                         is_redriven: None,
+                        payload_ref: None,
                     }),
             );
         }

@@ -19,6 +19,8 @@ mod access;
 mod routing;
 mod produce;
 mod fetch;
+mod payloads;
+mod transfers;
 mod share;
 mod share_fetch;
 mod quotas;
@@ -31,6 +33,7 @@ mod dead_letters;
 mod redrives;
 mod topics;
 mod cluster;
+mod store;
 
 use std::rc::Rc;
 
@@ -43,6 +46,7 @@ use corelog_engine::operation::{DescribePartition, PartitionOperation};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{PartitionDescription, Request};
 use corelog_engine::tenant::{Principal, TopicAccess};
+use corelog_net::http::payloads::Grant;
 
 use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::counters::AdmissionRejection;
@@ -55,6 +59,7 @@ pub use self::lag::ShareStatuses;
 pub use self::produce::{PendingPublish, Produce};
 pub use self::routing::Routing;
 pub use self::share_fetch::{Leases, ShareFetchParameters};
+pub use self::transfers::{Download, Upload};
 
 /// Performs operations on behalf of one principal. Cloning does not allocate.
 #[derive(Clone)]
@@ -63,6 +68,8 @@ pub struct Service {
     principal: Rc<Principal>,
     meter: Rc<Meter>,
     routing: Routing,
+    /// Set if a signed URL takes the place of credentials.
+    grant: Option<Rc<Grant>>,
 }
 
 impl Service {
@@ -73,6 +80,7 @@ impl Service {
             meter: Rc::new(Meter::new(shard, principal.tenant_id)),
             principal: Rc::new(principal),
             routing,
+            grant: None,
         }
     }
 
@@ -91,8 +99,9 @@ impl Service {
         let share = self
             .shard
             .image(|image| image.registry().tenant(tenant).map(Share::of));
-        let is_unauthenticated =
-            self.principal.version.is_none() && self.shard.settings().requires_authentication;
+        let is_unauthenticated = self.principal.version.is_none()
+            && self.grant.is_none()
+            && self.shard.settings().requires_authentication;
         let share = share.filter(|_| !is_unauthenticated);
         corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
     }

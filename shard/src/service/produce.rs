@@ -11,7 +11,7 @@ use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Publish, Published, Request, Response};
+use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_runtime::{tenants, yield_now};
@@ -55,13 +55,17 @@ impl ProduceTarget {
     }
 }
 
-/// A batch that is enqueued for its partition's leader.
-pub struct PendingPublish(PendingResponse);
+/// A batch that is enqueued for its partition's leader, or its result.
+pub struct PendingPublish(Result<PendingResponse, Box<RequestResult>>);
 
 impl PendingPublish {
     /// Waits until the batch meets the topic's durability requirement or fails.
     pub async fn response(self) -> Result<Published, PublishRejection> {
-        match self.0.await? {
+        let response = match self.0 {
+            Ok(pending) => pending.await,
+            Err(completed) => *completed,
+        };
+        match response? {
             Response::Published(published) => Ok(published),
             // A faulty peer sent another kind of response, so the outcome is unknown.
             _ => Err(Rejection::RequestTimedOut.into()),
@@ -78,6 +82,9 @@ impl Produce {
     ) -> Result<ProduceTarget, Rejection> {
         self.service.catalog(|catalog| {
             let topic = catalog.topic_for(TopicAccess::Write, topic)?;
+            if topic.settings.is_tiered() {
+                self.service.meter.admit_tiered()?;
+            }
             Ok(ProduceTarget {
                 partition: resolve_partition(topic, index)?,
                 rules: PublishRules::for_topic(&topic.settings, self.received),
@@ -105,6 +112,8 @@ impl Produce {
         service
             .meter
             .charge_batch(batches.record_count(), bytes, batches.bytes().len());
+        // A leader holds a batch while it pins its payloads, and keeps later ones behind it only by producer id.
+        let is_barrier = !batches.references().is_empty() && batches.start().is_none();
         let publish = Publish {
             partition,
             batches,
@@ -116,7 +125,8 @@ impl Produce {
         let pending = service.send(partition, Request::Publish(publish));
         match pending.rejection() {
             Some(rejection) => Err(rejection.into()),
-            None => Ok(PendingPublish(pending)),
+            None if is_barrier => Ok(PendingPublish(Err(Box::new(pending.await)))),
+            None => Ok(PendingPublish(Ok(pending))),
         }
     }
 }

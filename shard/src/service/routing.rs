@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corelog_engine::ids::PartitionId;
+use corelog_engine::objects::ObjectAction;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
 use corelog_engine::share::ShareAction;
@@ -126,9 +127,9 @@ impl Service {
         partition: PartitionId,
         request: Request,
     ) -> impl Future<Output = RequestResult> + use<> {
-        // A retry log must also load on a standalone broker.
-        let may_be_loading =
-            self.routing == Routing::Cluster && matches!(request, Request::Share(..));
+        // A retry log or the object catalog must also load on a standalone broker.
+        let may_be_loading = self.routing == Routing::Cluster
+            && matches!(request, Request::Share(..) | Request::Object(..));
         let retry = (may_be_loading || self.retries()).then(|| Retry {
             service: self.clone(),
             partition,
@@ -191,6 +192,10 @@ impl Retry {
                 action.is_idempotent()
                     && (is_retriable(rejection) || rejection == Rejection::RequestTimedOut)
             }
+            // Repeating an action of a client has no further effect.
+            (Request::Object(..), Rejection::RequestTimedOut | Rejection::CatalogUnavailable) => {
+                true
+            }
             _ => is_retriable(rejection),
         };
         is_safe
@@ -238,7 +243,11 @@ fn is_read_only(request: &Request) -> bool {
         | Request::FindEpochEnd(_)
         | Request::DescribePartition(_)
         | Request::DescribeReplicas(_)
+        | Request::ReferenceBounds(_)
         | Request::Query(..) => true,
+        Request::Object(_, action) => {
+            matches!(**action, ObjectAction::Find(_) | ObjectAction::List(_))
+        }
         Request::Group(group) => matches!(
             group.action,
             GroupAction::Describe

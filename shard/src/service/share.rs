@@ -249,6 +249,8 @@ impl Service {
             | ShareAction::Skip(_)
             | ShareAction::Reset(_)
             | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
+            // Brokers send this action without a principal.
+            ShareAction::FindHeld(_) => return Err(Rejection::ClusterAuthorizationFailed(None)),
         };
         self.authorize_subscription(retry_topic, group, topic)
     }

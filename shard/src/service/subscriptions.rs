@@ -400,7 +400,7 @@ impl Service {
         self.propose(|_, _, _| Ok(Vec::new())).await
     }
 
-    async fn propose(
+    pub(super) async fn propose(
         &self,
         plan: impl Fn(&Image, &TopicDefaults, DiskLevel) -> PlanResult + Send + Sync + 'static,
     ) -> Result<(), DetailedRejection> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corelog_engine::admission::RequestClass;
-use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
+use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::ids::{PartitionIndex, TopicId};
 use corelog_engine::metadata::{DetailedRejection, TopicTag};
 use corelog_engine::tenant::{Action, TopicAccess};
@@ -37,7 +37,7 @@ impl Service {
             false => self.audited("create_topic", resource, creation).await?,
         };
         if !validate_only {
-            self.wait_until_writable(&plan).await;
+            self.wait_until_writable(plan.topic, plan.partitions).await;
         }
         Ok(plan)
     }
@@ -85,7 +85,7 @@ impl Service {
         }
         let plan = self.audited("alter_topic", resource, alteration).await?;
         if adds_partitions {
-            self.wait_until_writable(&plan).await;
+            self.wait_until_writable(plan.topic, plan.partitions).await;
         }
         Ok(plan)
     }
@@ -105,10 +105,10 @@ impl Service {
     }
 
     /// Waits for partition leaders, so that a publish right after the change succeeds.
-    async fn wait_until_writable(&self, plan: &TopicPlan) {
+    pub(super) async fn wait_until_writable(&self, topic: TopicId, partitions: u32) {
         let service = self.with_routing(Routing::Cluster);
-        let partitions = (0..plan.partitions).map(PartitionIndex);
-        let elected = service.wait_for_leaders(plan.topic, partitions);
+        let partitions = (0..partitions).map(PartitionIndex);
+        let elected = service.wait_for_leaders(topic, partitions);
         timeout(LEADER_WAIT_TIMEOUT, elected).await;
     }
 }

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use corelog_engine::controller::TopicDefaults;
 use corelog_engine::ids::BrokerId;
+use corelog_net::http::payloads::UrlSigner;
+use corelog_store::Store;
 
 use crate::authentication::AuthenticationSettings;
 use crate::links::PeerIdentity;
@@ -49,11 +51,17 @@ pub struct ApiSettings {
     pub initial_tls: Arc<TlsState>,
     /// The identity presented to other brokers, or `None` for a standalone broker.
     pub peers: Option<PeerIdentity>,
+    /// Signs the URLs of large payloads.
+    pub url_signer: UrlSigner,
     /// The last known controller's broker ID plus one, or zero if there is none. Cores only read
     /// it.
     pub controller_id: Arc<AtomicU32>,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<corelog_control::FaultCounters>,
+    /// The object store, or `None` in a cluster without `object_store_url`.
+    pub store: Option<Store>,
+    /// The lifetime of upload and download URLs, in milliseconds.
+    pub url_ttl_ms: u64,
 }
 
 impl ApiSettings {

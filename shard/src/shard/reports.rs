@@ -10,6 +10,9 @@ pub(super) fn log_report(report: &Report) {
              repaired from another replica if one exists, and otherwise needs an operator \
              (docs/operations.md)");
         }
+        Report::ScrubFailed(partition, reason) => {
+            tracing::error!(%partition, reason, "the scrubber could not read a segment; a corrupt batch is repaired if another replica has it");
+        }
         Report::BatchRepaired(partition, offset) => {
             tracing::warn!(%partition, %offset, "repaired a corrupt batch from another replica");
         }
@@ -18,6 +21,9 @@ pub(super) fn log_report(report: &Report) {
         }
         Report::ProducersRebuilt(partition, reason) => {
             tracing::warn!(%partition, reason, "producer snapshot lost; rebuilt the producer state from the log");
+        }
+        Report::ObjectLost(partition, path) => {
+            tracing::error!(%partition, path, "an object of the remote tier is missing or corrupt; restore it (docs/tiered-storage.md)");
         }
         Report::Rebalance(event) => {
             let (group, generation, members) =

@@ -238,10 +238,10 @@ fn respond(reply: Option<oneshot::Sender<Vec<u8>>>, response: &ControllerRespons
     }
 }
 
-async fn propose(control: Control, records: Vec<MetadataRecord>) {
+pub(super) async fn propose(control: Control, records: Vec<MetadataRecord>) {
     if let Err(error) = control.propose(records).await {
-        // The controller reevaluates the metadata and proposes again.
-        tracing::debug!(%error, "failed to commit a controller proposal");
+        // The proposer reevaluates the metadata and proposes again.
+        tracing::debug!(%error, "failed to commit a proposal");
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 
+use crate::command::spool::Spool;
 use crate::output::Output;
 
 /// The exit status for a permanent failure: `EX_DATAERR` in sysexits.h.
@@ -35,10 +36,12 @@ impl Drop for ProcessGroup {
 }
 
 /// Runs `script` and converts its exit status to a settlement. Dropping the future kills the command.
+/// `spool` replaces the message's value.
 pub async fn run(
     script: &str,
     group: &str,
     message: &Message,
+    spool: Option<Spool>,
     output: &Output,
 ) -> io::Result<Result<(), Nack>> {
     let mut command = Command::new("/bin/sh");
@@ -46,7 +49,7 @@ pub async fn run(
     command
         .args(["-c", script])
         .process_group(0)
-        .stdin(Stdio::piped())
+        .stdin(spool.map_or_else(Stdio::piped, |spool| spool.file.into()))
         .stderr(Stdio::piped());
     set_variables(&mut command, group, message);
     let mut child = ProcessGroup(command.spawn()?);

@@ -1,19 +1,23 @@
 //! `consume --share`: prints or processes messages as a worker of a share group.
 
 use std::cell::OnceCell;
+use std::io::{self, BufWriter, Write};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use corelog_client::core::{Message, Nack, ShareSettings, StartAt};
+use corelog_client::core::{Message, Nack, PayloadErrorKind, ShareSettings, StartAt};
 use corelog_client::tokio::{ShareConsumer, Worker};
 use corelog_client::transport::WorkerEvent;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Mutex;
-use tokio::time::{Duration, sleep};
+use tokio::sync::{Mutex, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::{Duration, sleep, timeout};
 
 use super::{
     ConsumeArguments, METADATA_MAX_AGE_MS, POLL_TIMEOUT_MS, Position, exec, is_stdout_closed,
 };
+use crate::command::record_format::{RecordFormat, RecordView};
+use crate::command::spool::Spool;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::stop_on_signal;
@@ -21,6 +25,10 @@ use crate::units::{counted, parse_duration_ms};
 
 /// The default concurrency without `--exec`. Each fetch waits for a disk write, so it should be large.
 const PRINT_CONCURRENCY: u16 = 100;
+/// Maximum number of payloads that are being downloaded or are waiting to be printed.
+const DOWNLOADS_MAX: usize = 4;
+/// How long a message waits for one of these downloads to end before it is released.
+const DOWNLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The share group flags of `consume`.
 #[derive(Args, Debug)]
@@ -68,6 +76,7 @@ fn settings(arguments: &ConsumeArguments, group: &str) -> Result<ShareSettings, 
         start,
         lease_ms: arguments.share.lease,
         metadata_max_age_ms: METADATA_MAX_AGE_MS,
+        load_payloads: false,
         ..ShareSettings::new(group, &[arguments.topic()])
     })
 }
@@ -88,14 +97,45 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
         arguments.record_format(output),
         Mutex::new(tokio::io::stdout()),
     );
+    let (payloads, downloads) = (client.payloads(), Semaphore::new(DOWNLOADS_MAX));
     let process = async |message: &Message| {
+        let (mut spool, mut permit) = (None, None);
+        if let Some(payload) = message.stored_payload().filter(|_| format.has_value()) {
+            // While the store is down, a waiting message must not use up its lease and an attempt.
+            let Ok(acquired) = timeout(DOWNLOAD_WAIT_MAX, downloads.acquire()).await else {
+                return Ok(Err(Nack::unprocessed()));
+            };
+            permit = acquired.ok();
+
+            let downloaded = tokio::select! {
+                downloaded = Spool::download(&payloads, &payload, output) => downloaded,
+                () = stop.until_requested() => return Ok(Err(Nack::unprocessed())),
+            };
+            match downloaded {
+                Ok(downloaded) => spool = Some(downloaded),
+                Err(error) => {
+                    let (topic, partition) = (&message.topic, message.partition);
+                    let text = format!("{topic}/{partition} offset {}: {error}", message.offset);
+                    if let PayloadErrorKind::Local | PayloadErrorKind::Rejected(_) = error.kind() {
+                        return Err(Failure::new(text));
+                    }
+                    output.note(&text);
+                    return Ok(Err(error.into()));
+                }
+            }
+        }
         if let Some(command) = &flags.exec {
-            let result = exec::run(command, group, message, output).await;
+            drop(permit);
+            let result = exec::run(command, group, message, spool, output).await;
             return result.map_err(|error| Failure::io("failed to run the --exec command", &error));
+        }
+        let mut stdout = stdout.lock().await;
+        if let Some(spool) = spool {
+            print_spooled(format.clone(), message.clone(), spool).await?;
+            return Ok(Ok(()));
         }
         let mut line = Vec::new();
         format.write(&mut line, &message.into())?;
-        let mut stdout = stdout.lock().await;
         stdout.write_all(&line).await?;
         stdout.flush().await?;
         Ok(Ok(()))
@@ -144,4 +184,17 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
         ));
     }
     failure.into_inner().map_or(Ok(()), Err)
+}
+
+/// Prints on another thread. Its lock on standard output keeps the record whole even if the lease is lost.
+async fn print_spooled(format: RecordFormat, message: Message, spool: Spool) -> io::Result<()> {
+    let print = move || {
+        let mut out = BufWriter::new(io::stdout().lock());
+        format.write(
+            &mut out,
+            &RecordView::from(&message).with_spool(Some(&spool)),
+        )?;
+        out.flush()
+    };
+    spawn_blocking(print).await?
 }

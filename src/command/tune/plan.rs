@@ -42,6 +42,12 @@ pub struct PlanArguments {
     /// Retention period.
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "24h")]
     retention: f64,
+    /// Plan tiered storage, with this much of the retention period on local disks.
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    local_retention: Option<f64>,
+    /// The longest outage of the object store during which publishes must succeed.
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "6h", requires = "local_retention")]
+    store_outage: f64,
     /// Replication factor, with one replica per zone.
     #[arg(long, default_value_t = 3)]
     replicas: u32,
@@ -118,6 +124,8 @@ fn demand(arguments: &PlanArguments) -> Demand {
         peak_s: arguments.peak_duration,
         record_bytes: arguments.record_bytes.round(),
         retention_s: arguments.retention,
+        local_retention_s: arguments.local_retention,
+        store_outage_s: arguments.store_outage,
         replicas: arguments.replicas,
         consumer_groups: arguments.consumer_groups,
         peak_consumed_records_per_s: arguments.peak_consumed_records_per_s.unwrap_or(steady),
@@ -141,6 +149,12 @@ fn format_plan(plan: &Plan) -> String {
         format_number(demand.ack_p99_s * 1e3),
         format_number(demand.headroom * 100.0),
     );
+    if let Some(local_s) = demand.local_retention_s {
+        let [local, outage] = [local_s, demand.store_outage_s].map(|it| Unit::Seconds.format(it));
+        text += &format!(
+            "Tiered storage with a local retention of {local}, and a store outage of up to {outage}.\n"
+        );
+    }
     let estimates = || plan.sections.iter().flat_map(|section| &section.items);
     let width = estimates()
         .map(|estimate| estimate.name.len())

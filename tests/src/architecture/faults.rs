@@ -6,12 +6,13 @@ use super::source::{SourceFile, code_only};
 const FAULTS: &str = "docs/faults.md";
 
 /// The sections whose rows must reference tests.
-const SECTIONS: [&str; 7] = [
+const SECTIONS: [&str; 8] = [
     "Log and disk",
     "Offsets, time, retention",
     "Producers, groups, input",
     "Share groups",
     "Dead letters",
+    "Tiered storage",
     "Quotas",
     "Authentication and authorization",
 ];

@@ -72,6 +72,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "client/",
             "shard/src/support",
             "shard/runtime/src/channel",
+            "shard/store/",
             "src/",
             "tuning/bench/",
             "tests/",
@@ -85,6 +86,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         allowed: &[
             "shard/src/clock",
             "shard/runtime/src/clock",
+            "shard/store/",
             "client/src/transport",
             "control/",
             "src/",
@@ -100,6 +102,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         allowed: &[
             "shard/src/randomness",
             "shard/runtime/src/randomness",
+            "shard/store/",
             "client/src/transport",
             "src/",
             "tuning/bench/",
@@ -114,6 +117,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         allowed: &[
             "shard/runtime/src/",
             "shard/src/support",
+            "shard/store/",
             "control/",
             "tests/",
             "benches/",

@@ -28,6 +28,9 @@ struct Arguments {
     /// Run share groups with workers, retries and redrives, and print how many runs reached each situation.
     #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant"])]
     delivery: bool,
+    /// Run tiered topics and large payloads on an unreliable object store, and print the same counts.
+    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery"])]
+    objects: bool,
     /// List the scripted scenarios and their variants, then exit.
     #[arg(long)]
     list: bool,
@@ -83,6 +86,7 @@ fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
         let (mode, mutant) = (arguments.mode, arguments.mutant);
         let workload = |brokers: &usize| match brokers {
             1 | 3 | 4 if arguments.delivery => Ok(Workload::Delivery(*brokers)),
+            1 | 3 | 4 if arguments.objects => Ok(Workload::Objects(*brokers)),
             1 => Ok(Workload::Standalone(mode, mutant)),
             _ if mode.is_some() || mutant.is_some() => Err("--mode and --mutant need --brokers 1"),
             3 | 4 => Ok(Workload::Replicated(*brokers)),

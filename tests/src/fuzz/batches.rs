@@ -4,6 +4,8 @@
 use std::io::Write;
 
 use bytes::Bytes;
+use corelog_batch::headers::{OBJECT, UPLOAD_ID};
+use corelog_batch::payload::PayloadRef;
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, CRC_COVERS_FROM, Codec,
     DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, LENGTH_PREFIX_BYTES, batches,
@@ -41,7 +43,7 @@ pub(super) const TARGETS: &[Target] = &[
         name: "batch_validation",
         run: validate,
         samples: all_samples,
-        dictionary: &[],
+        dictionary: &[UPLOAD_ID.as_bytes(), OBJECT.as_bytes()],
         repair: Some(repair),
         // A batch may decompress up to the engine's limit, and doubling a buffer briefly holds both
         // copies.
@@ -141,7 +143,8 @@ fn decompress_incrementally(batch: &Bytes) -> Result<Bytes, corelog_batch::Batch
     }
 }
 
-/// Runs produce validation. Every accepted batch must be storable and readable by consumers.
+/// Runs produce validation. Every accepted batch must be storable and readable by consumers, and
+/// contain exactly the references that the broker pins.
 fn validate(bytes: &[u8]) {
     let rules = PublishRules {
         decompressed_record_bytes_max: 256 << 10,
@@ -158,8 +161,12 @@ fn validate(bytes: &[u8]) {
         }
     };
     record_coverage(accepted.batches().len());
+    let mut references = Vec::new();
     for span in accepted.batches() {
         let batch = accepted.bytes().slice(span.start..span.end);
+        let body = decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX).unwrap_or_default();
+        let records = record_refs(&span.header, &body).map_while(Result::ok);
+        references.extend(records.filter_map(|it| PayloadRef::from_headers(it.headers)));
         let mut batch = batch.to_vec();
         stamp(&mut batch, 1_000, 1);
         let walked = verify_all(Bytes::from(batch), BATCH_DECOMPRESSED_BYTES_MAX);
@@ -168,6 +175,8 @@ fn validate(bytes: &[u8]) {
             "an accepted batch is unreadable: {walked:?}"
         );
     }
+    record_coverage(references.len());
+    assert_eq!(references, accepted.references());
 }
 
 /// Fixes the length and checksum of each batch whose boundaries can be determined.
@@ -224,6 +233,22 @@ pub(super) fn batch(codec: Codec, record_count: u8, producer: Option<(i64, i32)>
         .unwrap_or_default()
 }
 
+/// A batch of an inline record and a record that has an upload id in the header `name`.
+fn with_upload(codec: Codec, name: &str) -> Vec<u8> {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        codec,
+        ..BatchOptions::default()
+    });
+    let upload_id = super::objects::upload_id();
+    let header = HeaderRef {
+        key: name.as_bytes(),
+        value: Some(upload_id.as_bytes()),
+    };
+    let _ = builder.append(1_000, None, Some(b"inline"), &[]);
+    let _ = builder.append(1_001, Some(b"key"), None, &[header]);
+    builder.build().map(Vec::from).unwrap_or_default()
+}
+
 /// Builds a batch with the given raw body.
 fn with_body(codec: Codec, body: &[u8]) -> Vec<u8> {
     let mut batch = batch(codec, 1, None);
@@ -251,6 +276,9 @@ fn samples(codec: Codec) -> Vec<Vec<u8>> {
 fn all_samples() -> Vec<Vec<u8>> {
     let mut samples: Vec<_> = Codec::ALL.into_iter().flat_map(samples).collect();
     samples.push([batch(Codec::None, 2, None), batch(Codec::Gzip, 3, None)].concat());
+    let uploads = [Codec::None, Codec::Lz4].map(|codec| with_upload(codec, UPLOAD_ID));
+    samples.extend([uploads.concat(), with_upload(Codec::None, OBJECT)]);
+    samples.extend(uploads);
     samples
 }
 

@@ -11,9 +11,9 @@ use corelog_engine::producer::{ProducerTable, SnapshotFormat};
 use super::{MemoryLimits, Target, golden_samples, record_coverage, record_result};
 
 const GOLDEN: &str = include_str!("../../../engine/src/metadata/tests/golden.txt");
-const MAGIC_BYTES: usize = 8;
+pub(super) const MAGIC_BYTES: usize = 8;
 /// A partition is larger in memory than on disk, and maps allocate whole nodes.
-const IMAGE_LIMITS: MemoryLimits = MemoryLimits {
+pub(super) const IMAGE_LIMITS: MemoryLimits = MemoryLimits {
     allocation_per_input_byte: 64,
     ..MemoryLimits::DEFAULT
 };
@@ -132,7 +132,7 @@ fn repair_records(bytes: &mut Vec<u8>) {
 }
 
 /// Sets the length and the checksum, which follow the magic and the version.
-fn repair_frame(frame: &mut [u8], magic_bytes: usize) {
+pub(super) fn repair_frame(frame: &mut [u8], magic_bytes: usize) {
     if let Some((header, body)) = frame.split_at_mut_checked(magic_bytes + 12) {
         let (fields, crc) = header.split_at_mut(magic_bytes + 8);
         fields[magic_bytes + 4..].copy_from_slice(&(body.len() as u32).to_le_bytes());

@@ -24,6 +24,7 @@ mod log_disk;
 mod log_scenarios;
 mod metadata;
 pub mod mutation;
+mod objects;
 mod peer;
 mod recovery;
 pub mod runner;
@@ -78,12 +79,13 @@ impl MemoryLimits {
 
 /// All targets, in the order in which they run.
 pub fn targets() -> Vec<Target> {
-    let groups: [&[Target]; 8] = [
+    let groups: [&[Target]; 9] = [
         batches::TARGETS,
         kafka::TARGETS,
         http::TARGETS,
         authentication::TARGETS,
         metadata::TARGETS,
+        objects::TARGETS,
         peer::TARGETS,
         consumer_groups::TARGETS,
         recovery::TARGETS,

@@ -109,6 +109,11 @@ impl Ledger {
         history.uses_append_time = timestamp_type == TimestampType::LogAppendTime;
     }
 
+    /// Permits the partition's log start offset to advance without a retention limit.
+    pub fn permit_deletion(&mut self, partition: PartitionId) {
+        self.partitions.entry(partition).or_default().has_retention = true;
+    }
+
     /// Records that the core has applied the deletion of the partition's topic.
     pub fn mark_deleted(&mut self, partition: PartitionId) {
         if let Some(history) = self.partitions.get_mut(&partition) {

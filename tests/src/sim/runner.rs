@@ -27,6 +27,8 @@ pub enum Workload {
     Replicated(usize),
     /// A random run of one, three or four brokers with share groups.
     Delivery(usize),
+    /// A random run of one, three or four brokers with tiered topics and large payloads.
+    Objects(usize),
     /// A variant of a scenario. The seed determines unscripted choices such as latencies.
     Scenario(&'static Scenario, u64),
 }
@@ -78,6 +80,10 @@ impl Run {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 48));
                 Plan::delivery(brokers, &mut rng)
             }
+            Workload::Objects(brokers) => {
+                rng = Rng::new(self.seed ^ ((brokers as u64) << 40));
+                Plan::objects(brokers, &mut rng)
+            }
             Workload::Scenario(scenario, _) => (scenario.plan)(),
         };
         plan.steps *= if self.is_long { 10 } else { 1 };
@@ -122,6 +128,7 @@ impl fmt::Display for Run {
             }
             Workload::Replicated(brokers) => write!(f, " --brokers {brokers}")?,
             Workload::Delivery(brokers) => write!(f, " --delivery --brokers {brokers}")?,
+            Workload::Objects(brokers) => write!(f, " --objects --brokers {brokers}")?,
             Workload::Scenario(scenario, variant) => {
                 write!(f, " --scenario {} --variant {variant}", scenario.name)?
             }

@@ -25,6 +25,7 @@ fn every_example_runs_against_a_fresh_broker() {
             "booked 10 on attempt 2\nbooked 20 on attempt 1\n2 acknowledged, 2 failed",
         ),
         ("replay", " records of partition 0 were read again"),
+        ("large_payload", "read and verified "),
     ] {
         let output = Command::new(examples.join(name))
             .env("CORELOG_BOOTSTRAP", broker.kafka_address())

@@ -32,6 +32,10 @@ pub struct Demand {
     pub record_bytes: f64,
     /// Retention time, in seconds.
     pub retention_s: f64,
+    /// Retention time on local disks in seconds, or `None` without tiered storage.
+    pub local_retention_s: Option<f64>,
+    /// The longest outage of the object store that the disks must absorb, in seconds.
+    pub store_outage_s: f64,
     /// Replication factor. Each replica is in a separate zone.
     pub replicas: u32,
     /// Number of consumer groups. Each group reads every record.
@@ -54,6 +58,8 @@ impl Default for Demand {
             peak_s: 900.0,
             record_bytes: 1_000.0,
             retention_s: DAY_S,
+            local_retention_s: None,
+            store_outage_s: 6.0 * 3_600.0,
             replicas: 3,
             consumer_groups: 1,
             peak_consumed_records_per_s: 1e6,
@@ -112,6 +118,19 @@ impl Demand {
             Unit::Seconds.format(self.retention_s),
             "between 1 second and 100 years",
         )?;
+        let local_s = self.local_retention_s.unwrap_or(self.retention_s);
+        require(
+            (1.0..=self.retention_s).contains(&local_s),
+            "local retention",
+            Unit::Seconds.format(local_s),
+            "between 1 second and the retention of both tiers",
+        )?;
+        require(
+            (0.0..=SECONDS_MAX).contains(&self.store_outage_s),
+            "store outage",
+            Unit::Seconds.format(self.store_outage_s),
+            "at most 100 years",
+        )?;
         require(
             (0.0..=DAY_S).contains(&self.peak_s),
             "peak duration",
@@ -132,6 +151,11 @@ impl Demand {
             Unit::Seconds.format(self.ack_p99_s),
             "greater than 0 and at most 5 seconds, such as 50ms",
         )
+    }
+
+    /// How often each record is uploaded to the object store, and read back for verification: 0 or 1.
+    pub fn uploads(&self) -> f64 {
+        f64::from(u8::from(self.local_retention_s.is_some()))
     }
 
     /// Bytes published per second outside the peak.

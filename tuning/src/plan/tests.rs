@@ -45,6 +45,41 @@ fn default_workload_matches_reference_values() {
     }
 }
 
+#[test]
+fn tiered_plan_keeps_only_the_local_retention_and_an_outage_on_disks() {
+    let tiered = |outage_s| {
+        plan(|demand| {
+            (demand.retention_s, demand.store_outage_s) = (30.0 * 86_400.0, outage_s);
+            demand.local_retention_s = Some(3_600.0);
+        })
+    };
+    let (long, short) = (tiered(4.0 * 3_600.0), tiered(600.0));
+    for (name, value) in [
+        ("retained_bytes", 5.4e12),
+        ("store_outage_bytes", 10.8e12),
+        ("disk_bytes", 16.2e12 * 3.0 * 1.2),
+        ("disk_bytes_per_s", 13e9),
+        ("network_out_bytes_per_s", 10e9),
+        ("zone_network_bytes_per_s", 4e9),
+        ("object_storage_bytes", 30.0 * 88.2e12),
+        ("object_storage_in_bytes_per_s", 3e9),
+        ("object_storage_requests_per_s", 6e9 / 8_388_608.0),
+    ] {
+        assert_eq!(long.value(name), Some(value), "{name}");
+    }
+    assert_eq!(short.value("store_outage_bytes"), Some(0.0));
+    assert_eq!(plan(|_| ()).value("store_outage_bytes"), None);
+}
+
+#[test]
+fn local_retention_must_not_exceed_the_total() {
+    let demand = Demand {
+        local_retention_s: Some(2.0 * 86_400.0),
+        ..Demand::default()
+    };
+    assert!(demand.validate().unwrap_err().contains("local retention"));
+}
+
 /// Compares the formulas with a second-by-second simulation of producers and consumers.
 #[test]
 fn backlog_and_drain_time_match_simulation() {

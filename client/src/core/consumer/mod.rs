@@ -277,25 +277,61 @@ impl ConsumerCore {
     }
 
     /// Returns the records of the next non-empty batch, or `None` if no records are buffered.
+    /// The value of a record with a [`StoredPayload`](super::StoredPayload) is its reference.
     ///
     /// # Errors
     /// The [`FetchError`] that stopped a partition. Other partitions are unaffected.
     pub fn next_records(&mut self) -> Result<Option<ConsumedRecords>, FetchError> {
+        self.next_records_with(|_, _| None)
+    }
+
+    /// Like [`ConsumerCore::next_records`]. If `prepare` returns a count, only that many records are
+    /// delivered. The rest of the batch stays buffered, and the other partitions are served first.
+    pub(crate) fn next_records_with(
+        &mut self,
+        mut prepare: impl FnMut(&ConsumedBatch, &mut [Record]) -> Option<usize>,
+    ) -> Result<Option<ConsumedRecords>, FetchError> {
+        let mut withheld_partitions = 0;
         while let Some(batch) = self.next_batch()? {
-            let records = match read_batch(&batch, &self.settings) {
+            let mut records = match read_batch(&batch, &self.settings) {
                 Ok(records) if records.is_empty() => continue,
                 Ok(records) => records,
                 Err(error) => return Err(self.on_invalid_batch(batch, error)),
             };
-            return Ok(Some(ConsumedRecords {
-                next_offset: batch.header.next_offset().max(batch.start_offset),
-                topic: batch.topic,
-                partition: batch.partition,
-                header: batch.header,
-                records,
-            }));
+            let mut next_offset = batch.header.next_offset().max(batch.start_offset);
+            if let Some(count) = prepare(&batch, &mut records) {
+                if let Some(withheld) = records.get(count) {
+                    next_offset = withheld.offset(&batch.header);
+                    self.put_back(&batch, next_offset);
+                }
+                records.truncate(count);
+                self.ready_partitions.rotate_left(1);
+            }
+            if !records.is_empty() {
+                return Ok(Some(ConsumedRecords {
+                    next_offset,
+                    topic: batch.topic,
+                    partition: batch.partition,
+                    header: batch.header,
+                    records,
+                }));
+            }
+            withheld_partitions += 1;
+            if withheld_partitions >= self.ready_partitions.len() {
+                break;
+            }
         }
         Ok(None)
+    }
+
+    /// Buffers the batch that was just taken again, to be delivered from `next_offset`.
+    fn put_back(&mut self, batch: &ConsumedBatch, next_offset: i64) {
+        let key = (batch.topic.clone(), batch.partition);
+        if let Some(position) = self.positions.get_mut(&key) {
+            position.next_offset = next_offset;
+            (position.fetched).push_front((batch.header, batch.batch.clone()));
+            self.buffered_bytes += batch.batch.len();
+        }
     }
 
     /// Returns the next batch without verifying or decompressing it, or `None` if no batch is
@@ -528,10 +564,11 @@ impl ConsumerCore {
         let position = self.positions.get_mut(key);
         if code.is_retriable() {
             self.needs_metadata = true;
-            if code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-                && let Some(position) = position
-            {
-                position.invalidate_topic_id(now_ms);
+            if let Some(position) = position {
+                position.is_unreadable = code == ErrorCode::KAFKA_STORAGE_ERROR;
+                if code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                    position.invalidate_topic_id(now_ms);
+                }
             }
             return;
         }

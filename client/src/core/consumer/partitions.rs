@@ -29,6 +29,8 @@ pub(super) struct PartitionState {
     pub retry_at_ms: u64,
     /// The number of consecutive failed requests.
     pub attempts: u32,
+    /// Whether the leader has failed to read its storage since the last successful request.
+    pub is_unreadable: bool,
     pub stopped: bool,
     pub paused: bool,
     /// The topic id as of the last request. Zero before that, or if the broker does not support
@@ -92,6 +94,7 @@ impl PartitionState {
     pub fn reset_backoff(&mut self) {
         self.attempts = 0;
         self.retry_at_ms = 0;
+        self.is_unreadable = false;
     }
 
     /// Discards the buffered batches and rewinds the fetch offset. Returns the number of bytes
@@ -143,6 +146,15 @@ impl ConsumerCore {
             self.ready_partitions.push_back((topic.into(), partition));
         }
         Ok(())
+    }
+
+    /// Stops a partition at its position until the next seek or assignment.
+    #[cfg(any(feature = "monoio", feature = "tokio"))]
+    pub(crate) fn stop(&mut self, topic: &str, partition: i32) {
+        if let Ok(position) = self.state_mut(topic, partition) {
+            position.stopped = true;
+            self.buffered_bytes -= position.drop_fetched();
+        }
     }
 
     /// Unassigns a partition. Its buffered batches are discarded and in-flight responses for it are
@@ -237,6 +249,13 @@ impl ConsumerCore {
     /// Whether an error has stopped any partition. Seeking or assigning the partition restarts it.
     pub fn has_stopped_partition(&self) -> bool {
         self.positions.values().any(|position| position.stopped)
+    }
+
+    /// Whether the leader of any partition reports a storage error.
+    pub(crate) fn has_unreadable_partition(&self) -> bool {
+        self.positions
+            .values()
+            .any(|position| position.is_unreadable)
     }
 
     /// Evicts batches of paused partitions until the buffer is below its limit, and returns whether

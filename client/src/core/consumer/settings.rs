@@ -6,6 +6,8 @@ use bytes::Bytes;
 use corelog_batch::{BatchError, BatchHeader, Record};
 use corelog_wire::{ErrorCode, WireString};
 
+use crate::core::PayloadError;
+
 /// Consumer settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerSettings {
@@ -37,6 +39,9 @@ pub struct ConsumerSettings {
     pub retry_backoff_ms_max: u64,
     /// How often a consumer that reads whole topics without a group checks for added partitions, in milliseconds.
     pub metadata_max_age_ms: u64,
+    /// Whether the transport's consumer loads a payload from the object store into the record's value.
+    /// With `false`, such a record has no value, and the application streams it with `read_payload`.
+    pub load_payloads: bool,
 }
 
 impl Default for ConsumerSettings {
@@ -53,6 +58,7 @@ impl Default for ConsumerSettings {
             retry_backoff_ms: 100,
             retry_backoff_ms_max: 1_000,
             metadata_max_age_ms: 30_000,
+            load_payloads: true,
         }
     }
 }
@@ -113,6 +119,17 @@ pub enum FetchError {
         /// The underlying error.
         error: BatchError,
     },
+    /// The payload of a record could not be read from the object store.
+    Payload {
+        /// The topic.
+        topic: WireString,
+        /// The partition.
+        partition: i32,
+        /// The offset of the record, which is also the partition's position.
+        offset: i64,
+        /// The underlying error.
+        error: PayloadError,
+    },
     /// The broker returned a non-retriable error.
     Rejected {
         /// The topic.
@@ -162,6 +179,12 @@ impl fmt::Display for FetchError {
                 "invalid batch in {topic}/{partition} at offset {offset}: {error}; check the \
                  broker log, or seek past the batch"
             ),
+            Self::Payload {
+                topic,
+                partition,
+                offset,
+                error,
+            } => write!(f, "{topic}/{partition} offset {offset}: {error}"),
             Self::Rejected {
                 topic,
                 partition,

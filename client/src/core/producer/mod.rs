@@ -45,6 +45,8 @@ pub use self::outcome::{
     RecordOutcome,
 };
 use self::partition_queue::{AppendContext, PartitionQueue, ProducerIdentity};
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+pub(crate) use self::record::BATCH_BYTES_MAX;
 pub use self::record::{EnqueueError, ProducerRecord};
 use self::settings::DEDUPLICATION_WINDOW_BATCHES;
 pub use self::settings::ProducerSettings;
@@ -216,7 +218,7 @@ impl ProducerCore {
         self.set_topic(name, partition_count);
     }
 
-    /// Applies the durability and partitioner settings of a registered topic, given as name-value
+    /// Applies the durability, partitioner and inline limit of a registered topic, given as name-value
     /// pairs from DescribeConfigs. Until then, the durability is unspecified and keys use Kafka's
     /// default partitioner.
     pub fn set_topic_settings<'s>(
@@ -233,6 +235,19 @@ impl ProducerCore {
     /// Whether the topic has been registered with [`ProducerCore::set_topic`].
     pub fn has_topic(&self, name: &str) -> bool {
         self.topics_by_name.contains_key(name)
+    }
+
+    /// The size in bytes above which a value belongs in the object store. The caller performs the
+    /// upload; [`ProducerCore::publish`] writes every value inline.
+    ///
+    /// # Errors
+    /// [`EnqueueError::UnknownTopic`] or [`EnqueueError::InvalidTopicName`].
+    pub fn inline_bytes_max(&self, name: &str) -> Result<usize, EnqueueError> {
+        let index = self.topics_by_name.get(name);
+        let topic = index.and_then(|index| self.topics.get(*index));
+        let topic = topic.ok_or_else(|| EnqueueError::for_unknown_topic(name))?;
+        let limit = self.settings.inline_bytes_max;
+        Ok(limit.unwrap_or(topic.inline_bytes_max))
     }
 
     /// The names of the registered topics.

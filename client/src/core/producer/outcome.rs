@@ -7,6 +7,7 @@ use corelog_wire::{ErrorCode, WireString};
 
 use super::message_id::MessageId;
 use super::record::EnqueueError;
+use crate::core::PayloadError;
 
 /// Identifies a record within one producer. Ids increase from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -80,6 +81,8 @@ pub enum PublishFailure {
     ProducerStateLost,
     /// The producer was fenced or closed.
     Closed,
+    /// The value could not be uploaded to the object store.
+    Upload(PayloadError),
 }
 
 impl fmt::Display for PublishFailure {
@@ -123,6 +126,7 @@ impl fmt::Display for PublishFailure {
                 write!(f, "; last error: {code}")?;
                 message.iter().try_for_each(|text| write!(f, ": {text}"))
             }
+            Self::Upload(error) => fmt::Display::fmt(error, f),
             Self::Authentication(reason) => f.write_str(reason),
             Self::NoProducerId(reason) => write!(f, "failed to obtain a producer id: {reason}"),
             Self::ProducerStateLost => f.write_str(

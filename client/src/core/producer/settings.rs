@@ -39,6 +39,9 @@ pub struct ProducerSettings {
     /// The compression codec. A batch is sent uncompressed if compression fails or the `compression`
     /// feature is disabled.
     pub codec: Codec,
+    /// A larger value is uploaded to the cluster's object store, if it has one. `None` uses the topic's
+    /// `corelog.inline.max.bytes`. Values of up to 1 KiB are always inline.
+    pub inline_bytes_max: Option<usize>,
 }
 
 impl Default for ProducerSettings {
@@ -56,6 +59,7 @@ impl Default for ProducerSettings {
             request_timeout_ms: 30_000,
             message_ids: true,
             codec: Codec::None,
+            inline_bytes_max: None,
         }
     }
 }

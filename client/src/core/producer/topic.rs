@@ -19,11 +19,16 @@ const SUPPORTED_PARTITIONER: &str = "murmur2";
 /// The topic setting that defines the guarantee of an acknowledgment.
 const DURABILITY_SETTING: &str = "corelog.durability";
 
+/// The topic setting that limits inline values, and its default for producers that cannot read it.
+const INLINE_SETTING: &str = "corelog.inline.max.bytes";
+const INLINE_BYTES_DEFAULT: usize = 256 << 10;
+
 #[derive(Debug)]
 pub(super) struct TopicQueues {
     pub name: WireString,
     pub queues: Vec<PartitionQueue>,
     pub durability: Durability,
+    pub inline_bytes_max: usize,
     /// Maximum preallocation for a new batch, so that all partitions together stay within the
     /// producer's buffer limit.
     pub reserve_bytes_max: usize,
@@ -40,6 +45,7 @@ impl TopicQueues {
             name: name.into(),
             queues: Vec::new(),
             durability: Durability::Unspecified,
+            inline_bytes_max: INLINE_BYTES_DEFAULT,
             reserve_bytes_max: 0,
             partition_count: NonZeroU32::MIN,
             unsupported_partitioner: None,
@@ -63,7 +69,7 @@ impl TopicQueues {
         self.sticky = None;
     }
 
-    /// Applies the durability and partitioner settings. Other Kafka-compatible brokers have neither
+    /// Applies the settings that concern producers. Other Kafka-compatible brokers have none of them
     /// and leave partitioning to clients, so murmur2 is the correct default.
     pub fn apply_settings<'s>(&mut self, settings: impl Iterator<Item = (&'s str, &'s str)>) {
         self.durability = Durability::Unspecified;
@@ -71,6 +77,9 @@ impl TopicQueues {
         for (name, value) in settings {
             match name {
                 DURABILITY_SETTING => self.durability = Durability::from_name(value),
+                INLINE_SETTING => {
+                    self.inline_bytes_max = value.parse().unwrap_or(INLINE_BYTES_DEFAULT);
+                }
                 PARTITIONER_SETTING if value != SUPPORTED_PARTITIONER => {
                     self.unsupported_partitioner = Some(value.into());
                 }

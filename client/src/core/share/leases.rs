@@ -260,6 +260,21 @@ impl Leases {
         }
     }
 
+    /// Keeps the lease of an undelivered message extended. If that fails, the message is settled as
+    /// unprocessed while a third of the lease remains. Returns whether the lease is still unsettled.
+    pub fn keep_or_return(&mut self, id: DeliveryId, now_ms: u64) -> bool {
+        let Some(lease) = self.leases.get_mut(&id) else {
+            return false;
+        };
+        lease.needs_extension |= lease.extend_at_ms() <= now_ms;
+        if lease.deadline_ms <= now_ms + u64::from(lease.grant.lease_ms / 3) {
+            lease
+                .settlement
+                .get_or_insert_with(|| Err(Nack::unprocessed()));
+        }
+        lease.settlement.is_none()
+    }
+
     /// The next time after `now_ms` at which a lease expires or needs a request.
     pub fn wake_at_ms(&self, now_ms: u64) -> u64 {
         let times = |lease: &Lease| [lease.deadline_ms, lease.retry_at_ms, lease.extend_at_ms()];

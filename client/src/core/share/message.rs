@@ -1,10 +1,13 @@
 //! Leased messages and negative acknowledgments.
 
 use std::borrow::Cow;
+use std::error::Error;
 
 use bytes::Bytes;
 use corelog_batch::{RecordHeaders, headers};
 use corelog_wire::{AcknowledgementBatch, Uuid, WireString};
+
+use crate::core::{PayloadError, StoredPayload};
 
 /// The longest error text that a broker accepts.
 const ERROR_BYTES_MAX: usize = 1_024;
@@ -73,6 +76,12 @@ impl Message {
         Some(MessageVersion { epoch, offset })
     }
 
+    /// The payload in the object store that the application must read in place of `value`. It is always
+    /// `None` unless [`ShareSettings::load_payloads`](super::ShareSettings::load_payloads) is `false`.
+    pub fn stored_payload(&self) -> Option<StoredPayload> {
+        StoredPayload::of(&self.topic, &self.headers)
+    }
+
     /// The value of the last header with this name.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         headers::last(self.headers.refs(), name)
@@ -85,7 +94,9 @@ impl Message {
 
 /// A negative acknowledgment. Error texts are truncated to 1,024 bytes.
 ///
-/// Every error type converts to a transient `Nack`, so a handler can use `?`.
+/// Every error type converts to a transient `Nack`, so a handler can use `?`. The exception is a
+/// retriable [`PayloadError`], also as the source of another error: it becomes [`Nack::unprocessed`], so
+/// that an outage of the object store uses no attempts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Nack {
     class: NackClass,
@@ -155,8 +166,13 @@ impl Nack {
     }
 }
 
-impl<E: std::error::Error> From<E> for Nack {
+impl<E: Error + 'static> From<E> for Nack {
     fn from(error: E) -> Self {
-        Self::transient(error.to_string())
+        let first: &(dyn Error + 'static) = &error;
+        let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
+        match causes.any(|cause| cause.downcast_ref().is_some_and(PayloadError::is_retriable)) {
+            true => Self::unprocessed(),
+            false => Self::transient(error.to_string()),
+        }
     }
 }

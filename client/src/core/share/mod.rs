@@ -37,6 +37,9 @@ pub struct ShareSettings {
     pub decompressed_bytes_max: usize,
     /// How often the consumer checks for added partitions, in milliseconds.
     pub metadata_max_age_ms: u64,
+    /// Whether a payload in the object store is loaded into the message's value before delivery. With
+    /// `false`, such a message has no value, and the application streams [`Message::stored_payload`].
+    pub load_payloads: bool,
 }
 
 impl ShareSettings {
@@ -50,6 +53,7 @@ impl ShareSettings {
             fetch_bytes_max: 16 << 20,
             decompressed_bytes_max: 64 << 20,
             metadata_max_age_ms: 30_000,
+            load_payloads: true,
         }
     }
 }

@@ -25,6 +25,8 @@ use crate::transport::runtime::Runtime;
 /// Maximum time spent leaving a group. The application may be stopping because the cluster is down,
 /// and the session timeout removes the member anyway.
 const LEAVE_TIMEOUT_MS_MAX: u64 = 5_000;
+/// How often a streaming read checks whether a heartbeat is due.
+const HEARTBEAT_CHECK_INTERVAL_MS: u64 = 100;
 /// Stands in for the coordinator's address in errors when the address is unknown.
 const COORDINATOR: &str = "the group coordinator";
 
@@ -317,6 +319,33 @@ impl<R: Runtime> Consumer<R> {
                         .await?;
                 }
             }
+        }
+    }
+
+    /// Keeps the session alive without taking part in a rebalance, which could commit or revoke
+    /// partitions. Completes only with an error.
+    pub(super) async fn send_heartbeats(&mut self) -> ClientError {
+        loop {
+            if let Err(error) = self.send_due_heartbeat().await {
+                return error;
+            }
+            let wake_ms = self.client.clock.now_ms() + HEARTBEAT_CHECK_INTERVAL_MS;
+            R::sleep_until(self.client.clock.instant(wake_ms)).await;
+        }
+    }
+
+    async fn send_due_heartbeat(&mut self) -> Result<(), ClientError> {
+        let Some(membership) = &mut self.membership else {
+            return Ok(());
+        };
+        let timeouts = (membership.member.coordinator_timeout_ms(), u64::MAX);
+        match membership.member.next_action(self.client.clock.now_ms())? {
+            GroupAction::FindCoordinator(request) => self.find_coordinator(&request).await,
+            GroupAction::Heartbeat(request) => {
+                self.call_and_apply(&request, MembershipResponse::Heartbeat, timeouts)
+                    .await
+            }
+            _ => Ok(()),
         }
     }
 

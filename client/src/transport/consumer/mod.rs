@@ -2,13 +2,16 @@
 
 mod coordinator;
 mod membership;
+mod payloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::task::Poll;
 
 use corelog_wire::{ApiKey, ErrorCode, FetchRequest, ListOffsetsRequest};
 
 use self::membership::Membership;
+use self::payloads::PayloadLoader;
 use super::client::Client;
 use super::error::ClientError;
 use super::leaders::{ConnectionEvent, LeaderConnections};
@@ -50,6 +53,7 @@ pub struct Consumer<R: Runtime> {
     core: ConsumerCore,
     leaders: LeaderConnections<R, FetchId>,
     membership: Option<Membership<R>>,
+    loader: PayloadLoader<R>,
     fetch_timeout_ms: u64,
     /// The last error of each broker, cleared by its next response.
     broker_errors: BTreeMap<i32, String>,
@@ -73,6 +77,7 @@ impl<R: Runtime> Consumer<R> {
                 .settings()
                 .request_timeout_ms
                 .saturating_add(max_wait_ms),
+            loader: PayloadLoader::new(client.payloads(), settings.load_payloads),
             client,
             core: ConsumerCore::new(settings, random()),
             leaders: LeaderConnections::new(),
@@ -164,19 +169,24 @@ impl<R: Runtime> Consumer<R> {
     /// until every member rejoins or its session expires. If no broker is reachable, the call can
     /// exceed `wait_ms` by the client's timeouts.
     ///
+    /// A record whose payload is in the object store is returned alone, once that payload is loaded
+    /// and verified (see [`ConsumerSettings::load_payloads`]). The download continues across calls.
+    ///
     /// # Errors
     /// A partition, group or client error. After a partition error, the next call continues with
     /// the other partitions.
     pub async fn next(&mut self, wait_ms: u64) -> Result<Option<ConsumedRecords>, ClientError> {
-        self.poll_until(wait_ms, ConsumerCore::next_records).await
+        let take = |it: &mut Self| it.loader.next_records(&mut it.core);
+        self.poll_until(wait_ms, take).await
     }
 
     /// Like [`Consumer::next`], but returns the raw batch without verifying or decompressing it.
+    /// It contains references in place of stored payloads.
     ///
     /// # Errors
     /// See [`Consumer::next`].
     pub async fn next_batch(&mut self, wait_ms: u64) -> Result<Option<ConsumedBatch>, ClientError> {
-        self.poll_until(wait_ms, ConsumerCore::next_batch).await
+        self.poll_until(wait_ms, |it| it.core.next_batch()).await
     }
 
     /// Drives the consumer until `take` returns an item or the wait expires. There is no await
@@ -184,14 +194,16 @@ impl<R: Runtime> Consumer<R> {
     async fn poll_until<T>(
         &mut self,
         wait_ms: u64,
-        take: fn(&mut ConsumerCore) -> Result<Option<T>, FetchError>,
+        take: fn(&mut Self) -> Result<Option<T>, FetchError>,
     ) -> Result<Option<T>, ClientError> {
         let deadline_ms = self.client.clock.now_ms().saturating_add(wait_ms);
         let mut is_expired = false;
         loop {
             self.drive_group(deadline_ms).await?;
+            // A download must advance even if other partitions always have records.
+            let _ = poll_fn(|context| Poll::Ready(self.loader.poll(context))).await;
             if self.can_deliver()
-                && let Some(item) = take(&mut self.core)?
+                && let Some(item) = take(self)?
             {
                 return Ok(Some(item));
             }
@@ -207,9 +219,9 @@ impl<R: Runtime> Consumer<R> {
         self.core.is_at_end() && (self.membership.as_ref()).is_none_or(Membership::is_consuming)
     }
 
-    /// Describes why the consumer is stalled, if it is: an unreachable broker, a missing topic, a
-    /// rebalance or a stopped partition. [`Consumer::next`] retries the first three silently, so
-    /// callers may want to log this.
+    /// Describes why the consumer is stalled, if it is: an unreachable broker, a missing topic, an
+    /// unavailable object store, a rebalance or a stopped partition. [`Consumer::next`] retries all but
+    /// the last silently, so callers may want to log this.
     pub fn stall_reason(&self) -> Option<&str> {
         let is_joining = self.membership.as_ref().is_some_and(Membership::is_joining);
         let rebalancing = is_joining.then_some(
@@ -231,8 +243,14 @@ impl<R: Runtime> Consumer<R> {
             .core
             .has_stopped_partition()
             .then_some("a partition is stopped after an error; seek or reassign it to resume");
+        let unreadable = self.core.has_unreadable_partition().then_some(
+            "a broker cannot read a partition from its disk or the object store; see the broker's log, \
+             and run `corelog store check`",
+        );
         error
             .or(self.missing_topic_error.as_deref())
+            .or(unreadable)
+            .or(self.loader.stall_reason())
             .or(rebalancing)
             .or(stopped)
     }
@@ -276,8 +294,11 @@ impl<R: Runtime> Consumer<R> {
             .min(request_deadline_ms);
         let wake_ms = wake_ms.min(now_ms.saturating_add(self.fetch_timeout_ms));
         let wake = self.client.clock.instant(wake_ms);
-        let polled = poll_fn(|context| self.leaders.poll(&mut self.client, context));
-        if let Some(event) = timeout_at::<R, _>(wake, polled).await {
+        let polled = poll_fn(|context| match self.loader.poll(context) {
+            Poll::Ready(()) => Poll::Ready(None),
+            Poll::Pending => self.leaders.poll(&mut self.client, context).map(Some),
+        });
+        if let Some(Some(event)) = timeout_at::<R, _>(wake, polled).await {
             self.on_event(event)?;
         }
         while let Some(overdue) = self.leaders.close_timed_out(self.client.clock.now_ms()) {
@@ -456,6 +477,10 @@ fn added_partition_start(start: StartAt) -> StartAt {
 fn assert_consumer_futures_are_send(mut consumer: crate::tokio::Consumer) -> impl Future + Send {
     async move {
         let records = consumer.next(0).await;
+        if let Ok(Some(batch)) = &records {
+            let read = consumer.read_payload(batch, &batch.records[0], |_| Ok(()));
+            let _ = read.await;
+        }
         (records, consumer.commit().await, consumer.leave().await)
     }
 }

@@ -7,6 +7,8 @@
 
 mod delivery;
 mod driver;
+mod key_order;
+mod large;
 mod leaders;
 mod lookups;
 mod state;
@@ -19,6 +21,7 @@ pub use self::delivery::Delivery;
 pub use self::driver::ProducerDriver;
 use self::state::{Shared, State};
 use super::client::Client;
+use super::payloads::Payloads;
 use super::runtime::{Runtime, timeout_at};
 use crate::core::{
     EnqueueError, ProducerRecord, ProducerSettings, PublishError, PublishFailure, Receipt,
@@ -50,6 +53,7 @@ use crate::core::{
 /// ```
 pub struct Producer<R: Runtime> {
     shared: Arc<Shared<R>>,
+    payloads: Payloads<R>,
 }
 
 impl<R: Runtime> Producer<R> {
@@ -59,8 +63,9 @@ impl<R: Runtime> Producer<R> {
     /// If called outside the runtime.
     pub fn start(client: Client<R>, settings: ProducerSettings) -> Self {
         let shared = Arc::new(Shared::new(&client, settings));
+        let payloads = client.payloads();
         R::spawn_driver(ProducerDriver::new(client, shared.clone()));
-        Self { shared }
+        Self { shared, payloads }
     }
 
     /// Publishes a record and waits until it is stored with the topic's durability.
@@ -78,9 +83,30 @@ impl<R: Runtime> Producer<R> {
     /// Enqueues a record, waiting for buffer space and topic metadata if necessary. The returned
     /// [`Delivery`] resolves to the outcome.
     ///
+    /// A value above [`ProducerSettings::inline_bytes_max`], of up to 100 MiB, is first uploaded to the
+    /// cluster's object store. The upload is retried for the delivery timeout, which then starts again.
+    /// Concurrent calls for the same key wait for the upload, so they keep their order.
+    ///
     /// # Errors
     /// [`PublishError::Failed`] if the record is rejected or times out before it can be enqueued.
     pub async fn enqueue(&self, record: &ProducerRecord<'_>) -> Result<Delivery<R>, PublishError> {
+        let size = record.value.map_or(0, <[u8]>::len) as u64;
+        let is_inline = self.is_inline(record.topic, size) == Ok(true);
+        let place = match is_inline && self.shared.key_queues.is_empty() {
+            true => None,
+            false => self.shared.key_queues.join(record, is_inline),
+        };
+        if is_inline && place.is_none() {
+            return self.enqueue_inline(record).await;
+        }
+        // The box keeps the future of an inline record small.
+        Box::pin(self.enqueue_in_turn(record, place)).await
+    }
+
+    async fn enqueue_inline(
+        &self,
+        record: &ProducerRecord<'_>,
+    ) -> Result<Delivery<R>, PublishError> {
         match self.try_enqueue(record) {
             Err(
                 EnqueueError::BufferFull { .. }
@@ -90,23 +116,29 @@ impl<R: Runtime> Producer<R> {
             result => return result.map_err(PublishError::from),
         }
         let clock = self.shared.clock;
-        let timeout_ms = record.timeout_ms.unwrap_or(self.shared.delivery_timeout_ms);
-        let deadline_ms = clock.now_ms().saturating_add(timeout_ms);
+        let deadline_ms = clock.now_ms().saturating_add(self.timeout_ms(record));
         let result = self.enqueue_with_retry(record, deadline_ms);
         timeout_at::<R, _>(clock.instant(deadline_ms), result)
             .await
-            .unwrap_or_else(|| {
-                Err(PublishError::Failed(PublishFailure::TimedOut {
-                    topic: record.topic.into(),
-                    partition: record.partition,
-                    timeout_ms,
-                    last_error: None,
-                    message: None,
-                }))
-            })
+            .unwrap_or_else(|| Err(self.timed_out(record)))
     }
 
-    /// Enqueues a record without waiting.
+    fn timeout_ms(&self, record: &ProducerRecord<'_>) -> u64 {
+        record.timeout_ms.unwrap_or(self.shared.delivery_timeout_ms)
+    }
+
+    fn timed_out(&self, record: &ProducerRecord<'_>) -> PublishError {
+        PublishError::Failed(PublishFailure::TimedOut {
+            topic: record.topic.into(),
+            partition: record.partition,
+            timeout_ms: self.timeout_ms(record),
+            last_error: None,
+            message: None,
+        })
+    }
+
+    /// Enqueues a record without waiting. The value is always inline, and the record can overtake
+    /// one that is still being uploaded.
     ///
     /// # Errors
     /// [`EnqueueError::BufferFull`] if the buffer is full. [`EnqueueError::UnknownTopic`] also
@@ -191,6 +223,7 @@ impl<R: Runtime> Clone for Producer<R> {
         self.shared.with(|state| state.handles += 1);
         Self {
             shared: self.shared.clone(),
+            payloads: self.payloads.clone(),
         }
     }
 }

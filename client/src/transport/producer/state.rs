@@ -11,6 +11,7 @@ use corelog_wire::ErrorCode;
 use slab::Slab;
 use tokio::sync::Notify;
 
+use super::key_order::KeyQueues;
 use crate::core::{
     EnqueueError, Metadata, ProducerCore, ProducerRecord, ProducerSettings, PublishError,
     PublishFailure, PublishId, Receipt,
@@ -27,6 +28,7 @@ pub(super) struct Shared<R: Runtime> {
     pub space_available: Notify,
     /// Notified when records or topic lookups complete.
     pub progress: Notify,
+    pub key_queues: KeyQueues<R>,
     pub clock: Clock,
     pub delivery_timeout_ms: u64,
 }
@@ -97,6 +99,7 @@ impl<R: Runtime> Shared<R> {
             }),
             space_available: Notify::new(),
             progress: Notify::new(),
+            key_queues: KeyQueues::new(),
             clock: client.clock,
             delivery_timeout_ms: settings.delivery_timeout_ms,
         }

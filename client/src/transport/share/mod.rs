@@ -8,6 +8,7 @@
 
 mod lookup;
 mod membership;
+mod payloads;
 mod refresh;
 mod worker;
 
@@ -21,6 +22,7 @@ use corelog_wire::{
 };
 
 use self::membership::Membership;
+use self::payloads::PayloadQueue;
 use self::refresh::{MetadataRefresh, check_topic};
 pub use self::worker::{Worker, WorkerEvent};
 use super::leaders::{ConnectionEvent, LeaderConnections};
@@ -70,6 +72,7 @@ pub struct ShareConsumer<R: Runtime> {
     client: Client<R>,
     fetcher: Fetcher,
     leases: Leases,
+    queue: PayloadQueue<R>,
     fetches: LeaderConnections<R, PendingFetch>,
     settlements: LeaderConnections<R, PendingSettlements>,
     refresh: MetadataRefresh<R>,
@@ -88,6 +91,7 @@ impl<R: Runtime> ShareConsumer<R> {
     /// Creates a consumer. Its first fetch subscribes the group to the topics.
     pub fn new(client: Client<R>, settings: ShareSettings) -> Self {
         Self {
+            queue: PayloadQueue::new(client.payloads()),
             client,
             fetcher: Fetcher::new(settings),
             leases: Leases::new(random()),
@@ -103,6 +107,8 @@ impl<R: Runtime> ShareConsumer<R> {
     }
 
     /// Leases up to `messages_max` messages. The result is empty if none arrives within `wait_ms`.
+    /// A message whose payload is in the object store is returned once that payload is loaded, which may
+    /// take several calls (see [`ShareSettings::load_payloads`]).
     ///
     /// # Errors
     /// An error that a retry cannot resolve, such as denied access or a group of another type. See
@@ -117,7 +123,7 @@ impl<R: Runtime> ShareConsumer<R> {
         let mut until_ms = 0;
         loop {
             self.step(messages_max, until_ms, |_| until_ms == 0).await?;
-            let buffered = std::iter::from_fn(|| self.fetcher.next_message(&self.leases));
+            let buffered = std::iter::from_fn(|| self.next_message());
             let messages: Vec<Message> = buffered.take(messages_max).collect();
             if !messages.is_empty() || until_ms > 0 && self.now_ms() >= deadline_ms {
                 return Ok(messages);
@@ -169,11 +175,12 @@ impl<R: Runtime> ShareConsumer<R> {
         self.leases.counts()
     }
 
-    /// Describes an error that the consumer is retrying, such as an unreachable broker or a missing topic.
+    /// Describes an error that the consumer is retrying, such as an unreachable broker or object store.
     pub fn stall_reason(&self) -> Option<&str> {
         self.metadata_error
             .as_ref()
             .or(self.broker_errors.values().next())
+            .or(self.queue.stall_reason())
             .map(String::as_str)
     }
 
@@ -215,7 +222,8 @@ impl<R: Runtime> ShareConsumer<R> {
         until_ms: u64,
         mut is_interrupted: impl FnMut(&mut Context<'_>) -> bool,
     ) -> Result<(), ClientError> {
-        if let Err(error) = self.send_due(capacity) {
+        self.keep_loading_leases();
+        if let Err(error) = self.send_due(capacity.saturating_sub(self.queue.count())) {
             self.error.get_or_insert(error);
         }
         let tick_ms = self.after_ms(self.client.settings.retry_backoff_ms.clamp(1, TICK_MS_MAX));
@@ -285,7 +293,7 @@ impl<R: Runtime> ShareConsumer<R> {
 
     /// Handles the ready events, and returns whether there were any.
     fn poll_connections(&mut self, context: &mut Context<'_>) -> bool {
-        let mut has_progress = false;
+        let mut has_progress = self.poll_payloads(context);
         while let Poll::Ready(event) = self.settlements.poll(&mut self.client, context) {
             self.on_settlement_event(event);
             has_progress = true;

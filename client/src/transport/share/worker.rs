@@ -224,7 +224,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         let consumer = &mut self.consumer;
         running.isolated = running.isolated.filter(|id| consumer.leases.contains(*id));
         running.is_blocked &= running.isolated.is_some();
-        while let Some(message) = consumer.fetcher.next_message(&consumer.leases) {
+        while let Some(message) = consumer.next_message() {
             let id = message.delivery;
             let is_second_isolated = message.is_isolated && running.isolated.is_some();
             running.is_blocked |= is_second_isolated;

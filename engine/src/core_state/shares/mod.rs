@@ -5,21 +5,19 @@
 //!    step in which that leadership ends or an append fails.
 //! 2. A retry log that changed is polled and flushed before the step ends.
 
-mod calls;
 mod content;
 mod fetches;
 mod retry_log;
-mod writer;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use self::calls::Calls;
 use self::content::ContentLimit;
 use self::fetches::ShareFetches;
 use self::retry_log::RetryLog;
+use super::calls::Calls;
 use crate::context::{Context, CoreSettings, Environment};
 use crate::effect::CallId;
 use crate::fairness::{Share, SharedLimit};

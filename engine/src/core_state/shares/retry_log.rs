@@ -7,24 +7,24 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::{String, ToString};
-use alloc::vec;
+
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::calls::Calls;
 use super::content::ContentLimit;
-use super::writer::Writer;
 use crate::context::{Context, Environment};
+use crate::core_state::calls::{Calls, fetched_batches, replay_read};
+use crate::core_state::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::disk::DiskLevel;
 use crate::effect::{Effect, Report};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
-use crate::limits::SCAN_READ_BYTES;
+
 use crate::partition::Replica;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::request::{Fetch, FetchPartition, Request, RequestId, RequestResult, Response};
+use crate::request::{Request, RequestId, RequestResult, Response};
 use crate::share::{
     Availability, CallToken, Content, LeaseRequest, Leased, RetryPolicy, Settled, ShareAction,
     ShareContext, ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
@@ -36,9 +36,6 @@ const LOAD_WAIT_MS: u64 = 3_000;
 
 /// Maximum number of requests that wait for the replay.
 const DEFERRED_MAX: usize = 64;
-
-/// Pending requests fail if no append is committed for this long, in milliseconds.
-const COMMIT_TIMEOUT_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -410,32 +407,4 @@ impl RetryLog {
             _ => self.active().map(SharePartition::status),
         }
     }
-}
-
-/// A read that waits for the commit of any batches that were appended before a reload.
-fn replay_read(replica: &Replica, offset: Offset, now: Monotonic) -> Box<Request> {
-    let partition = FetchPartition {
-        partition: replica.partition(),
-        offset,
-        bytes_max: SCAN_READ_BYTES,
-        leader_epoch: Some(replica.epoch()),
-        last_fetched_epoch: None,
-    };
-    Box::new(Request::Fetch(Fetch {
-        partitions: vec![partition],
-        bytes_min: 1,
-        bytes_max: SCAN_READ_BYTES,
-        wait_until: now.plus_ms(LOAD_WAIT_MS),
-        client_zone: None,
-    }))
-}
-
-fn fetched_batches(result: RequestResult) -> Result<Vec<Bytes>, Rejection> {
-    let Response::Fetched(mut partitions) = result? else {
-        return Err(Rejection::NotLeader);
-    };
-    let fetched = partitions.pop().ok_or(Rejection::NotLeader)?.result;
-    fetched
-        .map(|it| it.batches)
-        .map_err(|error| error.rejection)
 }

@@ -305,8 +305,8 @@ impl Cluster {
                         self.messages.push_back((broker, to.0, message));
                     }
                 }
-                Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => {
-                    unreachable!("the test has no share groups")
+                Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) | Effect::Store { .. } => {
+                    unreachable!("the test has no share groups and no store")
                 }
                 Effect::ReportToController(partition, log_id, report) => {
                     self.controller_reports

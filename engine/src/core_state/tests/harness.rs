@@ -1,17 +1,17 @@
 //! A single-core test broker with an in-memory disk per partition and synchronous metadata updates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::string::{String, ToString};
 use std::vec::Vec;
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions};
 
 use crate::batch_validation::VerifiedBatches;
 use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::{LogFile, OperationId};
-use crate::effect::{Effect, Effects, Event, Report};
+use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
@@ -25,6 +25,7 @@ use crate::request::{
     Commit, CommittedOffset, Fetch, FetchPartition, GroupAction, GroupRequest, GroupResponse,
     OffsetFetch, OffsetToCommit, Publish, Published, Request, RequestId, RequestResult, Response,
 };
+use crate::store::{StoreError, StoreRequest, StoreResponse, StoreResult};
 use crate::tenant::DEFAULT_TENANT;
 use crate::time::{Monotonic, Now, Wall};
 
@@ -35,7 +36,7 @@ pub const OFFSETS: TopicId = TopicId([1; 16]);
 pub const ORDERS: TopicId = TopicId([2; 16]);
 pub const BILLS: TopicId = TopicId([3; 16]);
 
-pub fn partition(topic: TopicId, index: u32) -> PartitionId {
+pub const fn partition(topic: TopicId, index: u32) -> PartitionId {
     PartitionId {
         topic,
         partition: PartitionIndex(index),
@@ -62,6 +63,14 @@ pub struct Broker {
     pub core: CoreState,
     pub disks: BTreeMap<PartitionId, Disk>,
     pub reports: Vec<Report>,
+    /// The content of the object store.
+    pub objects: BTreeMap<String, Vec<u8>>,
+    pub is_store_down: bool,
+    /// Whether changes of the remote tier are lost.
+    pub drops_proposals: bool,
+    /// The requests and results of calls and of the store, which wait for the disks to be idle.
+    events: VecDeque<Event>,
+    calls: BTreeMap<RequestId, CallId>,
     settings: CoreSettings,
     image: Image,
     operations: BTreeMap<OperationId, PartitionId>,
@@ -91,6 +100,11 @@ impl Broker {
             ),
             disks: BTreeMap::new(),
             reports: Vec::new(),
+            objects: BTreeMap::new(),
+            is_store_down: false,
+            drops_proposals: false,
+            events: VecDeque::new(),
+            calls: BTreeMap::new(),
             settings,
             image,
             operations: BTreeMap::new(),
@@ -150,6 +164,8 @@ impl Broker {
     /// disks.
     pub fn restart(&mut self, while_down: impl FnOnce(&mut Self)) {
         self.operations.clear();
+        self.events.clear();
+        self.calls.clear();
         for disk in self.disks.values_mut() {
             disk.pending.clear();
         }
@@ -196,9 +212,27 @@ impl Broker {
                         .or_default()
                         .submit(&mut disk_effects);
                 }
-                Effect::Reply { id, response } => {
-                    assert!(self.responses.insert(id, response).is_none());
+                Effect::Reply {
+                    id,
+                    response: result,
+                } => match self.calls.remove(&id) {
+                    Some(id) => self.events.push_back(Event::Response { id, result }),
+                    None => assert!(self.responses.insert(id, result).is_none()),
+                },
+                Effect::Call {
+                    id: call, request, ..
+                } => {
+                    self.requests += 1;
+                    let (id, request) = (RequestId(self.requests), *request);
+                    self.calls.insert(id, call);
+                    self.events.push_back(Event::Request { id, request });
                 }
+                Effect::Store { id, request } => {
+                    let result = self.perform(request);
+                    self.events.push_back(Event::Store { id, result });
+                }
+                Effect::Propose(MetadataRecord::RemoteLogChanged { .. })
+                    if self.drops_proposals => {}
                 Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,
@@ -211,12 +245,96 @@ impl Broker {
                 Effect::Send { .. } | Effect::ReportToController(..) => {
                     panic!("a standalone broker must not send peer or controller messages")
                 }
-                Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) => {
+                Effect::CreateDeadLetterTopic(_) => {
                     unreachable!("the test has no share groups")
                 }
                 Effect::Report(report) => self.reports.push(report),
             }
         }
+    }
+
+    fn perform(&mut self, request: StoreRequest) -> StoreResult {
+        if self.is_store_down {
+            return Err(StoreError::Unavailable);
+        }
+        let get = |path| self.objects.get(path).ok_or(StoreError::NotFound);
+        match &request {
+            StoreRequest::Get { path, range } => {
+                let object = get(path)?;
+                let [start, end] = [range.start, range.end].map(|it| object.len().min(it as usize));
+                return Ok(StoreResponse::Data(object[start..end].to_vec().into()));
+            }
+            StoreRequest::Head { path } => return Ok(StoreResponse::Size(get(path)?.len() as u64)),
+            StoreRequest::List {
+                prefix,
+                after,
+                limit,
+            } => {
+                let is_listed = |it: &&String| it.starts_with(prefix) && Some(*it) > after.as_ref();
+                let paths = self.objects.keys().filter(is_listed).take(*limit);
+                return Ok(StoreResponse::Listed(paths.cloned().collect()));
+            }
+            StoreRequest::Put { path, parts } => {
+                _ = self.objects.insert(path.clone(), parts.concat())
+            }
+            StoreRequest::Delete { paths } => self.objects.retain(|it, _| !paths.contains(it)),
+        }
+        Ok(StoreResponse::Done)
+    }
+
+    fn raise_feature_level(&mut self) {
+        let level = crate::metadata::FeatureRange::SUPPORTED.max;
+        self.commit(MetadataRecord::FeatureLevel { level });
+    }
+
+    /// Changes settings of a topic.
+    pub fn configure(&mut self, topic: TopicId, values: &[(&str, &str)]) {
+        self.raise_feature_level();
+        let values = Vec::from_iter(values.iter().map(|it| (it.0.into(), Some(it.1.into()))));
+        let current = self.image.topic(topic).unwrap();
+        self.commit(MetadataRecord::TopicChanged {
+            topic,
+            expected: current.tag(),
+            settings: current.settings.with_configs(&values).unwrap().0,
+            added: Vec::new(),
+        });
+    }
+
+    /// Creates the catalog of large payloads.
+    pub fn create_catalog(&mut self) {
+        self.raise_feature_level();
+        let ids = &mut crate::metadata::tests::sequential_ids();
+        let records =
+            crate::controller::ensure_objects_topic(&self.image, &Default::default(), ids);
+        records.unwrap().into_iter().for_each(|it| self.commit(it));
+        self.run();
+    }
+
+    /// Replaces the metadata of a stopped broker with a recovery of `image`.
+    pub fn recover_from(&mut self, image: Image) {
+        let request = crate::metadata::recovery::RecoveryRequest {
+            time: Wall(0),
+            operator: String::new(),
+            reason: String::new(),
+            previous_cluster: Default::default(),
+            cluster: Default::default(),
+            survivors: [BROKER].into(),
+        };
+        self.image = image.recover(request, 0, &mut || [0; 16]).unwrap();
+    }
+
+    /// Records an unsafe recovery while the broker is stopped.
+    pub fn accept_loss(&mut self, partition: PartitionId) {
+        let current = self.image.partition(partition).unwrap();
+        let loss = crate::metadata::LossAccepted {
+            partition,
+            epoch: crate::ids::LeaderEpoch(current.leader_epoch.0 + 1),
+            voters: std::vec![current.replicas[0].log_id],
+            accept_loss_from: Offset::ZERO,
+        };
+        self.image
+            .apply(&MetadataRecord::LossAccepted(loss))
+            .unwrap();
     }
 
     fn commit(&mut self, record: MetadataRecord) {
@@ -251,11 +369,11 @@ impl Broker {
         panic!("the core did not become idle");
     }
 
-    /// Completes the next disk request. Returns `false` if there is none.
+    /// Completes the next disk request, call or store request. Returns `false` if there is none.
     pub fn run_once(&mut self) -> bool {
         let mut disks = self.disks.iter_mut();
         let Some((owner, disk)) = disks.find(|(_, disk)| !disk.pending.is_empty()) else {
-            return false;
+            return self.events.pop_front().map(|it| self.step(it)).is_some();
         };
         let owner = *owner;
         let (operation, result) = disk.complete(0);
@@ -300,10 +418,42 @@ impl Broker {
             ..BatchOptions::default()
         });
         builder.append(1_000, None, Some(b"value"), &[]).unwrap();
-        let batch: Bytes = builder.build().unwrap().freeze();
+        self.publish_batches(
+            to,
+            VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
+        )
+    }
+
+    /// Publishes one batch with these timestamps, and without a producer id.
+    pub fn append(
+        &mut self,
+        to: PartitionId,
+        timestamps_ms: &[i64],
+        value_bytes: usize,
+    ) -> Result<Published, Rejection> {
+        let (mut builder, value) = (
+            BatchBuilder::new(BatchOptions::default()),
+            std::vec![7; value_bytes],
+        );
+        for timestamp_ms in timestamps_ms {
+            builder
+                .append(*timestamp_ms, None, Some(&value), &[])
+                .unwrap();
+        }
+        self.publish_batches(
+            to,
+            VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
+        )
+    }
+
+    pub fn publish_batches(
+        &mut self,
+        to: PartitionId,
+        batches: VerifiedBatches,
+    ) -> Result<Published, Rejection> {
         let response = self.call(Request::Publish(Publish {
             partition: to,
-            batches: VerifiedBatches::from_internal(batch),
+            batches,
             leader_epoch: None,
             deadline: Monotonic(u64::MAX),
             follows_rejected: false,
@@ -337,6 +487,23 @@ impl Broker {
         let id = self.send_fetch(from, offset, 1 << 20);
         self.run();
         self.fetched(id).unwrap()
+    }
+
+    /// Fetches from `offset` and returns the batches.
+    pub fn read(
+        &mut self,
+        from: PartitionId,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<(BatchHeader, Bytes)>, Rejection> {
+        let id = self.send_fetch(from, offset, bytes_max);
+        self.run();
+        let chunks = crate::core_state::calls::fetched_batches(self.take_response(id).unwrap())?;
+        Ok(chunks
+            .into_iter()
+            .flat_map(corelog_batch::batches)
+            .map(Result::unwrap)
+            .collect())
     }
 
     /// The number of bytes that a fetch returned, or `None` while it is pending.

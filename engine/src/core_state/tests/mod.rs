@@ -21,4 +21,6 @@ mod cache_eviction;
 mod replication;
 mod resets;
 mod shutdown;
+mod payloads;
+mod tiering;
 mod leadership;

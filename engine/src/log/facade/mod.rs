@@ -30,7 +30,7 @@ use super::truncation::Truncation;
 use super::writer::Writer;
 use super::{
     Appended, BatchChunks, DiskQueue, FoundRecord, LogError, LogPhase, LogProgress, LogSettings,
-    PreallocationBudget, ReadStatus, TimeQuery, retention,
+    PreallocationBudget, ReadStatus, RetentionLimits, TimeQuery, retention,
 };
 use crate::batch_validation::VerifiedBatches;
 use crate::disk::LogFile;
@@ -269,14 +269,68 @@ impl Log {
 
     /// Like [`Log::bytes`], less an estimate for the deleted records of the first segment.
     pub fn retained_bytes(&self) -> u64 {
+        self.bytes_from(self.start())
+    }
+
+    /// The size of the records at and above `offset`. The part of its segment is estimated.
+    pub fn bytes_from(&self, offset: Offset) -> u64 {
+        self.sizes_from(offset).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Like [`Log::bytes_from`], for the closed segments. Also returns the time of the last append to
+    /// the first of them, if it is known.
+    pub fn closed_from(&self, offset: Offset) -> (u64, Option<u64>) {
         let segments = &self.store.segments;
-        let deleted = segments.iter().next().map_or(0, |first| {
-            let end = segments.after(first.base()).unwrap_or(self.end());
-            let records =
-                |offset: Offset| u128::from(offset.get().saturating_sub(first.base().get()));
-            u128::from(first.bytes()) * records(self.start().min(end)) / records(end).max(1)
-        });
-        self.bytes() - deleted as u64
+        let mut closed = self
+            .sizes_from(offset)
+            .filter(|it| segments.is_closed(it.0))
+            .peekable();
+        let since_ms = closed.peek().and_then(|it| segments[it.0].last_append_ms());
+        (closed.map(|(_, bytes)| bytes).sum(), since_ms)
+    }
+
+    fn sizes_from(&self, offset: Offset) -> impl Iterator<Item = (Offset, u64)> {
+        let segments = &self.store.segments;
+        let first = segments.containing(offset).unwrap_or_default();
+        segments
+            .iter()
+            .filter(move |it| it.base() >= first)
+            .map(move |segment| {
+                let (base, bytes) = (segment.base(), segment.bytes());
+                if offset <= base {
+                    return (base, bytes);
+                }
+                let end = segments.after(base).unwrap_or(self.end());
+                // During recovery, the log end can be below the last segment.
+                let records = |offset: Offset| u128::from(offset.get().saturating_sub(base.get()));
+                let deleted = u128::from(bytes) * records(offset.min(end)) / records(end).max(1);
+                (base, bytes - deleted as u64)
+            })
+    }
+
+    /// The end offset of the segment that contains `offset`, if that segment is closed.
+    pub fn closed_end(&self, offset: Offset) -> Option<Offset> {
+        let segments = &self.store.segments;
+        let base = segments.containing(offset)?;
+        segments.after(base).filter(|_| segments.is_closed(base))
+    }
+
+    /// Like [`Log::closed_end`], with the time of the segment's last append in milliseconds. If the
+    /// seal must be read first, a later call returns the result.
+    pub fn closed_segment(
+        &mut self,
+        offset: Offset,
+        queue: &mut DiskQueue<'_>,
+    ) -> Option<(Offset, u64)> {
+        let end = self
+            .closed_end(offset)
+            .filter(|_| self.store.status.is_ready())?;
+        let base = self.store.segments.containing(offset)?;
+        let append_ms = self.store.segments[base].last_append_ms();
+        if append_ms.is_none() {
+            retention::read_seal(base, &mut self.store.io, queue);
+        }
+        Some((end, append_ms?))
     }
 
     /// Bytes appended but not yet durable. The owner rejects publishes above
@@ -624,6 +678,25 @@ impl Log {
         self.apply_retention_below(self.end(), now, queue);
     }
 
+    /// The log start that [`Log::apply_retention_below`] would choose with other limits. Deletes nothing.
+    pub fn retention_start(
+        &mut self,
+        limits: RetentionLimits,
+        high_watermark: Offset,
+        now: Now,
+        queue: &mut DiskQueue<'_>,
+    ) -> Offset {
+        self.store.status.assert_ready("apply retention");
+        retention::find_start(
+            limits,
+            high_watermark,
+            |_| false,
+            now,
+            &mut self.store,
+            queue,
+        )
+    }
+
     /// Like [`Log::apply_retention`], but keeps the log start at or below `high_watermark`. A
     /// replicated partition may delete only committed records.
     pub fn apply_retention_below(
@@ -674,6 +747,11 @@ impl Log {
         if self.repairer.start(base, &mut self.store) {
             self.advance(queue);
         }
+    }
+
+    /// Whether a repair is in progress.
+    pub fn is_repairing(&self) -> bool {
+        self.store.status.is_ready() && !self.repairer.is_idle()
     }
 
     /// An offset of the corrupt batch that must be fetched from another replica.

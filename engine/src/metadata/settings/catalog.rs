@@ -18,8 +18,8 @@ use super::group::start_position;
 use super::{RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind};
 use crate::admission::INTERNAL_PREFIX;
 use crate::limits::{
-    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
-    TIMESTAMP_AHEAD_MS_DEFAULT,
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, INLINE_BYTES_MAX, SEGMENT_BYTES_DEFAULT,
+    SETTING_VALUE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT,
 };
 use crate::metadata::FeatureLevel;
 use crate::metadata::topic_name::check_topic_name;
@@ -155,9 +155,9 @@ settings! {
     LeaderThrottledReplicas, "leader.replication.throttled.replicas", Replicas,
         "No effect: catch-up is paced automatically.";
     LocalRetentionBytes, "local.retention.bytes", long(-2, -2),
-        "No effect: there is no tiered storage.";
+        "Local size of a tiered partition in bytes above which uploaded segments are deleted locally; -2 for retention.bytes.";
     LocalRetentionMs, "local.retention.ms", long(-2, -2),
-        "No effect: there is no tiered storage.";
+        "Age in milliseconds at which uploaded segments of a tiered topic are deleted locally; -2 for retention.ms.";
     MaxCompactionLagMs, "max.compaction.lag.ms", long(1, i64::MAX),
         "No effect: topics are not compacted.";
     MaxDecompressedBytes, "max.decompressed.message.bytes", int(1, INT_MAX - 8, INT_MAX - 8),
@@ -175,15 +175,15 @@ settings! {
     Preallocate, "preallocate", Flag,
         "No effect: the broker manages preallocation.";
     RemoteCopyLagBytes, "remote.copy.lag.bytes", long(-1, -1),
-        "No effect: there is no tiered storage.";
+        "No effect: a segment is uploaded as soon as it is closed and committed.";
     RemoteCopyLagMs, "remote.copy.lag.ms", long(-1, 0),
-        "No effect: there is no tiered storage.";
+        "No effect: a segment is uploaded as soon as it is closed and committed.";
     RemoteCopyDisable, "remote.log.copy.disable", Flag,
-        "No effect: there is no tiered storage.";
+        "Stops the uploads of a tiered topic. Its remote segments remain readable.";
     RemoteDeleteOnDisable, "remote.log.delete.on.disable", Flag,
-        "No effect: there is no tiered storage.";
-    RemoteStorage, "remote.storage.enable", Disabled("tiered storage is not supported yet"),
-        "Must be false: there is no tiered storage.";
+        "Permits setting remote.storage.enable to false, which deletes the remote segments.";
+    RemoteStorage, "remote.storage.enable", Flag,
+        "Copies closed segments to the object store. The retention settings then cover both tiers.";
     SegmentIndexBytes, "segment.index.bytes", int(4, INT_MAX, 10 << 20),
         "No effect: an index grows with its segment.";
     SegmentJitterMs, "segment.jitter.ms", long(0, 0),
@@ -204,12 +204,15 @@ settings! {
         "Maximum total duration of a lease in milliseconds, including extensions.";
     DeadLettersPerMinuteMax, "corelog.dead_letter.max.per.minute", int(1, 1_000_000, -1),
         "Dead letters per group, partition and minute at which delivery pauses; -1 for no limit.";
+    InlineMaxBytes, "corelog.inline.max.bytes", int(0, INLINE_BYTES_MAX as i64, INLINE_BYTES_MAX as i64),
+        "Largest payload in bytes that a raw HTTP publish and the native client store in the log. Larger ones go to the object store.";
 }
 
 /// The last setting that each feature level added.
 const FEATURE_LEVELS: &[(Setting, FeatureLevel)] = &[
     (Setting::UncleanElection, FeatureLevel::INITIAL),
     (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY),
+    (Setting::InlineMaxBytes, FeatureLevel::OBJECTS),
 ];
 
 impl Setting {

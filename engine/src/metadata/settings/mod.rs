@@ -21,6 +21,7 @@ use super::rejection::DetailedRejection;
 use crate::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
 };
+use crate::log::RetentionLimits;
 use crate::rejection::Rejection;
 use crate::request::Durability;
 use crate::share::Contract;
@@ -323,7 +324,79 @@ impl TopicSettings {
             );
             return Err(invalid(Setting::OnFailure.name(), &conflict));
         }
+        settings.check_local_retention()?;
         Ok((settings, partitioner))
+    }
+
+    /// Applies Kafka's rules for the local retention of a tiered topic.
+    fn check_local_retention(&self) -> Result<(), DetailedRejection> {
+        let limits = [
+            (
+                Setting::LocalRetentionMs,
+                Setting::RetentionMs,
+                self.retention_ms,
+            ),
+            (
+                Setting::LocalRetentionBytes,
+                Setting::RetentionBytes,
+                self.retention_bytes,
+            ),
+        ];
+        for (setting, total_setting, total) in limits.into_iter().filter(|_| self.is_tiered()) {
+            let (local, name) = (self.local_limit(setting, total), total_setting.name());
+            let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
+                "must not exceed"
+            } else if local != total && self.flag(Setting::RemoteCopyDisable) {
+                "must be -2 while remote.log.copy.disable is true, or equal"
+            } else {
+                continue;
+            };
+            let reason = format!(
+                "({}) {problem} {name} ({})",
+                format_limit(local),
+                format_limit(total)
+            );
+            return Err(invalid(setting.name(), &reason));
+        }
+        Ok(())
+    }
+
+    /// The value of a local retention setting, for which -2 means `total`.
+    fn local_limit(&self, setting: Setting, total: Option<u64>) -> Option<u64> {
+        match self.integer(setting) {
+            -2 => total,
+            limit => u64::try_from(limit).ok(),
+        }
+    }
+
+    /// The value of a boolean setting.
+    pub fn flag(&self, setting: Setting) -> bool {
+        self.explicit.value(setting) == Some("true")
+    }
+
+    /// Whether `remote.storage.enable` is set.
+    pub fn is_tiered(&self) -> bool {
+        self.flag(Setting::RemoteStorage)
+    }
+
+    /// The retention limits of both tiers together.
+    pub(crate) fn retention(&self) -> RetentionLimits {
+        RetentionLimits {
+            ms: self.retention_ms.filter(|_| self.applies_retention()),
+            bytes: self.retention_bytes.filter(|_| self.applies_retention()),
+        }
+    }
+
+    /// The retention limits of the local log.
+    pub(crate) fn local_retention(&self) -> RetentionLimits {
+        let total = self.retention();
+        match self.is_tiered() {
+            true => RetentionLimits {
+                ms: self.local_limit(Setting::LocalRetentionMs, total.ms),
+                bytes: self.local_limit(Setting::LocalRetentionBytes, total.bytes),
+            },
+            false => total,
+        }
     }
 
     /// The effective value of `corelog.on_failure`.
@@ -437,7 +510,7 @@ impl TopicSettings {
     }
 
     /// Whether `cleanup.policy` enables retention.
-    pub(crate) fn applies_retention(&self) -> bool {
+    fn applies_retention(&self) -> bool {
         self.explicit.value(Setting::CleanupPolicy) != Some("")
     }
 
@@ -479,7 +552,8 @@ impl TopicSettings {
     /// The lowest feature level at which every broker understands these settings and their values.
     pub(super) fn min_feature_level(&self) -> FeatureLevel {
         let levels = self.explicit.values.keys().map(|it| it.min_feature_level());
-        levels.max().unwrap_or(FeatureLevel::INITIAL)
+        let tiered = self.is_tiered().then_some(FeatureLevel::OBJECTS);
+        levels.chain(tiered).max().unwrap_or(FeatureLevel::INITIAL)
     }
 }
 

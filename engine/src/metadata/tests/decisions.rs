@@ -273,7 +273,7 @@ fn valid_settings_apply_and_errors_name_the_key() {
         ("corelog.key_order", "maybe"),
         ("min.insync.replicas", "0"),
         ("unclean.leader.election.enable", "true"),
-        ("remote.storage.enable", "true"),
+        ("remote.storage.enable", "maybe"),
         ("no.such.setting", "1"),
     ];
     for (key, value) in invalid {

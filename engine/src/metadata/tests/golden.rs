@@ -287,6 +287,66 @@ fn delivery_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// The records of [`FeatureLevel::OBJECTS`], and snapshots with a remote log and with a deleted tiered topic.
+fn object_records() -> (Vec<MetadataRecord>, Vec<Image>) {
+    let (_, mut image) = tenant_records();
+    image.feature_level = FeatureLevel::OBJECTS;
+    let (partition, _) = image.partitions().next().unwrap();
+    let (topic, epoch) = (partition.topic, LeaderEpoch(0));
+    let log = RemoteLog {
+        start: Offset(2),
+        end: Offset(9),
+        end_epoch: Some(epoch),
+        version: 2,
+        manifest: Some(ManifestSummary {
+            epoch,
+            attempt: 3,
+            start: Offset(2),
+            bytes: 4,
+            first_bytes: 5,
+            first_append_ms: 6,
+            max_timestamp_ms: 7,
+        }),
+        is_stale: false,
+    };
+    let changes = [
+        RemoteChange::Start(Offset(2), Some(epoch)),
+        RemoteChange::Replace(1, log),
+    ];
+    let mut records = Vec::from(changes.map(|change| MetadataRecord::RemoteLogChanged {
+        partition,
+        epoch,
+        change,
+    }));
+    apply_all(&mut image, &records);
+    assert_eq!(image.remote_log(partition), Some(log));
+    let mut deleted = image.clone();
+    apply_all(
+        &mut deleted,
+        &[MetadataRecord::TopicDeleted {
+            topic,
+            expected: None,
+        }],
+    );
+    records.push(MetadataRecord::RemoteTopicPurged(topic));
+    let MetadataRecord::TopicCreated(mut created) = initial_records().swap_remove(4) else {
+        panic!("not a topic");
+    };
+    (created.topic, created.name) = (topic, "restored".into());
+    let (epoch, logs) = (LeaderEpoch(8), vec![log; created.partitions.len()]);
+    let restored = MetadataRecord::TopicRestored(Box::new(TopicRestored {
+        topic: created,
+        epoch,
+        logs,
+    }));
+    assert_eq!(
+        deleted.clone().apply(&restored),
+        Err(ApplyError::TopicIdTaken(topic))
+    );
+    records.push(restored);
+    (records, vec![image, deleted])
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -307,10 +367,12 @@ fn stored_form_is_stable() {
     let mut actual = String::new();
     let (tenant_records, tenant_image) = tenant_records();
     let (delivery_records, delivery_image) = delivery_records();
+    let (object_records, object_images) = object_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
         (vec![delivery_image], delivery_records),
+        (object_images, object_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

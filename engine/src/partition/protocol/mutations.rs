@@ -1,6 +1,6 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
-//! controller rules, and then the rules behind the invariants of [`crate::share`].
+//! controller rules, and then the rules behind the invariants of [`crate::share`], [`crate::tier`] and [`crate::objects`].
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -123,11 +123,33 @@ pub enum Rule {
     SettlementUsesReserve,
     /// The lag includes parked messages. If broken, it omits them.
     LagIncludesParked,
+    /// Only committed records are uploaded. If broken, durable ones are.
+    CommittedUpload,
+    /// An object is read back before a manifest names it. If broken, any response to its write suffices.
+    UploadVerified,
+    /// A local segment is deleted only after its upload. If broken, local retention ignores the remote log.
+    VerifiedBeforeDeletion,
+    /// Only the current leader changes the remote log. If broken, a deposed one does too.
+    ManifestFenced,
+    /// A sweep keeps the objects of later leader epochs. If broken, it deletes them.
+    LaterEpochKept,
+    /// Objects that nothing refers to are deleted. If broken, they remain.
+    OrphansSwept,
+    /// An upload is pinned only if its object exists. If broken, the session suffices.
+    UploadConfirmed,
+    /// A reference is appended after its pin is committed. If broken, it is appended at once.
+    PinnedBeforeAppend,
+    /// A pin is settled only once its attempt can no longer append. If broken, any report settles it.
+    PinOutlivesAttempt,
+    /// An object is kept while a retry log holds it. If broken, only logs count.
+    RetryLogAsked,
+    /// An expired or deleted upload cannot be pinned. If broken, it can.
+    DeletionIsFinal,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 57] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -174,11 +196,27 @@ impl Rule {
         Self::BacklogBypassed,
         Self::SettlementUsesReserve,
         Self::LagIncludesParked,
+        Self::CommittedUpload,
+        Self::UploadVerified,
+        Self::VerifiedBeforeDeletion,
+        Self::ManifestFenced,
+        Self::LaterEpochKept,
+        Self::OrphansSwept,
+        Self::UploadConfirmed,
+        Self::PinnedBeforeAppend,
+        Self::PinOutlivesAttempt,
+        Self::RetryLogAsked,
+        Self::DeletionIsFinal,
     ];
 
     /// Whether the rule belongs to the replication protocol, and not to share groups.
     pub const fn is_replication(self) -> bool {
         (self as u8) < Self::RetryCopied as u8
+    }
+
+    /// Whether the rule belongs to tiered storage or large payloads.
+    pub const fn is_object_storage(self) -> bool {
+        self as u8 >= Self::CommittedUpload as u8
     }
 }
 

@@ -173,7 +173,7 @@ impl Outbox {
         if let Phase::Encoded(partition, batch) = &self.phase {
             let publish = Request::Publish(Publish {
                 partition: *partition,
-                batches: VerifiedBatches::from_internal(batch.clone()),
+                batches: VerifiedBatches::from_internal(batch.clone()).with_references(),
                 leader_epoch: None,
                 deadline: cx.now.monotonic.plus_ms(PUBLISH_TIMEOUT_MS),
                 follows_rejected: false,

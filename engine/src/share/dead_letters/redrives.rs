@@ -429,6 +429,11 @@ impl Redrives {
         sequences
     }
 
+    /// Whether dead letters are buffered or being read.
+    pub fn has_messages(&self) -> bool {
+        self.reading.is_some() || self.scans.values().any(|it| !it.buffer.is_empty())
+    }
+
     /// When the next read or message is due. Work that was already due at the last poll is blocked
     /// by something other than time, and needs no timer.
     pub fn next_wake(&self) -> Option<Monotonic> {

@@ -84,6 +84,12 @@ impl Buffers {
         self.copies.is_reading() || self.loaders.iter().any(SourceLoader::is_busy)
     }
 
+    /// Whether source content at these offsets is buffered or may be arriving.
+    pub fn may_contain(&self, offsets: &core::ops::Range<u64>) -> bool {
+        let mut loading = self.loaders.iter().filter_map(SourceLoader::offset);
+        self.source.overlaps(offsets) || loading.any(|it| it < offsets.end)
+    }
+
     pub fn awaits_memory(&self) -> bool {
         self.released_at.is_some()
     }

@@ -273,6 +273,10 @@ impl SharePartition {
             ShareAction::DeadLetter(failure) => {
                 ShareResponse::Settled(vec![Ok(failures::report(&failure, state, cx)?)])
             }
+            ShareAction::FindHeld(ranges) => {
+                let may_hold = |(from, to): &(Offset, Offset)| self.may_hold(from.0..to.0);
+                ShareResponse::Held(ranges.iter().map(may_hold).collect())
+            }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::Redriven(self.redrives.find_redriven(sequences))
             }
@@ -384,6 +388,24 @@ impl SharePartition {
             not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
         }
+    }
+
+    /// Whether a message at these offsets exists in the retry log or in memory. The offsets of pending dead letters
+    /// and redrives are not tracked, so those may be any message.
+    fn may_hold(&self, offsets: Range<u64>) -> bool {
+        let State {
+            parked,
+            window,
+            dead_letters,
+            ..
+        } = &self.state;
+        dead_letters.len() > 0
+            || self.redrives.has_messages()
+            || parked
+                .next(offsets.start)
+                .is_some_and(|it| it.0 < offsets.end)
+            || self.buffers.may_contain(&offsets)
+            || (window.overlap(&offsets).is_some() && window.counts().leased > 0)
     }
 
     fn exceeds_dead_letter_rate(&self, cx: &ShareContext) -> bool {

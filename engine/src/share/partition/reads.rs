@@ -60,6 +60,11 @@ impl Reader {
         self.in_flight.is_some_and(|it| it.wait_until.is_none())
     }
 
+    /// The offset of the read in flight.
+    pub fn offset(&self) -> Option<u64> {
+        self.in_flight.map(|it| it.offset)
+    }
+
     pub fn is_failing(&self) -> bool {
         self.is_failing
     }

@@ -51,6 +51,11 @@ impl SourceCache {
         self.extent(offset).map(|it| it.offsets.end)
     }
 
+    pub fn overlaps(&self, offsets: &Range<u64>) -> bool {
+        let last = self.extents.range(..offsets.end).next_back();
+        last.is_some_and(|(_, extent)| extent.offsets.end > offsets.start)
+    }
+
     pub fn needs_read(&self, offset: u64) -> bool {
         offset >= self.log_start && self.extent(offset).is_none()
     }

@@ -39,6 +39,14 @@ impl SourceLoader {
         self.reader.is_reading() || self.decoding.is_some()
     }
 
+    /// The offset from which batches are being read or decoded.
+    pub fn offset(&self) -> Option<u64> {
+        self.decoding
+            .as_ref()
+            .map(|it| it.requested)
+            .or(self.reader.offset())
+    }
+
     /// Drops the batches that are being decoded.
     pub fn discard(&mut self) {
         self.decoding = None;

@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 
+use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::limits::{SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
 use corelog_engine::metadata::settings::{Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
@@ -55,6 +56,8 @@ named_schemas! {
         "contentEncoding": "base64",
         "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$",
     });
+    PayloadSize = integer(0, PAYLOAD_BYTES_MAX);
+    Sha256 = pattern("^[0-9a-fA-F]{64}$");
     PageSize = integer(1, PAGE_SIZE_MAX as u64);
     PartitionCount = integer(1, TOPIC_PARTITIONS_MAX);
     PartitionIndex = integer(0, u32::MAX);
@@ -151,10 +154,11 @@ fn add_cross_field_rules(schemas: &mut Value) {
     either("PublishRequest", [(&[], PRODUCER), (PRODUCER, &[])]);
     schemas["LeaveRequest"]["anyOf"][0]["properties"]["member_id"]["minLength"] = json!(1);
 
-    let exactly_one = |names: [&str; 2]| json!(names.map(|name| json!({ "required": [name] })));
-    schemas["PublishHeader"]["oneOf"] = exactly_one(["value", "value_base64"]);
+    let exactly_one =
+        |names: &[&str]| Value::from_iter(names.iter().map(|name| json!({ "required": [name] })));
+    schemas["PublishHeader"]["oneOf"] = exactly_one(&["value", "value_base64"]);
     let mut message = schemas["PublishMessage"].take();
-    message["oneOf"] = exactly_one(["payload", "payload_base64"]);
+    message["oneOf"] = exactly_one(&["payload", "payload_base64", "upload_id"]);
     message["not"] = json!({ "required": ["message_key", "message_key_base64"] });
     schemas["PublishMessage"] = restrict(&message, &[], &["sequence"]);
     schemas["IdempotentMessage"] = restrict(&message, &["partition", "sequence"], &[]);

@@ -9,11 +9,13 @@ use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
 use super::super::group_settings::ChangeGroupSettingsBody;
 use super::super::offsets::CommitBody;
 use super::super::paused::SkipBody;
+use super::super::payloads::{DownloadBody, UploadBody};
 use super::super::producers::ProducerBody;
 use super::super::publish::PublishBody;
 use super::super::redrives::RedriveBody;
 use super::super::reset::ResetBody;
 use super::super::share::{AckBody, ExtendBody, NackBody};
+use super::super::store::{CheckBody, RestoreBody};
 use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
 use super::super::topics::{ChangeTopicBody, CreateTopicBody};
 use super::super::users::{ChangeUserBody, CreateUserBody};
@@ -70,6 +72,9 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
             );
             Ok(())
         }
+        Route::CreateUpload { .. } => parse_body::<UploadBody>(body)?.validate().map(drop),
+        Route::CreateDownload { .. } => parse_body::<DownloadBody>(body).map(drop),
+        Route::PutObject => Ok(()),
         Route::Fetch { .. } => parse_body::<FetchBody>(body)?.validate().map(drop),
         Route::Ack { .. } => parse_body::<AckBody>(body)?.validate().map(drop),
         Route::Nack { .. } => parse_body::<NackBody>(body)?.validate().map(drop),
@@ -97,6 +102,8 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::DeleteAcls { .. } => parse_body::<DeleteAclsBody>(body).map(drop),
         Route::CreateUser => parse_body::<CreateUserBody>(body).map(drop),
         Route::ChangeUser { .. } => parse_body::<ChangeUserBody>(body).map(drop),
+        Route::CheckStore => parse_body::<CheckBody>(body).map(drop),
+        Route::RestoreTopic => parse_body::<RestoreBody>(body).map(drop),
         Route::ChangeCluster => parse_body::<ClusterChange>(body).map(drop),
         Route::InitProducer => parse_body::<ProducerBody>(body)?.producer().map(drop),
         _ => {

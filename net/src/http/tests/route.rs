@@ -253,6 +253,25 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
             "/v1/users/a",
             Route::DeleteUser { user: "a".into() },
         ),
+        (
+            "POST",
+            "/v1/topics/orders/uploads",
+            Route::CreateUpload { topic: topic() },
+        ),
+        (
+            "POST",
+            "/v1/topics/orders/downloads",
+            Route::CreateDownload { topic: topic() },
+        ),
+        ("PUT", "/v1/objects/token", Route::PutObject),
+        ("GET", "/v1/objects/token", Route::GetObject),
+        (
+            "GET",
+            "/v1/store/topics",
+            Route::ListStoredTopics(first_page()),
+        ),
+        ("POST", "/v1/store:check", Route::CheckStore),
+        ("POST", "/v1/store:restore", Route::RestoreTopic),
         ("GET", "/v1/cluster", Route::DescribeCluster),
         ("GET", "/v1/cluster/health", Route::ClusterHealth),
         ("POST", "/v1/cluster/changes", Route::ChangeCluster),
@@ -306,7 +325,7 @@ fn path_table_lists_supported_methods() {
             let found = route(method, &path, None);
             served.push(found.unwrap_or_else(|_| panic!("{method} {path}")).label());
         }
-        let rejected = route("PUT", &path, None).unwrap_err().into_response();
+        let rejected = route("TRACE", &path, None).unwrap_err().into_response();
         assert_eq!(rejected.allow, Some(allow));
     }
     let served: std::collections::BTreeSet<_> = served.into_iter().collect();

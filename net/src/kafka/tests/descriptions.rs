@@ -129,6 +129,7 @@ fn describe_log_dirs_returns_only_requested_logs() {
             high_watermark: Offset(9),
             log_end_offset: Offset(7),
             log_bytes: 100 + u64::from(index),
+            remote: None,
         };
         (id, log)
     });

@@ -179,7 +179,9 @@ fn negative_timestamps_are_sentinels_or_rejected() {
     assert_eq!(spec(-1), Ok(OffsetSpec::Query(OffsetQuery::Latest)));
     assert_eq!(spec(-2), Ok(OffsetSpec::Query(OffsetQuery::Earliest)));
     assert_eq!(spec(-3), Ok(OffsetSpec::Query(OffsetQuery::MaxTimestamp)));
-    assert_eq!(spec(-5), Ok(OffsetSpec::Tiered));
+    assert_eq!(spec(-4), Ok(OffsetSpec::Query(OffsetQuery::EarliestLocal)));
+    assert_eq!(spec(-5), Ok(OffsetSpec::Query(OffsetQuery::LatestTiered)));
+    assert_eq!(spec(-6), Ok(OffsetSpec::PendingUpload));
     assert_eq!(spec(7), Ok(OffsetSpec::Query(OffsetQuery::AtOrAfterMs(7))));
     assert_eq!(spec(-99), Err(Rejection::UnsupportedVersion));
 }

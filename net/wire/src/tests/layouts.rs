@@ -4,7 +4,8 @@
 //! re-encoded to identical bytes by kafka-python 3.0 or, for KIP-848 and KIP-932, the Java client 4.4.
 //! Both use Kafka's own schemas. ApiVersions responses were checked with error code 0, because
 //! kafka-python otherwise decodes them as version 0. After changing a message, verify the line printed by
-//! the failing test in the same way.
+//! the failing test in the same way. No other client implements corelog's extensions, so their lines only
+//! detect changes.
 
 use std::fmt::{Debug, Write};
 

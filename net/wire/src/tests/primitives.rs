@@ -237,6 +237,18 @@ fn header_errors_identify_unsupported_api_or_version() {
 }
 
 #[test]
+fn extensions_are_advertised_only_to_the_native_client() {
+    for (name, expected) in [("corelog", 2), ("librdkafka", 0), ("", 0)] {
+        let response = ApiVersionsResponse::answering(&crate::ApiVersionsRequest {
+            client_software_name: name.into(),
+            ..Default::default()
+        });
+        let keys = response.api_keys.iter();
+        assert_eq!(keys.filter(|api| api.api_key > 127).count(), expected);
+    }
+}
+
+#[test]
 fn only_produce_advertises_unsupported_versions() {
     for range in API_VERSIONS {
         assert_eq!(ApiKey::from_code(range.api.code()), Some(range.api));

@@ -228,6 +228,7 @@ mod tests {
                 high_watermark: Offset(end),
                 log_end_offset: Offset(end),
                 log_bytes: 0,
+                remote: None,
             })
         };
         let ranges = Logs::from([

@@ -29,6 +29,7 @@ pub(super) struct LogMetrics {
 pub(super) struct TopicTotals {
     partitions: u64,
     log_bytes: u64,
+    remote_bytes: u64,
     records: u64,
 }
 
@@ -52,6 +53,8 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
         let totals = topics.entry((&topic.tenant, &topic.name)).or_default();
         totals.partitions += 1;
         totals.log_bytes = totals.log_bytes.saturating_add(log_state.log_bytes);
+        let remote_bytes = log_state.remote.map_or(0, |remote| remote.bytes);
+        totals.remote_bytes = totals.remote_bytes.saturating_add(remote_bytes);
         let records = log_state
             .high_watermark
             .get()
@@ -126,8 +129,13 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_topic_log_bytes",
-            "Bytes of the topic's retained logs",
+            "Bytes of the topic's local logs",
             topics(|totals| totals.log_bytes),
+        )?;
+        out.gauges(
+            "corelog_topic_remote_bytes",
+            "Bytes in the remote tier of the topic's partitions on this broker",
+            topics(|totals| totals.remote_bytes),
         )?;
         let partitions = |value: fn(&PartitionDescription) -> u64| {
             let partitions = self.logs.partitions.iter();
@@ -145,7 +153,7 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_partition_log_bytes",
-            "Bytes of the retained log",
+            "Bytes of the local log",
             partitions(|log_state| log_state.log_bytes),
         )
     }

@@ -180,6 +180,28 @@ impl Snapshot {
             self.counter_samples(|counter| (counter == Counter::FailoverWait).then(Vec::new)),
         )?;
         out.counters(
+            "corelog_payload_urls",
+            "Requests for the URL of a large payload, by the kind of URL or the error",
+            self.counter_samples(|counter| match counter {
+                Counter::PayloadUrl(direction, outcome) => Some(vec![
+                    label("direction", direction.label()),
+                    label("outcome", outcome),
+                ]),
+                _ => None,
+            }),
+        )?;
+        out.counters(
+            "corelog_payload_transfers",
+            "Large payloads that the broker streamed, by outcome",
+            self.counter_samples(|counter| match counter {
+                Counter::PayloadTransfer(direction, outcome) => Some(vec![
+                    label("direction", direction.label()),
+                    label("outcome", outcome),
+                ]),
+                _ => None,
+            }),
+        )?;
+        out.counters(
             "corelog_commits_past_end",
             "Attempts to commit an offset beyond the log end offset",
             self.counter_samples(|counter| match counter {

@@ -11,7 +11,7 @@ use corelog_engine::tenant::{Quota, Quotas, Registry};
 use super::exposition::{Exposition, Labels};
 
 /// The quota, name and help text of the counter of each rate.
-const RATE_COUNTERS: [(Quota, &str, &str); 5] = [
+const RATE_COUNTERS: [(Quota, &str, &str); 7] = [
     (
         Quota::IngressMessagesPerS,
         "corelog_tenant_ingress_records",
@@ -36,6 +36,16 @@ const RATE_COUNTERS: [(Quota, &str, &str); 5] = [
         Quota::ProducerIdsPerS,
         "corelog_tenant_producer_ids",
         "Producer ids allocated to the tenant",
+    ),
+    (
+        Quota::UploadBytesPerS,
+        "corelog_tenant_upload_bytes",
+        "Bytes of large payloads that the tenant uploaded through this broker",
+    ),
+    (
+        Quota::DownloadBytesPerS,
+        "corelog_tenant_download_bytes",
+        "Bytes of large payloads that the tenant downloaded through this broker",
     ),
 ];
 

@@ -7,6 +7,7 @@ use corelog_engine::quota::QuotaView;
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::Quota;
 use corelog_engine::time::Monotonic;
+use corelog_net::http::payloads::Direction;
 use corelog_runtime::directory::Space;
 
 use super::logs::TopicTotals;
@@ -37,6 +38,8 @@ fn snapshot() -> Snapshot {
             (Counter::BudgetWait, 3),
             (Counter::FailoverWait, 1),
             (Counter::LeaseReturned, 1),
+            (Counter::PayloadUrl(Direction::Upload, "broker"), 1),
+            (Counter::PayloadTransfer(Direction::Download, "success"), 1),
             (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),
         ]),
         io_backend: crate::IoBackend::Epoll,
@@ -68,6 +71,7 @@ fn snapshot() -> Snapshot {
         high_watermark: Offset(30),
         log_end_offset: Offset(30),
         log_bytes: 4_000,
+        remote: None,
     };
     let topic = || ("topic", String::from("a\"b"));
     let mut view = ClusterView::default();
@@ -125,6 +129,8 @@ fn snapshot() -> Snapshot {
         resident_bytes: Some(1),
         broker: String::from("1"),
         recoveries: 0,
+        store: None,
+        now_ms: 0,
         zone: String::from("a"),
         cluster: String::from("c"),
     }

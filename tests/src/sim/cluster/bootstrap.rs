@@ -2,8 +2,8 @@
 
 use corelog_engine::ids::{BrokerId, CoreIndex, LogId, TopicId};
 use corelog_engine::metadata::{
-    MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment,
-    TopicCreated,
+    MetadataRecord, OBJECTS_TOPIC, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
+    ReplicaAssignment, TopicCreated,
 };
 use corelog_engine::tenant::DEFAULT_TENANT;
 
@@ -27,6 +27,9 @@ impl World {
         if let Some(topic) = self.plan.offsets_topic.clone() {
             self.create_topic(&topic);
         }
+        if let Some(topic) = self.plan.objects.catalog.clone() {
+            self.create_topic(&topic);
+        }
         self.add_clients();
         self.schedule(100_000, SimEvent::CheckController);
         let delay_us = self.rng.skewed(400_000);
@@ -45,7 +48,7 @@ impl World {
             name: String::from(topic.name),
             partitioner: Partitioner::Murmur2,
             slots: 64,
-            internal: topic.name == OFFSETS_TOPIC,
+            internal: [OFFSETS_TOPIC, OBJECTS_TOPIC].contains(&topic.name),
             settings: topic.settings.clone(),
             partitions,
         });

@@ -32,6 +32,8 @@ pub(super) enum Client {
     Member(Member),
     Worker(Worker),
     Operator,
+    Administrator,
+    Uploader,
 }
 
 /// All clients.
@@ -120,6 +122,14 @@ impl World {
             }
             self.clients.all.push(Client::Operator);
         }
+        if self.plan.objects.catalog.is_some() {
+            self.clients.all.push(Client::Administrator);
+        }
+        if self.plan.objects.payload_one_in > 0 {
+            self.clients
+                .all
+                .extend([Client::Uploader, Client::Uploader]);
+        }
         for client in 0..self.clients.all.len() {
             self.schedule(1_000 + client as u64, SimEvent::ClientAction(client));
         }
@@ -182,6 +192,8 @@ impl World {
             Some(Client::Member(_)) => self.run_member(client)?,
             Some(Client::Worker(_)) => self.run_worker(client)?,
             Some(Client::Operator) => self.run_operator(client)?,
+            Some(Client::Administrator) => self.run_administrator(client),
+            Some(Client::Uploader) => _ = self.run_uploader(client),
             None => {}
         }
         Ok(())
@@ -223,7 +235,7 @@ impl World {
                 worker.on_outcome(id, &outcome);
                 Ok(())
             }
-            Some(Client::Operator) | None => Ok(()),
+            Some(Client::Operator | Client::Administrator | Client::Uploader) | None => Ok(()),
         }
     }
 }

@@ -77,6 +77,9 @@ impl World {
             *consumer = Consumer::new(topic, partition_index);
             consumer.target = Some(target);
         }
+        if self.plan.objects.is_enabled && !self.in_liveness_phase && self.rng.one_in(30) {
+            consumer.position = 0;
+        }
         consumer.epoch = consumer.epoch.max(route.epoch);
         let (epoch, position) = (consumer.epoch, consumer.position);
         let timeout_ms = self.rng.pick(&[0, 0, 200, 2_000]);
@@ -135,12 +138,14 @@ impl World {
         timeout_ms: u64,
     ) -> RequestId {
         let bytes_max = self.rng.pick(&[1, 4 << 10, 64 << 10]);
+        let previous = self.invariants.batch_at(partition, offset.wrapping_sub(1));
+        let previous = previous.filter(|_| epoch.is_some() && self.plan.objects.is_enabled);
         let part = FetchPartition {
             partition,
             offset: Offset(offset),
             bytes_max,
             leader_epoch: epoch,
-            last_fetched_epoch: None,
+            last_fetched_epoch: previous.and_then(|it| LeaderEpoch::from_wire(it.epoch)),
         };
         let target_broker = self.consensus.image.broker(route.broker);
         let reader_zone = target_broker.map(|metadata| metadata.zone.clone());
@@ -208,6 +213,11 @@ impl World {
     ) -> CheckResult {
         let (partition, offset) = (requested.partition, requested.offset.get());
         let (start, end) = (fetched.log_start_offset.get(), fetched.high_watermark.get());
+        ensure(
+            fetched.diverging.is_none(),
+            "a consumer of committed records never diverges",
+            || format!("{pending:?}: {:?}", fetched.diverging),
+        )?;
         // The partitions of one response may have been read at different times.
         self.ledger.observe_stale_offsets(partition, start, end)?;
         let mut chunks = fetched.batches.clone();

@@ -66,6 +66,8 @@ pub enum Fault {
     UnrecoverableCorruption,
     /// A topic is deleted, recreated, expanded or reconfigured.
     AlterTopic,
+    /// The object store fails all requests for a while.
+    StoreOutage,
 }
 
 impl Fault {
@@ -207,6 +209,7 @@ impl World {
             Fault::ClockStep => {
                 let offset_ms =
                     self.rng.skewed(self.plan.clock_step_ms) as i64 * self.rng.pick(&[1, -1]);
+                self.wall_lead_ms_max = self.wall_lead_ms_max.max(offset_ms.max(0) as u64);
                 let previous_ms =
                     std::mem::replace(&mut self.broker_mut(id).wall_offset_ms, offset_ms);
                 if self.has_mutant(Mutant::NonMonotonicClock)
@@ -223,6 +226,7 @@ impl World {
                 self.track_unrecoverable_corruption();
             }
             Fault::AlterTopic => self.alter_random_topic(),
+            Fault::StoreOutage => self.start_store_outage(duration_us),
             Fault::ControllerFailover => self.fail_over_controller(),
             Fault::MoveLeader => self.request_leader_move(id)?,
             Fault::MoveReplica => self.request_replica_move(id)?,

@@ -52,6 +52,7 @@ pub struct InvariantChecker {
     /// The leader of each epoch and the time at which it was first observed.
     leaders: BTreeMap<(PartitionId, LeaderEpoch), (BrokerId, IncarnationId, u64)>,
     promises: BTreeMap<LogId, LeaderEpoch>,
+    newly_committed: Vec<(PartitionId, StoredBatch)>,
 }
 
 const INVARIANT_COMMITTED_PREFIX: &str = "committed batches are identical on all replicas";
@@ -76,6 +77,29 @@ impl InvariantChecker {
         batches
             .flat_map(move |batches| batches.range(from..))
             .map(|(_, committed)| committed)
+    }
+
+    /// Returns the committed batch that contains `offset`, if it is known.
+    pub fn batch_at(&self, partition: PartitionId, offset: u64) -> Option<&StoredBatch> {
+        let (_, last) = self
+            .committed
+            .get(&partition)?
+            .range(..=offset)
+            .next_back()?;
+        Some(&last.batch).filter(|it| offset < it.end)
+    }
+
+    /// Rounds an offset up to a batch boundary. DeleteRecords can leave a log start inside a batch.
+    pub fn batch_boundary(&self, partition: PartitionId, offset: u64) -> u64 {
+        let batch = self.batch_at(partition, offset);
+        batch
+            .filter(|it| it.base < offset)
+            .map_or(offset, |it| it.end)
+    }
+
+    /// Returns the batches that were first seen committed since the last call.
+    pub fn take_newly_committed(&mut self) -> Vec<(PartitionId, StoredBatch)> {
+        std::mem::take(&mut self.newly_committed)
     }
 
     /// Returns the broker observed as the leader of an epoch.
@@ -120,6 +144,7 @@ impl InvariantChecker {
                 "{partition}: batch {base}..{end} on broker {broker} overlaps a committed batch"
             )
         })?;
+        self.newly_committed.push((partition, batch.clone()));
         let batch = batch.clone();
         batches.insert(
             batch.base,
@@ -163,6 +188,12 @@ impl World {
                 continue;
             }
             let high_watermark = replica.high_watermark().get();
+            let start = self
+                .invariants
+                .batch_boundary(partition, replica.log().start().get());
+            // The high watermark is at least the leader's log start offset, which may be inside a batch.
+            let containing = self.invariants.batch_at(partition, high_watermark);
+            let end = containing.map_or(high_watermark, |it| it.base);
             let initial = ObservedReplica {
                 incarnation: incarnation.number,
                 log_id,
@@ -197,15 +228,15 @@ impl World {
                 },
             )?;
             observed.high_watermark = high_watermark;
-            let from = observed.verified_end.max(replica.log().start().get());
-            if high_watermark <= from {
+            let from = observed.verified_end.max(start);
+            if end <= from {
                 continue;
             }
             // Skip corrupted files: the replica detects corruption only when it reads them.
             let is_corrupted = disk.corrupted.contains(&partition);
             let batches = match is_corrupted {
-                true => log_inspection::in_memory(replica, from, high_watermark),
-                false => log_inspection::read_range(replica, disk, from, high_watermark),
+                true => log_inspection::in_memory(replica, from, end),
+                false => log_inspection::read_range(replica, disk, from, end),
             };
             let Some(batches) = batches else {
                 // A leader's disk may lag behind its followers while the batches are no longer
@@ -219,7 +250,7 @@ impl World {
                 )?;
                 continue;
             };
-            observed.verified_end = high_watermark;
+            observed.verified_end = end;
             let epoch = replica.log().promised();
             for batch in &batches {
                 self.invariants
@@ -452,7 +483,9 @@ impl World {
         let Some((_, replica, disk)) = self.broker(id).replica(partition) else {
             return Ok(());
         };
-        let start = replica.log().start().get();
+        let start = self
+            .invariants
+            .batch_boundary(partition, replica.log().start().get());
         let mut committed = self.invariants.committed_from(partition, start);
         // Batches that are not yet on disk may be in memory.
         let mut actual = log_inspection::on_disk(disk, partition, start);

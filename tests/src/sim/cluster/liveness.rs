@@ -36,6 +36,7 @@ impl World {
         self.record_trace(&[24], || "liveness phase begins".to_string());
         self.in_liveness_phase = true;
         self.clear_faults()?;
+        self.clear_store_faults()?;
         if self.plan.is_standalone() && self.rng.one_in(2) {
             self.kill(BrokerId(1));
         }
@@ -55,7 +56,8 @@ impl World {
                 partitions.all(|id| !world.ledger.is_intact(id) || world.has_released_space(id))
             })?;
         }
-        self.check_still_uncommitted(&uncommitted)
+        self.check_still_uncommitted(&uncommitted)?;
+        self.drain_store()
     }
 
     /// Ends a scenario. Like [`World::check_liveness`], but with all brokers running.
@@ -65,7 +67,8 @@ impl World {
     pub fn finish_scenario(&mut self) -> CheckResult {
         self.in_liveness_phase = true;
         self.clear_faults()?;
-        self.await_convergence()
+        self.await_convergence()?;
+        self.drain_store()
     }
 
     /// Clears network and disk faults, and starts and uncordons every broker.

@@ -16,6 +16,7 @@ mod shutdown;
 mod support;
 pub mod faults;
 pub mod network;
+pub mod objects;
 pub mod plan;
 mod process;
 mod producers;

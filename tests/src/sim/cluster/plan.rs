@@ -13,6 +13,7 @@ use super::groups::{
     DYNAMIC_GROUP, INCREMENTAL_GROUP, INCREMENTAL_SESSION_MS, SIMPLE_GROUP, STATIC_GROUP,
 };
 use super::network::NetworkConditions;
+use super::objects::ObjectPlan;
 use crate::sim::batches::BatchSizes;
 use crate::sim::mutants::Mutant;
 use crate::sim::rng::Rng;
@@ -120,6 +121,8 @@ pub struct Plan {
     pub batches_per_publish: &'static [u64],
     /// The workload of share groups.
     pub delivery: DeliveryPlan,
+    /// The workload of object storage.
+    pub objects: ObjectPlan,
 }
 
 const TOPIC_NAMES: [&str; 3] = ["orders", "events", "clicks"];
@@ -174,7 +177,21 @@ impl Plan {
             expires_groups: false,
             batches_per_publish: &[1, 1, 2],
             delivery: DeliveryPlan::default(),
+            objects: ObjectPlan::default(),
         }
+    }
+
+    /// Lengthens the run and spaces out its faults, for work that takes many more steps than a publish.
+    pub(super) fn with_fewer_faults(mut self) -> Self {
+        self.event_faults
+            .retain(|(fault, one_in)| *fault != Fault::AlterTopic && *one_in > 0);
+        self.event_faults
+            .iter_mut()
+            .for_each(|(_, one_in)| *one_in *= 5);
+        self.disk_faults.failed_one_in *= 3;
+        self.incarnation_steps *= 3;
+        self.steps *= 4;
+        self
     }
 
     /// Whether the cluster is a single broker, which has no active controller and no replication.

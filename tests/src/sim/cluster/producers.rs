@@ -8,6 +8,7 @@ use corelog_engine::request::{Publish, Request, RequestId};
 use corelog_engine::time::Monotonic;
 
 use super::clients::{Route, SCENARIO_CLIENT};
+use super::objects::is_upload_error;
 use super::requests::{Outcome, PendingRequest, RequestKind};
 use super::world::World;
 use crate::sim::batches;
@@ -128,6 +129,7 @@ impl World {
                 .delivery
                 .build_batch(tag, producer_sequence, wall_ms, &mut self.rng),
         };
+        let built = self.attach_uploads(target.topic, built);
         self.ledger.register_batch(target, built)
     }
 
@@ -140,11 +142,11 @@ impl World {
         sent: &[BatchIndex],
     ) -> RequestId {
         let bytes = match sent {
-            [only] => self.ledger.sent(*only).batch.bytes.clone(),
+            [only] => self.bytes_to_send(*only).clone(),
             several => {
                 let mut bytes = BytesMut::new();
                 for index in several {
-                    bytes.extend_from_slice(&self.ledger.sent(*index).batch.bytes);
+                    bytes.extend_from_slice(self.bytes_to_send(*index));
                 }
                 bytes.freeze()
             }
@@ -193,6 +195,10 @@ impl World {
             Outcome::Completed(Err(rejection)) => rejection,
         };
         let window_index = producer.retry(id);
+        if is_upload_error(rejection) && window_index.is_some() {
+            self.trace.cover("rejected upload");
+            producer.reset();
+        }
         if !is_sequence_error(rejection) {
             return Ok(());
         }

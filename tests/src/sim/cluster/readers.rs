@@ -46,19 +46,14 @@ impl World {
             core: 0,
             epoch: LeaderEpoch::ZERO,
         });
-        let (kind, request) = match self.rng.below(10) {
-            0 => (RequestKind::Describe, Request::DescribePartition(partition)),
-            1 | 2 => {
-                let find = FindOffset {
-                    partition,
-                    query: self.random_time_query(partition),
-                    leader_epoch: None,
-                };
-                (
-                    RequestKind::TimestampLookup(None),
-                    Request::FindOffset(find),
-                )
+        let choices = if self.plan.objects.is_enabled { 5 } else { 10 };
+        match self.rng.below(choices) {
+            0 => {
+                let pending =
+                    PendingRequest::new(client, route, partition, 1_000, RequestKind::Describe);
+                self.send_request(pending, Request::DescribePartition(partition));
             }
+            1 | 2 => self.look_up_timestamp(client, route, partition),
             _ => {
                 let mut partitions = vec![partition];
                 for _ in 0..self.rng.below(3) {
@@ -68,12 +63,26 @@ impl World {
                     }
                 }
                 self.fetch_randomly(client, route, &partitions);
-                return Ok(());
             }
-        };
-        let pending = PendingRequest::new(client, route, partition, 1_000, kind);
-        self.send_request(pending, request);
+        }
         Ok(())
+    }
+
+    /// Sends a lookup of the largest timestamp, or of one near that of a retained record.
+    pub(super) fn look_up_timestamp(
+        &mut self,
+        client: usize,
+        route: Route,
+        partition: PartitionId,
+    ) {
+        let find = FindOffset {
+            partition,
+            query: self.random_time_query(partition),
+            leader_epoch: None,
+        };
+        let kind = RequestKind::TimestampLookup(None);
+        let pending = PendingRequest::new(client, route, partition, 1_000, kind);
+        self.send_request(pending, Request::FindOffset(find));
     }
 
     fn fetch_randomly(&mut self, client: usize, route: Route, partitions: &[PartitionId]) {
@@ -139,14 +148,14 @@ impl World {
         OffsetQuery::AtOrAfterMs(near as u64 + self.rng.below(3) - 1)
     }
 
-    /// Returns the expectation for an arriving lookup. A replicated partition has none, because its
-    /// leader skips committed records that are not yet on its own disk.
+    /// Returns the expectation for an arriving lookup. Of the replicated runs, only those with
+    /// object storage check it.
     pub(super) fn reference_scan(
         &self,
         find: &FindOffset,
         offsets: &PartitionDescription,
     ) -> Option<ReferenceScan> {
-        self.plan.is_standalone().then_some(ReferenceScan {
+        (self.plan.is_standalone() || self.plan.objects.is_enabled).then_some(ReferenceScan {
             query: find.query,
             start: offsets.log_start_offset.get(),
             end: offsets.high_watermark.get(),
@@ -175,7 +184,7 @@ impl World {
         let scan = |from, to| scan(ledger.timestamps(partition, from, to), expected.query);
         let matches_from = |from| (expected.end..=end).any(|to| scan(from, to) == found);
         ensure(
-            matches_from(expected.start) || matches_from(start),
+            matches_from(expected.start) || (expected.start..=start).rev().any(matches_from),
             "a timestamp lookup matches a linear scan",
             || {
                 let scanned = scan(expected.start, expected.end);

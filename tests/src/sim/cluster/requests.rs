@@ -15,6 +15,7 @@ use super::clients::{Route, SCENARIO_CLIENT};
 use super::consumers::PendingFetch;
 use super::delivery::PendingShareRequest;
 use super::groups::PendingGroupRequest;
+use super::objects::{ObjectRequest, is_upload_error};
 use super::producers::is_sequence_error;
 use super::readers::ReferenceScan;
 use super::trace_format;
@@ -40,6 +41,8 @@ pub enum RequestKind {
     Group(PendingGroupRequest),
     /// A request to a retry log.
     Share(PendingShareRequest),
+    /// A request of the workload of object storage.
+    Object(ObjectRequest),
     /// A request from a core.
     Call(Box<Call>),
 }
@@ -238,6 +241,9 @@ impl World {
         };
         match &pending.kind {
             RequestKind::Share(share) => self.on_share_response(id, &pending, share, &response)?,
+            RequestKind::Object(purpose) => {
+                self.on_object_response(&pending, purpose, &response)?
+            }
             RequestKind::Call(call) => {
                 self.observe_call(&pending, call, &response)?;
                 self.respond_to_call(broker, call.caller, response.clone());
@@ -278,6 +284,11 @@ impl World {
             (RequestKind::TimestampLookup(Some(expected)), Ok(Response::OffsetFound(found))) => {
                 let found = found.offset.zip(found.timestamp_ms);
                 let found = found.map(|(offset, timestamp)| (offset.get(), timestamp as i64));
+                let remote = self.describe(pending).and_then(|it| it.remote);
+                let is_remote = remote
+                    .zip(found)
+                    .is_some_and(|(tier, it)| it.0 < tier.local_start.get());
+                self.trace.cover_if(is_remote, "remote timestamp lookup");
                 self.check_timestamp_lookup(pending, expected, found)
             }
             (RequestKind::Describe, Ok(Response::Partition(offsets))) => {
@@ -367,7 +378,10 @@ impl World {
                 | Rejection::Overloaded
                 | Rejection::PolicyViolation
                 | Rejection::InvalidProducerEpoch(_)
-        );
+                | Rejection::CatalogUnavailable
+                | Rejection::ObjectStoreUnavailable
+                | Rejection::UploadBacklog
+        ) || is_upload_error(rejection);
         let is_idempotent =
             |index: &BatchIndex| self.ledger.sent(*index).batch.producer_sequence.is_some();
         if is_definitive && !sent.iter().any(is_idempotent) {
@@ -401,10 +415,9 @@ impl World {
             Rejection::NotEnoughReplicasAfterAppend
             | Rejection::RequestTimedOut
             | Rejection::StorageFull => is_publish,
-            Rejection::OffsetNotAvailable
-            | Rejection::PolicyViolation
-            | Rejection::NotEnoughReplicas(_) => is_replicated,
-            _ => false,
+            Rejection::OffsetNotAvailable if is_replicated => true,
+            Rejection::PolicyViolation | Rejection::NotEnoughReplicas(_) => is_replicated,
+            _ => self.is_expected_object_error(pending, partition, rejection),
         };
         ensure(
             is_expected,

@@ -11,6 +11,7 @@ use corelog_engine::effect::{Effect, Effects, Event, Report};
 use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, TopicId};
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::request::{Request, RequestId};
+use corelog_engine::store::{StoreId, StoreResult};
 
 use super::broker::{Broker, Component};
 use super::clients::Clients;
@@ -20,6 +21,7 @@ use super::fault_budget::FaultBudget;
 use super::faults::Recovery;
 use super::invariants::InvariantChecker;
 use super::network::{Envelope, Network, Payload};
+use super::objects::{Objects, StoreOperation};
 use super::plan::Plan;
 use super::requests::PendingRequest;
 use super::trace_format;
@@ -41,6 +43,8 @@ pub enum SimEvent {
     Request(RequestId, Request),
     /// A request times out on the client.
     ClientTimeout(RequestId),
+    /// A request arrives at the object store.
+    Store(StoreOperation),
     /// A client acts.
     ClientAction(usize),
     /// A broker's process starts.
@@ -62,6 +66,8 @@ pub enum SimEvent {
 pub enum ProcessEvent {
     /// A disk request of a core completes.
     Disk(usize, OperationId),
+    /// A core's request to the object store completes.
+    Store(usize, StoreId, StoreResult),
     /// The next metadata record is delivered.
     Metadata(Component),
     /// A timer fires.
@@ -98,10 +104,13 @@ pub struct World {
     pub(super) ledger: Ledger,
     pub(super) groups: GroupLedger,
     pub(super) shares: ShareGroups,
+    pub(super) objects: Objects,
     pub(super) invariants: InvariantChecker,
     pub(super) fault_budget: FaultBudget,
     pub(super) requests: BTreeMap<RequestId, PendingRequest>,
     pub(super) last_request: u64,
+    /// The largest amount by which a wall clock has been ahead, in milliseconds.
+    pub(super) wall_lead_ms_max: u64,
     /// Set when fault injection has stopped.
     pub(super) in_liveness_phase: bool,
     /// Set while a standalone broker is ready and free of faults, so that requests need no retry.
@@ -136,10 +145,12 @@ impl World {
             ledger: Ledger::default(),
             groups: GroupLedger::default(),
             shares: ShareGroups::default(),
+            objects: Objects::default(),
             invariants: InvariantChecker::default(),
             fault_budget: FaultBudget::default(),
             requests: BTreeMap::new(),
             last_request: 0,
+            wall_lead_ms_max: 0,
             in_liveness_phase: false,
             must_be_available: false,
             effects: Effects::new(),
@@ -209,6 +220,7 @@ impl World {
     /// # Errors
     /// If an invariant is violated.
     pub fn run_next_event(&mut self) -> Result<bool, Violation> {
+        self.check_remote_logs()?;
         let Some(((at, _), event)) = self.queue.pop_first() else {
             return Ok(false);
         };
@@ -238,6 +250,7 @@ impl World {
             SimEvent::Message(envelope) => self.deliver_message(envelope)?,
             SimEvent::Request(id, request) => self.on_request(id, request)?,
             SimEvent::ClientTimeout(id) => self.on_client_timeout(id)?,
+            SimEvent::Store(operation) => self.on_store_request(operation)?,
             SimEvent::ClientAction(client) => self.run_client(client)?,
             SimEvent::Start(id) => self.start(id),
             SimEvent::LateProposal(records) => self.commit_late(records),
@@ -263,6 +276,23 @@ impl World {
                 });
                 self.track_unrecoverable_corruption();
                 self.step(id, core, Event::Disk { operation, result })
+            }
+            ProcessEvent::Store(core, request, result) => {
+                self.record_trace(&[62, request.0, id.0.into()], || {
+                    format!(
+                        "broker {id}.{core}: store {} done, ok: {}",
+                        request.0,
+                        result.is_ok()
+                    )
+                });
+                self.step(
+                    id,
+                    core,
+                    Event::Store {
+                        id: request,
+                        result,
+                    },
+                )
             }
             ProcessEvent::Metadata(component) => self.deliver_metadata(id, component),
             ProcessEvent::Tick(_) if self.has_mutant(Mutant::LostTick) => Ok(()),
@@ -373,6 +403,7 @@ impl World {
         let can_shut_down =
             incarnation.shutdown.is_none() && incarnation.cores.len() == broker.disks.len();
         self.check_core(id, core)?;
+        self.check_objects(id, core)?;
         if !should_exit {
             self.apply_effects(id, core, effects)?;
             self.poll_shutdown(id)
@@ -439,13 +470,16 @@ impl World {
                 self.schedule_in_process(id, delay_us, ProcessEvent::Disk(core, operation));
                 Ok(())
             }
+            Effect::Store {
+                id: operation,
+                request,
+            } => self.submit_to_store((id, core), operation, request),
             Effect::Reply {
                 id: request,
                 response,
             } => self.on_response(id, core, request, response),
             Effect::Propose(record) => {
-                let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
-                self.schedule_in_process(id, delay_us, ProcessEvent::CoreProposal(record));
+                self.forward_proposal(id, record);
                 Ok(())
             }
             Effect::Send { .. }
@@ -511,6 +545,15 @@ impl World {
                 ..
             } if is_standalone && self.broker(id).stopped_cleanly => {
                 (partition, "recovery scans no data after a clean shutdown")
+            }
+            Report::ObjectLost(partition, _) => {
+                let invariant = "an intact object is not reported as lost";
+                let details = || format!("broker {id}: {report:?}");
+                return ensure(
+                    self.may_miss_objects(id, core, partition),
+                    invariant,
+                    details,
+                );
             }
             _ => return Ok(()),
         };

@@ -5,7 +5,7 @@ use serde_json::Value::Null;
 use serde_json::json;
 
 use super::Needs::{Acls, Admin, Listing, Login, Nothing, Operator};
-use super::{Call, Case, Target, password};
+use super::{Call, Case, PAYLOAD, Target, password};
 
 pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     let offsets = json!([{ "partition": 0, "offset": 2 }]);
@@ -37,6 +37,17 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             Acls(&[("topic", "delete")]),
             json!({ "offsets": [{ "partition": 0, "offset": 1 }] }),
         ),
+        "create_upload" => (
+            Acls(&[("topic", "write")]),
+            json!({ "size": 1, "sha256": "0".repeat(64) }),
+        ),
+        "create_download" => (
+            Acls(&[("topic", "read")]),
+            json!({ "object": target.object }),
+        ),
+        // The token in the URL takes the place of credentials.
+        "put_object" => (Nothing, json!(PAYLOAD)),
+        "get_object" => (Nothing, Null),
         "read_message" => (Acls(&[("topic", "read")]), Null),
         "init_producer" => (Acls(&[("topic", "write")]), json!({})),
         "list_groups" => (Listing(("group", "describe")), Null),
@@ -87,6 +98,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "pause_redrive" | "resume_redrive" | "cancel_redrive" => (consumer, Null),
         "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
+        "list_stored_topics" | "check_store" => (Operator, Null),
+        "restore_topic" => (Operator, target.restore.clone()),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),
         "list_tenants" | "describe_tenant" | "describe_quotas" => {
             (Acls(&[("cluster", "describe_configs")]), Null)
@@ -112,6 +125,9 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         .path
         .split('/')
         .map(|segment| match (segment, route.label) {
+            ("{topic}", "create_download") => "large",
+            ("{token}", "put_object") => &target.upload_token,
+            ("{token}", _) => &target.download_token,
             ("{topic}", _) => "orders",
             ("{partition}", _) => "0",
             ("{offset}", _) => "2",

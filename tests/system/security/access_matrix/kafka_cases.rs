@@ -90,6 +90,23 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 call: Call::Kafka(api, call),
             }
         }
+        ApiKey::OpenUpload => send(
+            Acls(&[("topic", "write")]),
+            0,
+            message!(OpenUploadRequest {
+                topic: "orders",
+                size: 1_i64,
+                sha256: vec![0_u8; 32]
+            }),
+        ),
+        ApiKey::LocateObject => send(
+            Acls(&[("topic", "read")]),
+            0,
+            message!(LocateObjectRequest {
+                topic: "large",
+                object: target.object.clone()
+            }),
+        ),
         ApiKey::Produce => {
             let partition = message!(PartitionProduceData {
                 records: batch(1, 1)

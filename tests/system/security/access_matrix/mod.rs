@@ -11,17 +11,23 @@ use std::io;
 
 use corelog_net::http::ROUTES;
 use corelog_tests::access::Access;
+use corelog_tests::object_store::directory_arguments;
+use corelog_tests::scratch::Scratch;
 use corelog_tests::{kafka, wait};
 use corelog_wire::{API_VERSIONS, ApiKey, FindCoordinatorRequest};
 use serde_json::{Value, json};
 
 use super::{OPERATOR, Secured, Setup, password};
+use crate::payloads;
 
 /// The admin of `shop`. No request contains the word `hidden`, so no response may contain it.
 const OWNER: &str = "hidden-admin";
 
 /// The value of a setting and a quota of `shop`.
 const HIDDEN_NUMBER: &str = "918273645";
+
+/// The JSON text of this string is a large payload. Signed URLs reveal it by design.
+const PAYLOAD: &str = "shared";
 
 const ACLS: &str = "/v1/tenants/shop/acls";
 
@@ -170,6 +176,12 @@ struct Target {
     generation: i32,
     /// Receipts of the share group `leased`.
     receipts: Vec<Value>,
+    /// A large payload of the topic `large`, and the tokens of its signed URLs.
+    object: String,
+    upload_token: String,
+    download_token: String,
+    /// A request to restore a topic of another cluster.
+    restore: Value,
     /// The data directory of the first broker.
     log_dir: String,
     /// A broker that neither leads `orders` nor coordinates `billing`.
@@ -178,7 +190,7 @@ struct Target {
 
 impl Target {
     /// Creates the state that the cases refer to, or restores it after a deletion.
-    fn seed(secured: &Secured) -> Self {
+    fn seed(secured: &Secured, restore: Value) -> Self {
         let post = |path: &str, body| secured.call(OWNER, "POST", path, &body);
         let is_missing = |path: &str| {
             (0..3).any(|broker| {
@@ -254,6 +266,24 @@ impl Target {
                 it["redrives"][0]["state"] == "completed"
             });
         }
+        if is_missing("/v1/topics/large") {
+            secured.create_topic(OWNER, "large", 1);
+        }
+        let payload = json!(PAYLOAD).to_string().into_bytes();
+        let session = post(
+            "/v1/topics/large/uploads",
+            json!({ "size": payload.len(), "sha256": payloads::sha256(&payload) }),
+        );
+        payloads::success(&payloads::put(&session, &payload));
+        post(
+            "/v1/topics/large/messages:publish",
+            json!({ "messages": [{ "upload_id": session["upload_id"] }] }),
+        );
+        let download = post(
+            "/v1/topics/large/downloads",
+            json!({ "object": session["upload_id"] }),
+        );
+        let token = |url: &Value| url.as_str().unwrap().rsplit('/').next().unwrap().to_owned();
         let find = FindCoordinatorRequest {
             key: "billing".into(),
             ..Default::default()
@@ -276,6 +306,10 @@ impl Target {
             member_id: member["member_id"].as_str().unwrap().into(),
             generation: member["generation"].as_i64().unwrap() as i32,
             receipts: seed_leases(secured, is_missing("/v1/topics/leased")),
+            object: session["upload_id"].as_str().unwrap().into(),
+            upload_token: token(&session["url"]),
+            download_token: token(&download["url"]),
+            restore,
             log_dir: secured.broker(0).data_directory().display().to_string(),
             forwarder: (0..3)
                 .find(|index| *index != leader && *index as i32 + 1 != coordinator)
@@ -297,6 +331,7 @@ impl Target {
         let secrets = [
             "hidden",
             "__consumer_offsets",
+            "__corelog_objects",
             HIDDEN_NUMBER,
             &quota_bits,
             &self.topic_id,
@@ -536,14 +571,16 @@ fn call_with_permission(secured: &Secured, mut target: Target) {
             .iter()
             .any(|verb| case.name.to_lowercase().contains(verb))
         {
-            target = Target::seed(secured);
+            target = Target::seed(secured, target.restore);
         }
     }
 }
 
 #[test]
 fn every_api_and_route_enforces_its_permission() {
-    let secured = Setup::zones().start();
+    let store = Scratch::new("corelog-payloads").unwrap();
+    let arguments = directory_arguments(store.path());
+    let secured = Setup::zones().flag(&arguments[0], &arguments[1]).start();
     for tenant in ["shop", "bank", "spare", "hidden-tenant"] {
         secured.create_tenant(tenant);
     }
@@ -562,7 +599,7 @@ fn every_api_and_route_enforces_its_permission() {
         &json!({ "ingress_bytes_per_s": HIDDEN_NUMBER.parse::<u64>().unwrap() }),
     );
     secured.cluster.wait_fully_replicated().unwrap();
-    let target = Target::seed(&secured);
+    let target = Target::seed(&secured, crate::restore::write_expired_topic(store.path()));
     // A description omits the values of a broker that responds late.
     let before = wait::for_value("the state is stable", || {
         Some(state(&secured)).filter(|it| *it == state(&secured))

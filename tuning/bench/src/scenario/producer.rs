@@ -37,6 +37,8 @@ pub fn producer_settings(scenario: &Scenario) -> ProducerSettings {
     let share = BUFFERED_BYTES_MAX / scenario.load.producers as usize;
     let defaults = ProducerSettings::default();
     ProducerSettings {
+        // Scenarios measure the log, whatever the size of their messages.
+        inline_bytes_max: Some(usize::MAX),
         batch_bytes_max,
         linger_ms: scenario.load.linger_ms,
         // Message IDs would make records larger than the scenario specifies.

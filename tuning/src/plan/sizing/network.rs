@@ -44,23 +44,27 @@ pub fn network(demand: &Demand) -> Section {
     )
     .with_input("consumer_groups", groups, Unit::Count)
     .limited_by(phase);
+    let sent_copies = replicas - 1.0 + demand.uploads();
     // Leaders are spread evenly, so all zones send and receive the same amount.
-    let (phase, published, read) = busiest_phase(demand, |published, read| {
-        published * (replicas - 1.0) + read
-    });
+    let (phase, published, read) =
+        busiest_phase(demand, |published, read| published * sent_copies + read);
     let outbound = PlanItem::new(
         "network_out_bytes_per_s",
         Unit::BytesPerS,
-        Estimate::exact(published * (replicas - 1.0) + read),
-        "published * (replicas - 1) + read",
+        Estimate::exact(published * sent_copies + read),
+        match demand.local_retention_s {
+            // The leaders also upload every record.
+            Some(_) => "published * replicas + read",
+            None => "published * (replicas - 1) + read",
+        },
     )
     .with_input("published", published, Unit::BytesPerS)
     .with_input("replicas", replicas, Unit::Count)
     .with_input("read", read, Unit::BytesPerS)
     .limited_by(phase);
     let (received, sent) = (
-        demand.peak_bytes_per_s() * replicas,
-        published * (replicas - 1.0) + read,
+        demand.peak_bytes_per_s() * (replicas + demand.uploads()),
+        published * sent_copies + read,
     );
     let per_zone = PlanItem::new(
         "zone_network_bytes_per_s",

@@ -9,6 +9,9 @@ use crate::plan::{Demand, Hardware, Section};
 /// Allows 20% extra space for expired segments that await deletion.
 const DELETION_OVERHEAD_FACTOR: f64 = 1.2;
 
+/// The size of the objects into which brokers divide a segment.
+const PART_BYTES: f64 = 8.0 * 1024.0 * 1024.0;
+
 /// Computes the required disk capacity, throughput and count.
 pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
     const DISKS: &str = "zones * ceil(max(disk_bytes / disk_capacity_bytes, disk_bytes_per_s / disk_throughput_bytes_per_s) / zones)";
@@ -34,26 +37,43 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
     )
     .with_input("logical_bytes_per_day", bytes_per_day, Unit::Bytes)
     .with_input("replicas", replicas, Unit::Count);
-    let retained = retained("retained_bytes", demand);
+    let local_s = demand.local_retention_s.unwrap_or(demand.retention_s);
+    let outage = outage(demand);
+    let outage_bytes = outage
+        .as_ref()
+        .and_then(|it| it.value)
+        .map_or(0.0, |it| it.0);
+    let retained = retained("retained_bytes", demand, local_s);
     let retained_bytes = retained.value.map_or(0.0, |value| value.0);
-    let bytes = retained_bytes * replicas * DELETION_OVERHEAD_FACTOR;
+    let bytes = (retained_bytes + outage_bytes) * replicas * DELETION_OVERHEAD_FACTOR;
     let size = PlanItem::new(
         "disk_bytes",
         Unit::Bytes,
         Estimate::exact(bytes),
-        "retained_bytes * replicas * deletion_overhead",
+        match outage {
+            Some(_) => "(retained_bytes + store_outage_bytes) * replicas * deletion_overhead",
+            None => "retained_bytes * replicas * deletion_overhead",
+        },
     )
     .with_input("retained_bytes", retained_bytes, Unit::Bytes)
     .with_input("replicas", replicas, Unit::Count)
     .with_input("deletion_overhead", DELETION_OVERHEAD_FACTOR, Unit::Count);
+    let size = match outage {
+        Some(_) => size.with_input("store_outage_bytes", outage_bytes, Unit::Bytes),
+        None => size,
+    };
+    let copies = replicas + demand.uploads();
     let (phase, published, read) =
-        busiest_phase(demand, |published, read| published * replicas + read);
-    let bytes_per_s = published * replicas + read;
+        busiest_phase(demand, |published, read| published * copies + read);
+    let bytes_per_s = published * copies + read;
     let speed = PlanItem::new(
         "disk_bytes_per_s",
         Unit::BytesPerS,
         Estimate::exact(bytes_per_s),
-        "published * replicas + read",
+        match outage {
+            Some(_) => "published * (replicas + 1) + read",
+            None => "published * replicas + read",
+        },
     )
     .with_input("published", published, Unit::BytesPerS)
     .with_input("replicas", replicas, Unit::Count)
@@ -94,16 +114,41 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
     };
     Section {
         title: "Disks",
-        items: vec![logical, replicated, retained, size, speed, disks],
+        items: [logical, replicated, retained]
+            .into_iter()
+            .chain(outage)
+            .chain([size, speed, disks])
+            .collect(),
     }
 }
 
+/// Computes the additional local data at the end of an outage of the store, before replication. Local retention continues
+/// to delete the uploaded segments, so only a longer outage needs space.
+fn outage(demand: &Demand) -> Option<PlanItem> {
+    let bytes = |seconds| retained("", demand, seconds).value.map_or(0.0, |it| it.0);
+    let (local, unsent) = (
+        bytes(demand.local_retention_s?),
+        bytes(demand.store_outage_s),
+    );
+    let excess = Estimate::exact((unsent - local).max(0.0));
+    let item = PlanItem::new(
+        "store_outage_bytes",
+        Unit::Bytes,
+        excess,
+        "max(published_in_outage - retained_bytes, 0)",
+    );
+    Some(
+        item.with_input("published_in_outage", unsent, Unit::Bytes)
+            .with_input("retained_bytes", local, Unit::Bytes),
+    )
+}
+
 /// Computes the retained bytes before replication: the steady volume plus the excess from peaks.
-fn retained(name: &'static str, demand: &Demand) -> PlanItem {
+fn retained(name: &'static str, demand: &Demand, retention_s: f64) -> PlanItem {
     // With one peak per day, this is the maximum number of peaks in a retention window.
-    let peaks = (demand.retention_s / DAY_S).ceil();
-    let peak_s = demand.peak_s.min(demand.retention_s);
-    let steady = demand.steady_bytes_per_s() * demand.retention_s;
+    let peaks = (retention_s / DAY_S).ceil();
+    let peak_s = demand.peak_s.min(retention_s);
+    let steady = demand.steady_bytes_per_s() * retention_s;
     let peak_excess = (demand.peak_bytes_per_s() - demand.steady_bytes_per_s()) * peak_s * peaks;
     let formula = "steady_bytes_per_s * retention_s + (peak_bytes_per_s - steady_bytes_per_s) * peak_s * peaks";
     PlanItem::new(
@@ -117,7 +162,7 @@ fn retained(name: &'static str, demand: &Demand) -> PlanItem {
         demand.steady_bytes_per_s(),
         Unit::BytesPerS,
     )
-    .with_input("retention_s", demand.retention_s, Unit::Seconds)
+    .with_input("retention_s", retention_s, Unit::Seconds)
     .with_input(
         "peak_bytes_per_s",
         demand.peak_bytes_per_s(),
@@ -127,11 +172,11 @@ fn retained(name: &'static str, demand: &Demand) -> PlanItem {
     .with_input("peaks", peaks, Unit::Count)
 }
 
-/// Computes the capacity and bandwidth needed to archive one copy of the retained data.
+/// Computes the capacity, bandwidth and request rate of the remote tier.
 pub fn object_storage(demand: &Demand) -> Section {
-    let retained = retained("object_storage_bytes", demand).with_notes(Some(
-        "one copy of the retained data, if it is archived; brokers still store all data on local disks".to_owned(),
-    ));
+    let note = "applies only with tiered storage; pass --local-retention to plan both tiers";
+    let retained = retained("object_storage_bytes", demand, demand.retention_s)
+        .with_notes(demand.local_retention_s.is_none().then(|| note.to_owned()));
     let upload = PlanItem::new(
         "object_storage_in_bytes_per_s",
         Unit::BytesPerS,
@@ -144,8 +189,36 @@ pub fn object_storage(demand: &Demand) -> Section {
         Unit::CountPerS,
     )
     .with_input("record_bytes", demand.record_bytes, Unit::Bytes);
+    let verification = PlanItem::new(
+        "object_storage_out_bytes_per_s",
+        Unit::BytesPerS,
+        Estimate::exact(demand.peak_bytes_per_s()),
+        "object_storage_in_bytes_per_s",
+    )
+    .with_notes(Some(
+        "brokers read each upload back; consumers of remote records add to this".to_owned(),
+    ));
+    let requests = PlanItem::new(
+        "object_storage_requests_per_s",
+        Unit::CountPerS,
+        Estimate::exact(2.0 * demand.peak_bytes_per_s() / PART_BYTES),
+        "2 * object_storage_in_bytes_per_s / part_bytes",
+    )
+    .with_input("part_bytes", PART_BYTES, Unit::Bytes)
+    .with_notes(Some("one PUT and one GET per part; each segment adds about eight requests, and a replay one GET per MiB".to_owned()));
+    let tiered = [verification, requests].map(|item| {
+        item.with_input(
+            "object_storage_in_bytes_per_s",
+            demand.peak_bytes_per_s(),
+            Unit::BytesPerS,
+        )
+        .with_bound(Bound::AtLeast)
+    });
+    let tiered = tiered
+        .into_iter()
+        .filter(|_| demand.local_retention_s.is_some());
     Section {
         title: "Object storage",
-        items: vec![retained, upload],
+        items: [retained, upload].into_iter().chain(tiered).collect(),
     }
 }

@@ -70,7 +70,16 @@ impl DeliveryPlan {
 
 /// The way in which a poison message fails.
 pub(super) fn failure(content: &Content) -> Option<Cause> {
-    Cause::parse(content.value.split(' ').next()?)
+    let summary = content
+        .headers
+        .iter()
+        .find(|it| it.0 == super::SUMMARY_HEADER);
+    Cause::parse(
+        summary
+            .map_or(&content.value, |it| &it.1)
+            .split(' ')
+            .next()?,
+    )
 }
 
 /// A decoded record.

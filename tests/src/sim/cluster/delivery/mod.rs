@@ -26,6 +26,9 @@ use crate::sim::violation::{CheckResult, Violation, ensure};
 
 const SOURCE_TOPIC: &str = "orders";
 
+/// The header with the start of the value that a large payload has replaced.
+pub(super) const SUMMARY_HEADER: &str = "summary";
+
 /// Receives shadow runs of the first group's dead letters.
 const SHADOW_GROUP: &str = "canary";
 

@@ -49,22 +49,14 @@ impl Plan {
         let mut plan = match brokers {
             1 => Self::standalone(Some(Mode::Crash), rng),
             _ => Self::replicated(brokers, rng),
-        };
-        plan.event_faults
-            .retain(|(fault, one_in)| *fault != Fault::AlterTopic && *one_in > 0);
+        }
+        .with_fewer_faults();
         if rng.one_in(2) {
             plan.event_faults
                 .retain(|(fault, _)| *fault != Fault::ClockStep);
         }
         plan.event_faults
-            .push((Fault::DiskPressure, rng.pick(&[0, 0, 300])));
-        // A dead letter takes many more steps than a publish, so faults must be further apart.
-        plan.event_faults
-            .iter_mut()
-            .for_each(|(_, one_in)| *one_in *= 5);
-        plan.disk_faults.failed_one_in *= 3;
-        plan.incarnation_steps *= 3;
-        plan.steps *= 4;
+            .push((Fault::DiskPressure, rng.pick(&[0, 0, 1_500])));
         plan.controller.colocate_retry_logs = rng.one_in(2);
         plan.core.memory_bytes = 16 << 20;
         plan.core.share = share_settings(rng);

@@ -406,6 +406,17 @@ impl World {
         let holder = request
             .session
             .map_or(Holder::Receipt(leased.lease), Holder::Session);
+        for range in &leased.ranges {
+            let first = range.first.get();
+            for (offset, record) in records.range(first..first + u64::from(range.count)) {
+                if let Some(upload_id) = record.header::<String>(corelog_batch::headers::OBJECT) {
+                    let is_copy = *offset < self.shares.log(log).history.log_start_offset;
+                    self.trace
+                        .cover_if(is_copy, "payload delivered after retention");
+                    self.check_delivered_reference(&upload_id)?;
+                }
+            }
+        }
         let history = &mut self.shares.log(log).history;
         let mut held = Vec::new();
         for range in &leased.ranges {

@@ -7,6 +7,7 @@
 pub mod control_rules;
 pub mod disks;
 pub mod faults;
+pub mod objects;
 pub mod operators;
 pub mod producers;
 pub mod regressions;
@@ -47,6 +48,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     disks::SCENARIOS,
     producers::SCENARIOS,
     support::SCENARIOS,
+    objects::SCENARIOS,
     regressions::SCENARIOS,
 ];
 

@@ -1,7 +1,7 @@
-//! Appends to a retry log, and withholds outputs until the transitions before them are committed.
+//! Appends to a retry log or to the object catalog, and withholds outputs until the transitions before them are committed.
 //!
 //! Invariants:
-//! 1. Batches are appended in order, at the offsets that the share partition expects.
+//! 1. Batches are appended in order, at the offsets that their state machine expects.
 //! 2. An output is released only after all batches up to the following [`Writer::flush`] are committed.
 
 use alloc::collections::VecDeque;
@@ -15,13 +15,15 @@ use crate::ids::Offset;
 use crate::partition::{Replica, Waiter};
 use crate::time::Monotonic;
 
+/// Pending requests fail if no append is committed for this long, in milliseconds.
+pub(super) const COMMIT_TIMEOUT_MS: u64 = 30_000;
 /// The size of uncommitted batches above which optional writes wait, in bytes.
 const CONGESTION_BYTES: usize = 8 << 20;
 
 /// Maximum number of uncommitted batches, and of withheld outputs, at which requests are accepted.
 const PENDING_MAX: usize = 4_096;
 
-/// The uncommitted part of a retry log, with the outputs of type `T` that depend on it.
+/// The uncommitted part of a log, with the outputs of type `T` that depend on it.
 #[derive(Debug)]
 pub(super) struct Writer<T> {
     end: Offset,
@@ -73,12 +75,12 @@ impl<T> Writer<T> {
         while let Some((first, batches)) = self.queued.front() {
             let end = replica.log().end();
             if replica
-                .append_as_leader(batches.clone(), Waiter::RetryLog, Monotonic(u64::MAX), cx)
+                .append_as_leader(batches.clone(), Waiter::StateLog, Monotonic(u64::MAX), cx)
                 .is_err()
             {
                 return;
             }
-            assert_eq!(*first, end, "the retry log has another writer");
+            assert_eq!(*first, end, "the log has another writer");
             self.queued.pop_front();
         }
     }

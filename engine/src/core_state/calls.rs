@@ -1,17 +1,26 @@
-//! The requests that retry logs have sent to partition leaders.
+//! The requests that a subsystem has sent to partition leaders.
 //!
-//! Invariant: a call ends exactly once, with a response, a timeout or the unloading of its retry log.
+//! Invariant: a call ends exactly once, with a response, a timeout or the unloading of its sender.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::vec;
 use alloc::vec::Vec;
+
+use bytes::Bytes;
 
 use crate::context::Context;
 use crate::effect::{CallId, Effect};
-use crate::ids::{LeaderEpoch, PartitionId};
-use crate::request::Request;
+use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::limits::SCAN_READ_BYTES;
+use crate::partition::Replica;
+use crate::rejection::Rejection;
+use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::CallToken;
 use crate::time::Monotonic;
+
+/// How long the read of a replay waits for a commit, in milliseconds.
+const REPLAY_WAIT_MS: u64 = 3_000;
 
 #[derive(Debug)]
 struct Call {
@@ -26,7 +35,6 @@ struct Call {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     pending: BTreeMap<CallId, Call>,
-    next_id: u64,
 }
 
 impl Calls {
@@ -38,8 +46,7 @@ impl Calls {
         request: Box<Request>,
         cx: &mut Context,
     ) {
-        let id = CallId(self.next_id);
-        self.next_id += 1;
+        let id = cx.next_call_id();
         let call = Call {
             log,
             token,
@@ -53,6 +60,10 @@ impl Calls {
             partition: target,
             request,
         });
+    }
+
+    pub fn contains(&self, id: CallId) -> bool {
+        self.pending.contains_key(&id)
     }
 
     /// Ends a call and returns its sender, unless it has already ended.
@@ -78,4 +89,32 @@ impl Calls {
 
 fn epoch_of(partition: PartitionId, cx: &Context) -> Option<LeaderEpoch> {
     Some(cx.env.image.partition(partition)?.leader_epoch)
+}
+
+/// A read that waits for the commit of any batches that were appended before a reload.
+pub(super) fn replay_read(replica: &Replica, offset: Offset, now: Monotonic) -> Box<Request> {
+    let partition = FetchPartition {
+        partition: replica.partition(),
+        offset,
+        bytes_max: SCAN_READ_BYTES,
+        leader_epoch: Some(replica.epoch()),
+        last_fetched_epoch: None,
+    };
+    Box::new(Request::Fetch(Fetch {
+        partitions: vec![partition],
+        bytes_min: 1,
+        bytes_max: SCAN_READ_BYTES,
+        wait_until: now.plus_ms(REPLAY_WAIT_MS),
+        client_zone: None,
+    }))
+}
+
+pub(super) fn fetched_batches(result: RequestResult) -> Result<Vec<Bytes>, Rejection> {
+    let Response::Fetched(mut partitions) = result? else {
+        return Err(Rejection::NotLeader);
+    };
+    let fetched = partitions.pop().ok_or(Rejection::NotLeader)?.result;
+    fetched
+        .map(|it| it.batches)
+        .map_err(|error| error.rejection)
 }

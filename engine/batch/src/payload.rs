@@ -1,0 +1,175 @@
+//! References to payloads in object storage.
+//!
+//! A producer publishes an uploaded payload as a record without a value and with the header
+//! [`UPLOAD_ID`]. The broker stores that record with the header [`OBJECT`] instead, and with
+//! [`PayloadRef::to_json`] as its value. Both headers have [`PayloadRef::upload_id`] as their value.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::headers::{self, OBJECT, UPLOAD_ID};
+use crate::{
+    BatchBuilder, BatchError, BatchHeader, BatchOptions, BuildError, HeaderRef, RecordError,
+    record_refs,
+};
+
+/// Largest payload, in bytes.
+pub const PAYLOAD_BYTES_MAX: u64 = 100 << 20;
+/// Maximum number of uploads that one batch publishes.
+pub const UPLOADS_PER_BATCH_MAX: usize = 1_024;
+/// Longest [`PayloadRef::encryption`], in bytes.
+pub const ENCRYPTION_BYTES_MAX: usize = 160;
+
+/// Identifies a payload within its cluster. It is displayed as 32 hexadecimal digits.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectId(pub [u8; 16]);
+
+impl ObjectId {
+    /// The inverse of `Display`.
+    pub fn parse(text: &str) -> Option<Self> {
+        parse_hex(text).map(Self)
+    }
+}
+
+impl fmt::Display for ObjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Debug for ObjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ObjectId({self})")
+    }
+}
+
+/// A payload in object storage.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PayloadRef {
+    /// The object.
+    pub id: ObjectId,
+    /// The size in bytes.
+    pub size: u64,
+    /// The SHA-256 digest.
+    pub sha256: [u8; 32],
+    /// The server-side encryption of the store, such as `AES256`, or empty. See [`is_valid_encryption`].
+    pub encryption: String,
+}
+
+impl PayloadRef {
+    /// The text form: `{id}.{size}.{sha256}`, followed by `.{encryption}` unless that is empty.
+    pub fn upload_id(&self) -> String {
+        let separator = if self.encryption.is_empty() { "" } else { "." };
+        let (id, size, sha256) = (self.id, self.size, hex(&self.sha256));
+        format!("{id}.{size}.{sha256}{separator}{}", self.encryption)
+    }
+
+    /// The inverse of [`Self::upload_id`].
+    pub fn from_upload_id(text: &[u8]) -> Option<Self> {
+        let mut fields = str::from_utf8(text).ok()?.splitn(4, '.');
+        Some(Self {
+            id: ObjectId::parse(fields.next()?)?,
+            size: (fields.next()?.parse().ok()).filter(|size| *size <= PAYLOAD_BYTES_MAX)?,
+            sha256: parse_hex(fields.next()?)?,
+            encryption: Some(fields.next().unwrap_or_default())
+                .filter(|it| is_valid_encryption(it))?
+                .into(),
+        })
+    }
+
+    /// The payload that a stored record refers to, if any.
+    pub fn from_headers<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Option<Self> {
+        Self::from_upload_id(headers::last(headers, OBJECT)?)
+    }
+
+    /// The value of a stored record: `{"id", "size", "sha256", "encryption"}`. The last is null if
+    /// the store does not encrypt.
+    pub fn to_json(&self) -> String {
+        let (id, size, sha256) = (self.id, self.size, hex(&self.sha256));
+        let encryption = match self.encryption.as_str() {
+            "" => "null".into(),
+            text => format!("\"{text}\""),
+        };
+        format!(r#"{{"id":"{id}","size":{size},"sha256":"{sha256}","encryption":{encryption}}}"#)
+    }
+}
+
+/// Whether `text` has at most [`ENCRYPTION_BYTES_MAX`] visible ASCII characters that need no escape in JSON.
+pub fn is_valid_encryption(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\');
+    text.len() <= ENCRYPTION_BYTES_MAX && text.bytes().all(is_plain)
+}
+
+/// Formats bytes as lowercase hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Parses exactly `2 * N` hexadecimal digits.
+pub fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else {
+        return None;
+    };
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let mut bytes = [0; N];
+    for (byte, &[high, low]) in bytes.iter_mut().zip(pairs) {
+        *byte = (digit(high)? << 4 | digit(low)?) as u8;
+    }
+    (pairs.len() == N).then_some(bytes)
+}
+
+/// Re-encodes a producer's batch, without compression, so that its uploads become references.
+/// `body` is the decompressed body. Returns the batch and the references.
+///
+/// # Errors
+/// [`RecordError::Upload`] for an invalid upload, and [`BatchError::TooLarge`] above `batch_bytes_max`.
+pub fn replace_uploads(
+    header: &BatchHeader,
+    body: &[u8],
+    batch_bytes_max: usize,
+) -> Result<(Bytes, Vec<PayloadRef>), BatchError> {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        batch_bytes_max,
+        producer_id: header.producer_id,
+        producer_epoch: header.producer_epoch,
+        base_sequence: header.base_sequence,
+        transactional: header.attributes.is_transactional(),
+        ..BatchOptions::default()
+    });
+    let invalid = |index| BatchError::Record {
+        index,
+        cause: RecordError::Upload,
+    };
+    let is_upload = |it: &HeaderRef<'_>| it.key == UPLOAD_ID.as_bytes();
+    let mut references = Vec::new();
+    for (index, record) in (0..).zip(record_refs(header, body)) {
+        let record = record?;
+        let mut stored = None;
+        if let Some(upload) = record.headers.clone().filter(is_upload).last() {
+            let is_valid = record.value.is_none_or(<[u8]>::is_empty)
+                && references.len() < UPLOADS_PER_BATCH_MAX;
+            let reference = upload.value.and_then(PayloadRef::from_upload_id);
+            let reference = reference.filter(|_| is_valid).ok_or(invalid(index))?;
+            stored = Some((reference.to_json(), reference.upload_id()));
+            references.push(reference);
+        }
+        let value = stored.as_ref().map(|it| it.0.as_bytes()).or(record.value);
+        let added = stored.as_ref().map(|it| HeaderRef {
+            key: OBJECT.as_bytes(),
+            value: Some(it.1.as_bytes()),
+        });
+        let kept = record.headers.clone().filter(|it| !is_upload(it));
+        let timestamp_ms = record.timestamp_ms(header);
+        let appended = builder.append_with(timestamp_ms, record.key, value, kept.chain(added));
+        appended.map_err(|error| match error {
+            BuildError::Full { bytes_with, .. } => BatchError::TooLarge {
+                batch_bytes: bytes_with,
+                batch_bytes_max,
+            },
+            _ => invalid(index),
+        })?;
+    }
+    let batch = builder.build().map_err(|_| invalid(0))?;
+    Ok((batch.freeze(), references))
+}

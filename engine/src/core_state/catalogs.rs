@@ -1,0 +1,306 @@
+//! Runs a [`Catalog`] for each partition of the object catalog that this core leads.
+//!
+//! Invariants:
+//! 1. A catalog serves requests only after its entire log is committed and replayed. An unreadable log is unavailable.
+//! 2. No response, call or store request leaves before the transitions that precede it are committed.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::calls::{Calls, fetched_batches, replay_read};
+use super::writer::{COMMIT_TIMEOUT_MS, Writer};
+use crate::context::{Context, Environment};
+use crate::effect::{CallId, Report};
+use crate::ids::{Offset, PartitionId, TenantId};
+use crate::objects::{Catalog, CatalogContext, CatalogEffect, ObjectAction, ObjectResponse};
+use crate::partition::{Partitions, Replica};
+use crate::rejection::Rejection;
+use crate::request::{RequestId, RequestResult, Response};
+use crate::share::CallToken;
+use crate::store::{StoreId, StoreResult};
+
+/// The partitions of the catalog on one core.
+#[derive(Debug, Default)]
+pub(super) struct Catalogs {
+    logs: BTreeMap<PartitionId, CatalogLog>,
+    calls: Calls,
+    requests: BTreeMap<StoreId, (PartitionId, u64)>,
+    /// Tokens are never reused, so a reloaded catalog ignores the results for its predecessor.
+    last_token: u64,
+}
+
+#[derive(Debug)]
+struct CatalogLog {
+    phase: Phase,
+    catalog: Catalog,
+    writer: Writer<CatalogEffect>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The read from this offset is due.
+    Replaying(Offset),
+    Reading(Offset),
+    Active,
+    /// The log has intact batches that this build cannot apply.
+    Invalid,
+}
+
+impl Catalogs {
+    /// Starts the replay if `id` is a partition of the catalog that this core leads.
+    pub fn load(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
+        let is_catalog = cx.env.image.objects_topic().map(|it| it.id) == Some(id.topic);
+        let is_usable = |it: &&Replica| it.is_ready_leader() && !it.store.has_failed();
+        if is_catalog
+            && !cx.env.is_stopping
+            && let Some(replica) = partitions.get(id).filter(is_usable)
+        {
+            self.logs.entry(id).or_insert_with(|| CatalogLog {
+                phase: Phase::Replaying(replica.log().start()),
+                catalog: Catalog::new(&cx.env.settings.store),
+                writer: Writer::new(replica.log().end()),
+            });
+            self.replay_next(id, partitions, cx);
+        }
+    }
+
+    /// Drops a catalog. Its uncommitted transitions may still be committed later.
+    pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) {
+        let Some(log) = self.logs.remove(&id) else {
+            return;
+        };
+        self.calls.cancel_all_of(id);
+        let replies = log.writer.into_withheld().filter_map(|it| match it {
+            CatalogEffect::Reply(request, _) => Some(request),
+            _ => None,
+        });
+        for request in replies.chain(log.catalog.close()) {
+            cx.reply(request, Err(rejection));
+        }
+    }
+
+    pub fn stop(&mut self, cx: &mut Context) {
+        while let Some((&id, _)) = self.logs.first_key_value() {
+            self.unload(id, Rejection::NotLeader, cx);
+        }
+    }
+
+    fn replay_next(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
+        if let Some((log, replica)) = self.logs.get_mut(&id).zip(partitions.get(id))
+            && let Phase::Replaying(next) = log.phase
+        {
+            log.phase = Phase::Active;
+            if next < replica.log().end() {
+                log.phase = Phase::Reading(next);
+                let read = replay_read(replica, next, cx.now);
+                self.calls.send(id, CallToken(0), id, read, cx);
+            }
+        }
+    }
+
+    pub fn handle(
+        &mut self,
+        request: RequestId,
+        (id, action): (PartitionId, ObjectAction),
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        // Consumers must be able to read payloads while the catalog lacks replicas for a write.
+        let writes = !matches!(action, ObjectAction::Find(_));
+        self.check_active(id, writes, partitions, cx.env)?;
+        self.run(id, partitions, cx, |it, cx| it.handle(request, action, cx));
+        Ok(())
+    }
+
+    fn check_active(
+        &self,
+        id: PartitionId,
+        writes: bool,
+        partitions: &mut Partitions,
+        env: &Environment,
+    ) -> Result<(), Rejection> {
+        let leader = partitions.readable_leader(id, None, env)?;
+        if writes {
+            leader.check_writable(env)?;
+        }
+        let log = self.logs.get(&id).ok_or(Rejection::NotLeader)?;
+        match log.phase {
+            Phase::Active if log.writer.is_full() => Err(Rejection::Overloaded),
+            Phase::Active => Ok(()),
+            Phase::Invalid => Err(Rejection::StorageError),
+            _ => Err(Rejection::CoordinatorLoading),
+        }
+    }
+
+    /// Calls an active catalog, appends its transitions and releases the effects that are committed.
+    fn run(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+        operation: impl FnOnce(&mut Catalog, &mut CatalogContext),
+    ) {
+        let log = self
+            .logs
+            .get_mut(&id)
+            .filter(|it| it.phase == Phase::Active);
+        let Some((log, replica)) = log.zip(partitions.get_mut(id)) else {
+            return;
+        };
+        let mut effects = Vec::new();
+        let context = &mut CatalogContext {
+            log: id,
+            epoch: replica.epoch(),
+            log_start: replica.log().start(),
+            log_end: replica.log().end(),
+            now: cx.env.now,
+            image: &cx.env.image,
+            settings: &cx.env.settings.store,
+            counters: &mut cx.counters.store,
+            effects: &mut effects,
+            last_token: &mut self.last_token,
+        };
+        operation(&mut log.catalog, context);
+        while let Some(batch) = log.catalog.next_batch(cx.env.now) {
+            log.writer.append(batch, cx.now);
+        }
+        for effect in effects {
+            match effect {
+                CatalogEffect::Found(request) => {
+                    cx.reply(request, Ok(Response::Object(ObjectResponse::Done)))
+                }
+                effect => log.writer.withhold(effect),
+            }
+        }
+        log.writer.flush(replica, cx);
+        while let Some(effect) = log.writer.release() {
+            match effect {
+                CatalogEffect::Reply(request, it) => cx.reply(request, it.map(Response::Object)),
+                CatalogEffect::Found(_) => unreachable!("the response was withheld"),
+                CatalogEffect::Call(token, target, request) => {
+                    self.calls.send(id, CallToken(token), target, request, cx)
+                }
+                CatalogEffect::Store(token, request) => {
+                    self.requests.insert(cx.store(request), (id, token));
+                }
+                CatalogEffect::AdvanceLogStart(offset) => {
+                    let offset = offset.min(replica.high_watermark());
+                    replica.store.delete_before(offset, cx)
+                }
+            }
+        }
+    }
+
+    /// Completes an append with its committed end offset or an error.
+    pub fn on_appended(
+        &mut self,
+        id: PartitionId,
+        outcome: Result<Offset, Rejection>,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
+        match (self.logs.get_mut(&id), outcome) {
+            (None, _) => {}
+            (Some(log), Ok(end)) => {
+                log.writer.on_committed(end, cx.now);
+                self.run(id, partitions, cx, |_, _| {});
+            }
+            (Some(_), Err(rejection)) => {
+                self.unload(id, rejection, cx);
+                self.load(id, partitions, cx);
+            }
+        }
+    }
+
+    pub fn owns_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    pub fn on_response(
+        &mut self,
+        call: CallId,
+        result: RequestResult,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
+        let Some((id, CallToken(token))) = self.calls.finish(call) else {
+            return;
+        };
+        let Some((log, Phase::Reading(from))) = self.logs.get_mut(&id).map(|it| {
+            let phase = it.phase;
+            (it, phase)
+        }) else {
+            return self.run(id, partitions, cx, |it, cx| {
+                it.on_response(token, result, cx)
+            });
+        };
+        log.phase = Phase::Replaying(from);
+        let chunks = match fetched_batches(result) {
+            Ok(chunks) if !chunks.is_empty() => chunks,
+            // A truncation that an earlier leader requested has overtaken the replay.
+            Err(error @ Rejection::OffsetOutOfRange(_)) => {
+                return self.on_appended(id, Err(error), partitions, cx);
+            }
+            // The next maintenance pass repeats the read.
+            _ => return,
+        };
+        for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
+            let replayed = batch
+                .map_err(|it| it.to_string())
+                .and_then(|(header, bytes)| {
+                    log.catalog.replay(&header, &bytes)?;
+                    Ok(Offset::from_wire(header.next_offset()).unwrap_or_default())
+                });
+            match replayed {
+                Ok(next) => log.phase = Phase::Replaying(next),
+                Err(reason) => {
+                    log.phase = Phase::Invalid;
+                    cx.counters.log_failures += 1;
+                    return cx.report(Report::LogStopped(id, reason));
+                }
+            }
+        }
+        self.replay_next(id, partitions, cx);
+    }
+
+    pub fn owns_store(&self, id: StoreId) -> bool {
+        self.requests.contains_key(&id)
+    }
+
+    pub fn on_store(
+        &mut self,
+        request: StoreId,
+        result: StoreResult,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
+        if let Some((id, token)) = self.requests.remove(&request) {
+            self.run(id, partitions, cx, |it, cx| it.on_store(token, result, cx));
+        }
+    }
+
+    /// Times out calls and appends, and collects garbage. Called once a second.
+    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        for call in self.calls.overdue(cx) {
+            self.on_response(call, Err(Rejection::RequestTimedOut), partitions, cx);
+        }
+        for id in Vec::from_iter(self.logs.keys().copied()) {
+            if self.logs[&id].writer.stalled_ms(cx.now) > COMMIT_TIMEOUT_MS {
+                self.on_appended(id, Err(Rejection::RequestTimedOut), partitions, cx);
+            }
+            self.replay_next(id, partitions, cx);
+            let is_active = self.check_active(id, true, partitions, cx.env).is_ok();
+            self.run(id, partitions, cx, |it, cx| {
+                if is_active {
+                    it.maintain(cx);
+                }
+            });
+        }
+    }
+
+    /// The size of sessions and payloads in bytes, once for each catalog and tenant.
+    pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        self.logs.values().flat_map(|it| it.catalog.usage())
+    }
+}

@@ -1,0 +1,130 @@
+//! Reads the closed segments of every local replica at a limited rate. A read that finds a corrupt batch starts the
+//! log's repair, so corruption is usually gone before a consumer or an upload reaches it.
+//!
+//! Invariant: at most one read is in flight.
+
+use alloc::string::ToString;
+
+use crate::context::Context;
+use crate::effect::Report;
+use crate::ids::{Offset, PartitionId};
+use crate::limits::SCAN_READ_BYTES;
+use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
+use crate::pacer::Pacer;
+use crate::partition::Partitions;
+use crate::time::Monotonic;
+
+/// The cost of a replica or a failed read, in bytes. It bounds the work of one step.
+const VISIT_BYTES: usize = 16 << 10;
+/// The first pass starts after this delay at the latest, in milliseconds, so that it does not compete with recovery.
+const FIRST_PASS_MS: u64 = 600_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Scrubber {
+    /// The next offset to read, during a pass.
+    cursor: Option<(PartitionId, Offset)>,
+    /// The end of the segment that is being read.
+    reading: Option<(ReadId, Offset)>,
+    next_pass: Option<Monotonic>,
+    pacer: Pacer,
+}
+
+impl Scrubber {
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        (self.cursor.is_some() && self.reading.is_none()).then(|| self.pacer.ready_at())
+    }
+
+    pub fn advance(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        let settings = &cx.env.settings.store;
+        if settings.scrub_bytes_per_s == 0 || cx.env.is_stopping {
+            self.cursor = self.cursor.filter(|_| self.reading.is_some());
+            return;
+        }
+        let first_pass = cx
+            .now
+            .plus_ms(settings.scrub_interval_ms.min(FIRST_PASS_MS));
+        if self.cursor.is_none() && *self.next_pass.get_or_insert(first_pass) <= cx.now {
+            // A broker that restarts more often than a pass takes must not always read the same partitions.
+            let is_first = self.pacer.ready_at() == Monotonic::default();
+            let random = usize::from(cx.env.settings.incarnation.0[0]);
+            let skipped = usize::from(is_first) * partitions.iter().len() * random / 256;
+            let first = partitions.iter().nth(skipped);
+            self.cursor = first.map(|it| (it.partition(), Offset::ZERO));
+            let interval_ms = if skipped > 0 {
+                0
+            } else {
+                settings.scrub_interval_ms
+            };
+            self.next_pass = Some(cx.now.plus_ms(interval_ms));
+        }
+        while self.reading.is_none()
+            && self.pacer.is_ready(cx.now)
+            && let Some((id, offset)) = self.cursor
+        {
+            self.pacer
+                .charge(VISIT_BYTES, settings.scrub_bytes_per_s, cx.now);
+            // A log repairs one segment at a time, and would ignore another corrupt one.
+            if partitions.get(id).is_some_and(|it| it.log().is_repairing()) {
+                return self.pacer.charge(1, 1, cx.now);
+            }
+            if self.read(id, offset, partitions, cx).is_none() {
+                self.cursor = partitions.after(id).map(|next| (next, Offset::ZERO));
+            }
+        }
+    }
+
+    /// Returns `None` if the replica has nothing more to read.
+    fn read(
+        &mut self,
+        id: PartitionId,
+        offset: Offset,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Option<()> {
+        let replica = partitions.get_mut(id)?;
+        let (log, committed) = (replica.log(), replica.high_watermark());
+        let offset = offset.max(log.start());
+        let end = log.closed_end(offset)?.min(committed);
+        if log.phase() != LogPhase::Ready || end <= offset {
+            return None;
+        }
+        let ReadStatus::Pending(read) = replica.store.read(offset..end, SCAN_READ_BYTES, cx) else {
+            return None;
+        };
+        (self.cursor, self.reading) = (Some((id, offset)), Some((read, end)));
+        Some(())
+    }
+
+    pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
+        self.cursor.is_some_and(|it| it.0 == id) && self.reading.is_some_and(|it| it.0 == read)
+    }
+
+    /// After an error, the pass continues with the next segment, because a repair checks the rest of this one.
+    pub fn on_read(&mut self, result: Result<BatchChunks, LogError>, cx: &mut Context) {
+        let (Some((id, cursor)), Some((_, end))) = (&mut self.cursor, self.reading.take()) else {
+            return;
+        };
+        if let Err(error @ (LogError::Corruption(_) | LogError::Disk { .. })) = &result {
+            cx.counters.store.scrub_errors += 1;
+            cx.report(Report::ScrubFailed(*id, error.to_string()));
+        }
+        let chunks = result.unwrap_or_default();
+        let bytes = chunks.iter().map(|it| it.len()).sum();
+        let batches = chunks
+            .last()
+            .cloned()
+            .into_iter()
+            .flat_map(corelog_batch::batches);
+        let last = batches.map_while(Result::ok).last();
+        *cursor = (last.and_then(|it| Offset::from_wire(it.0.next_offset()))).unwrap_or(end);
+        cx.counters.store.bytes_scrubbed += bytes as u64;
+        let rate = cx.env.settings.store.scrub_bytes_per_s;
+        self.pacer.charge(bytes, rate, cx.now);
+    }
+
+    pub fn on_closed(&mut self, id: PartitionId) {
+        if self.cursor.is_some_and(|it| it.0 == id) {
+            self.reading = None;
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Large payloads on one broker, with a store in memory.
+
+use std::string::String;
+
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
+
+use super::harness::{BILLS, Broker, ORDERS, partition};
+use crate::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
+use crate::ids::{PartitionId, TenantId};
+use crate::objects::{OpenUpload, PayloadRef, catalog_for, payload_path};
+use crate::operation::PartitionOperation;
+use crate::rejection::Rejection;
+use crate::request::Request;
+
+const LOG: PartitionId = partition(ORDERS, 0);
+const TTL_MS: u64 = 3_000;
+const GRACE_MS: u64 = 4_000;
+
+fn broker() -> Broker {
+    let mut broker = Broker::with(|it| {
+        (it.store.url_ttl_ms, it.store.grace_ms) = (TTL_MS, GRACE_MS);
+        (it.store.sweep_interval_ms, it.store.compaction_entries) = (5_000, 2);
+    });
+    broker.create_catalog();
+    broker
+}
+
+fn open(broker: &mut Broker, nonce: u64) -> PayloadRef {
+    let open = OpenUpload {
+        catalog: catalog_for(broker.core.image(), nonce).unwrap(),
+        topic: ORDERS,
+        size: 3,
+        sha256: Some([7; 32]),
+        encryption: "AES256".into(),
+        nonce,
+    };
+    let response = broker.call(open.into_request().1).unwrap();
+    OpenUpload::response(response).unwrap().reference
+}
+
+fn put(broker: &mut Broker, reference: &PayloadRef) -> String {
+    let path = payload_path(TenantId::ZERO, reference.id);
+    broker.objects.insert(path.clone(), std::vec![1, 2, 3]);
+    path
+}
+
+fn validate(codec: Codec, name: &str, value: &str) -> Result<VerifiedBatches, Rejection> {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        codec,
+        ..BatchOptions::default()
+    });
+    let header = HeaderRef {
+        key: name.as_bytes(),
+        value: Some(value.as_bytes()),
+    };
+    builder.append(1, Some(b"key"), None, &[header]).unwrap();
+    let batch = builder.build().unwrap().freeze();
+    match BatchValidator::new(batch, PublishRules::PERMISSIVE).step(usize::MAX) {
+        Ok(Progress::Done(batches)) => Ok(batches),
+        other => Err(other.unwrap_err().rejection),
+    }
+}
+
+fn publish(broker: &mut Broker, to: PartitionId, upload: &PayloadRef) -> Result<u64, Rejection> {
+    let batches = validate(Codec::Zstd, headers::UPLOAD_ID, &upload.upload_id())?;
+    broker
+        .publish_batches(to, batches)
+        .map(|it| it.first_offset.0)
+}
+
+#[test]
+fn clients_cannot_set_reserved_headers() {
+    for codec in [Codec::None, Codec::Gzip] {
+        for name in [
+            headers::OBJECT,
+            headers::ATTEMPT,
+            headers::dead_letter::MAC,
+            headers::UPLOAD_ID,
+        ] {
+            assert_eq!(
+                validate(codec, name, "1").err(),
+                Some(Rejection::InvalidRecord)
+            );
+        }
+        for name in [headers::MESSAGE_ID, headers::DELIVER_AT] {
+            assert!(validate(codec, name, "1").is_ok());
+        }
+    }
+}
+
+#[test]
+fn references_survive_forwarding() {
+    let upload_id = PayloadRef::default().upload_id();
+    let batches = validate(Codec::None, headers::UPLOAD_ID, &upload_id).unwrap();
+    let bytes = crate::encoding::encode(&batches, 0);
+    let decoded: VerifiedBatches = crate::encoding::decode(&bytes).unwrap();
+    assert_eq!(decoded.references(), [PayloadRef::default()]);
+    assert_eq!(decoded.bytes(), batches.bytes());
+}
+
+#[test]
+fn only_a_stored_upload_of_the_topic_is_published() {
+    let mut broker = broker();
+    let upload = open(&mut broker, 1);
+    assert_eq!(
+        publish(&mut broker, LOG, &upload),
+        Err(Rejection::UploadIncomplete)
+    );
+    put(&mut broker, &upload);
+    let other_topic = publish(&mut broker, partition(BILLS, 0), &upload);
+    assert_eq!(other_topic, Err(Rejection::UnknownUpload));
+    for change in [
+        |it: &mut PayloadRef| it.size = 4,
+        |it: &mut PayloadRef| it.sha256[0] = 0,
+        |it: &mut PayloadRef| it.encryption.clear(),
+        |it: &mut PayloadRef| it.id.0[15] ^= 1,
+    ] {
+        let mut forged = upload.clone();
+        change(&mut forged);
+        assert_eq!(
+            publish(&mut broker, LOG, &forged),
+            Err(Rejection::UnknownUpload)
+        );
+    }
+    assert_eq!(publish(&mut broker, LOG, &upload), Ok(0));
+    let (header, batch) = broker.read(LOG, 0, 1).unwrap().remove(0);
+    let body = batch.slice(corelog_batch::HEADER_BYTES..);
+    let record = corelog_batch::records(&header, body)
+        .next()
+        .unwrap()
+        .unwrap();
+    assert_eq!(record.value.unwrap(), upload.to_json());
+    assert_eq!(
+        PayloadRef::from_headers(record.headers.refs()),
+        Some(upload)
+    );
+    assert!(batch.len() < 1_024);
+}
+
+#[test]
+fn payload_lives_until_a_grace_period_after_its_last_reference() {
+    let mut broker = broker();
+    let upload = open(&mut broker, 1);
+    let path = put(&mut broker, &upload);
+    let logs = [LOG, partition(ORDERS, 1)];
+    logs.iter()
+        .for_each(|it| _ = publish(&mut broker, *it, &upload).unwrap());
+    for log in logs {
+        broker.advance_ms(4 * GRACE_MS);
+        broker.restart(|_| {});
+        broker.call(Request::DeleteRecords(log, None)).unwrap();
+        broker.advance_ms(GRACE_MS);
+        assert!(broker.objects.contains_key(&path));
+    }
+    broker.advance_ms(2 * GRACE_MS);
+    assert!(broker.objects.is_empty());
+    assert_eq!(broker.core.object_usage().count(), 0);
+    assert_eq!(
+        publish(&mut broker, LOG, &upload),
+        Err(Rejection::UnknownUpload)
+    );
+}
+
+#[test]
+fn expired_and_late_uploads_are_deleted() {
+    let mut broker = broker();
+    let upload = open(&mut broker, 1);
+    put(&mut broker, &upload);
+    broker.advance_ms(TTL_MS + 2_000);
+    assert!(broker.objects.is_empty());
+    put(&mut broker, &upload);
+    assert_eq!(
+        publish(&mut broker, LOG, &upload),
+        Err(Rejection::UploadExpired)
+    );
+    for _ in 0..2 {
+        broker.advance_ms(3 * GRACE_MS);
+        assert!(broker.objects.is_empty());
+        put(&mut broker, &upload);
+    }
+}
+
+#[test]
+fn compaction_keeps_every_pin() {
+    let mut broker = broker();
+    for nonce in (0..80).step_by(8) {
+        let upload = open(&mut broker, nonce);
+        put(&mut broker, &upload);
+        publish(&mut broker, LOG, &upload).unwrap();
+    }
+    broker.advance_ms(3_000);
+    let catalog = catalog_for(broker.core.image(), 0).unwrap();
+    assert!(broker.core.describe(catalog).unwrap().log_start_offset.0 >= 30);
+    broker.restart(|_| {});
+    broker.advance_ms(4 * GRACE_MS);
+    assert_eq!(broker.objects.len(), 10);
+    broker.delete_topic(ORDERS);
+    broker.advance_ms(3 * GRACE_MS);
+    assert!(broker.objects.is_empty());
+}
+
+#[test]
+fn payloads_stay_readable_after_a_loss_of_the_catalog() {
+    let mut broker = broker();
+    let (upload, catalog) = (
+        open(&mut broker, 1),
+        catalog_for(broker.core.image(), 1).unwrap(),
+    );
+    let files = broker.disks[&catalog].files.clone();
+    let path = put(&mut broker, &upload);
+    publish(&mut broker, LOG, &upload).unwrap();
+    broker.restart(|it| {
+        it.disks.get_mut(&catalog).unwrap().files = files;
+        it.accept_loss(catalog);
+    });
+    broker.advance_ms(5 * GRACE_MS);
+    assert!(broker.objects.contains_key(&path));
+    let find = crate::objects::FindObject {
+        catalog,
+        topic: ORDERS,
+        reference: upload,
+    };
+    broker.call(find.into_request().1).unwrap();
+}

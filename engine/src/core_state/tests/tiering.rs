@@ -1,0 +1,272 @@
+//! Tiered storage on one broker, with a store in memory.
+
+use std::string::String;
+use std::vec::Vec;
+
+use super::harness::{Broker, ORDERS, partition};
+use crate::disk::DiskLevel;
+use crate::effect::Event;
+use crate::ids::{Offset, PartitionId};
+use crate::metadata::RemoteLog;
+use crate::rejection::Rejection;
+use crate::request::{FindOffset, OffsetQuery, Request, Response};
+
+const LOG: PartitionId = partition(ORDERS, 0);
+/// A segment has three batches of three records.
+const VALUE_BYTES: usize = 6_000;
+
+fn tiered() -> Broker {
+    let mut broker = Broker::with(|it| {
+        (it.store.block_bytes, it.store.part_bytes) = (1, 30_000);
+        (it.store.page_segments, it.store.grace_ms) = (3, 4_000);
+    });
+    broker.configure(
+        ORDERS,
+        &[
+            ("remote.storage.enable", "true"),
+            ("segment.bytes", "65536"),
+            ("local.retention.bytes", "1"),
+        ],
+    );
+    broker
+}
+
+/// Timestamps are not monotonic, and the largest is early in the log.
+fn timestamp_ms(offset: u64) -> i64 {
+    match offset {
+        13 => 5_000,
+        _ => (offset * 10 + offset * 37 % 50) as i64,
+    }
+}
+
+fn append(broker: &mut Broker, batches: u64) {
+    for _ in 0..batches {
+        let first = broker.core.describe(LOG).unwrap().log_end_offset.0;
+        let timestamps = [0, 1, 2].map(|it| timestamp_ms(first + it));
+        broker.append(LOG, &timestamps, VALUE_BYTES).unwrap();
+    }
+}
+
+fn remote(broker: &Broker) -> RemoteLog {
+    broker.core.image().remote_log(LOG).unwrap()
+}
+
+fn local_start(broker: &Broker) -> u64 {
+    let remote = broker.core.describe(LOG).unwrap().remote;
+    remote.unwrap().local_start.0
+}
+
+/// Reads to the end, and returns the base offsets of the batches.
+fn replay(broker: &mut Broker, mut offset: u64) -> Result<Vec<u64>, Rejection> {
+    let mut bases = Vec::new();
+    while offset < broker.core.describe(LOG).unwrap().high_watermark.0 {
+        for (header, _) in broker.read(LOG, offset, 40_000)? {
+            bases.push(header.base_offset as u64);
+            offset = header.next_offset() as u64;
+        }
+    }
+    Ok(bases)
+}
+
+fn bases(offsets: core::ops::Range<u64>) -> Result<Vec<u64>, Rejection> {
+    Ok(offsets.step_by(3).collect())
+}
+
+fn find(broker: &mut Broker, query: OffsetQuery) -> Option<u64> {
+    let request = Request::FindOffset(FindOffset {
+        partition: LOG,
+        query,
+        leader_epoch: None,
+    });
+    match broker.call(request) {
+        Ok(Response::OffsetFound(found)) => found.offset.map(Offset::get),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn delete_before(broker: &mut Broker, offset: u64) {
+    let response = broker.call(Request::DeleteRecords(LOG, Some(Offset(offset))));
+    assert!(matches!(response, Ok(Response::RecordsDeleted(it)) if it.0 == offset));
+}
+
+fn paths(broker: &Broker, extension: &str) -> Vec<String> {
+    let paths = broker.objects.keys().filter(|it| it.ends_with(extension));
+    paths.cloned().collect()
+}
+
+#[test]
+fn lookups_across_both_tiers_equal_a_linear_scan() {
+    let mut broker = tiered();
+    append(&mut broker, 34);
+    broker.advance_ms(5_000);
+    assert_eq!((remote(&broker).end.0, local_start(&broker)), (99, 99));
+    assert_eq!(paths(&broker, ".page").len(), 3);
+    assert_eq!(find(&mut broker, OffsetQuery::LatestTiered), Some(98));
+    for start in [0, 4, 13, 14, 31, 80] {
+        delete_before(&mut broker, start);
+        assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(start));
+        assert_eq!(find(&mut broker, OffsetQuery::EarliestLocal), Some(99));
+        assert_eq!(replay(&mut broker, start), bases(start / 3 * 3..102));
+        for time_ms in (0..1_100).step_by(7).chain([5_000, 5_001]) {
+            let expected = (start..102).find(|it| timestamp_ms(*it) >= time_ms as i64);
+            let found = find(&mut broker, OffsetQuery::AtOrAfterMs(time_ms));
+            assert_eq!(found, expected, "start {start}, time {time_ms}");
+        }
+        let largest = (start..102).rev().max_by_key(|it| timestamp_ms(*it));
+        assert_eq!(find(&mut broker, OffsetQuery::MaxTimestamp), largest);
+        broker.advance_ms(3_000);
+    }
+    let below = replay(&mut broker, 79);
+    assert!(matches!(below, Err(Rejection::OffsetOutOfRange(_))));
+    assert_eq!(paths(&broker, ".index").len(), 3);
+    assert_eq!(paths(&broker, ".manifest").len(), 1);
+}
+
+#[test]
+fn delete_records_inside_a_local_batch_does_not_stop_uploads() {
+    let mut broker = tiered();
+    broker.is_store_down = true;
+    append(&mut broker, 7);
+    broker.advance_ms(2_000);
+    delete_before(&mut broker, 10);
+    broker.is_store_down = false;
+    broker.advance_ms(8_000);
+    assert_eq!((remote(&broker).start.0, local_start(&broker)), (10, 18));
+    assert_eq!(replay(&mut broker, 10), bases(9..21));
+}
+
+#[test]
+fn outage_deletes_nothing_and_rejects_publishes_when_the_disk_is_low() {
+    let mut broker = tiered();
+    broker.is_store_down = true;
+    append(&mut broker, 10);
+    broker.advance_ms(10_000);
+    assert_eq!(local_start(&broker), 0);
+    broker.step(Event::DiskLevel(DiskLevel::Low));
+    assert_eq!(broker.append(LOG, &[1], 1), Err(Rejection::UploadBacklog));
+    broker.is_store_down = false;
+    broker.advance_ms(8_000);
+    append(&mut broker, 1);
+    assert_eq!(replay(&mut broker, 0), bases(0..33));
+}
+
+#[test]
+fn retention_covers_both_tiers() {
+    let mut broker = tiered();
+    broker.configure(ORDERS, &[("retention.bytes", "200000")]);
+    append(&mut broker, 31);
+    broker.advance_ms(8_000);
+    assert_eq!(replay(&mut broker, 54), bases(54..93));
+    assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(54));
+    broker.configure(ORDERS, &[("retention.ms", "1000")]);
+    broker.advance_ms(8_000);
+    assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(93));
+    assert_eq!(paths(&broker, ""), [""; 0]);
+}
+
+#[test]
+fn damaged_part_is_an_error_and_not_a_gap() {
+    for damage in [
+        |bytes: &mut Vec<u8>| bytes[7] ^= 1,
+        |bytes: &mut Vec<u8>| bytes.truncate(100),
+        Vec::clear,
+    ] {
+        let mut broker = tiered();
+        append(&mut broker, 7);
+        broker.advance_ms(4_000);
+        let path = paths(&broker, ".log").remove(0);
+        damage(broker.objects.get_mut(&path).unwrap());
+        broker.objects.retain(|_, bytes| !bytes.is_empty());
+        assert_eq!(replay(&mut broker, 0), Err(Rejection::ObjectLost));
+        assert_eq!(replay(&mut broker, 9), bases(9..21));
+        assert!(broker.core.counters().store.reads_lost > 0);
+    }
+}
+
+#[test]
+fn upload_without_a_commit_is_repeated_and_swept_on_an_idle_partition() {
+    let mut broker = tiered();
+    broker.advance_ms(1_000);
+    broker.drops_proposals = true;
+    append(&mut broker, 4);
+    broker.advance_ms(4_000);
+    let orphans = paths(&broker, "");
+    assert!(!orphans.is_empty() && local_start(&broker) == 0);
+    broker.restart(|it| it.drops_proposals = false);
+    broker.advance_ms(8_000);
+    assert_eq!(local_start(&broker), 9);
+    assert!(orphans.iter().all(|it| !broker.objects.contains_key(it)));
+    assert_eq!(replay(&mut broker, 0), bases(0..12));
+}
+
+#[test]
+fn disabling_or_deleting_removes_the_remote_tier() {
+    for deletes in [false, true] {
+        let mut broker = tiered();
+        append(&mut broker, 7);
+        broker.advance_ms(4_000);
+        match deletes {
+            true => broker.delete_topic(ORDERS),
+            false => broker.configure(ORDERS, &[("remote.storage.enable", "false")]),
+        }
+        broker.advance_ms(10_000);
+        assert_eq!(paths(&broker, ""), [""; 0]);
+        assert_eq!(broker.core.image().deleted_remote_topics().count(), 0);
+        if !deletes {
+            assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(18));
+        }
+    }
+}
+
+#[test]
+fn recovery_from_old_metadata_adopts_the_newest_manifest() {
+    let mut broker = tiered();
+    append(&mut broker, 4);
+    broker.advance_ms(4_000);
+    let old = broker.core.image().clone();
+    append(&mut broker, 9);
+    broker.advance_ms(4_000);
+    broker.restart(|it| it.recover_from(old));
+    assert_eq!(replay(&mut broker, 20), Err(Rejection::OffsetNotAvailable));
+    broker.advance_ms(8_000);
+    assert_eq!(replay(&mut broker, 0), bases(0..39));
+}
+
+#[test]
+fn segment_that_cannot_be_uploaded_does_not_stop_retention() {
+    let mut broker = tiered();
+    append(&mut broker, 4);
+    broker.advance_ms(4_000);
+    append(&mut broker, 3);
+    broker.flip_bit(LOG, crate::disk::LogFile::Segment(Offset(9)), 100);
+    broker.advance_ms(4_000);
+    assert_eq!(remote(&broker).end.0, 9);
+    broker.configure(ORDERS, &[("retention.ms", "1000")]);
+    broker.advance_ms(15_000);
+    assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(21));
+}
+
+#[test]
+fn survivor_of_a_loss_continues_after_the_remote_log() {
+    let mut broker = tiered();
+    append(&mut broker, 4);
+    broker.advance_ms(4_000);
+    let (old, files) = (
+        broker.core.image().clone(),
+        broker.disks[&LOG].files.clone(),
+    );
+    append(&mut broker, 9);
+    broker.advance_ms(4_000);
+    broker.restart(|it| {
+        it.disks.get_mut(&LOG).unwrap().files = files;
+        it.recover_from(old);
+        it.accept_loss(LOG);
+    });
+    assert_eq!(
+        broker.append(LOG, &[1], 1),
+        Err(Rejection::ObjectStoreUnavailable)
+    );
+    broker.advance_ms(4_000);
+    append(&mut broker, 1);
+    assert_eq!(replay(&mut broker, 0), bases(0..39));
+}

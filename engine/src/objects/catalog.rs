@@ -1,0 +1,416 @@
+//! The state machine of one partition of the catalog.
+//!
+//! A transition takes effect in memory immediately. The caller appends [`Catalog::next_batch`], and withholds every
+//! effect until the log is committed up to that point.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+use corelog_batch::payload::is_valid_encryption;
+
+use super::collector::{Collector, may_have_lost_pins};
+use super::table::{Object, Pin, Table};
+use super::{
+    AdoptObject, FindObject, FinishUpload, ObjectAction, ObjectId, ObjectInfo, ObjectResponse,
+    ObjectState, OpenUpload, PAYLOAD_BYTES_MAX, PayloadRef, PinObject, Session, SettlePin, Ticket,
+    issuing_epoch, new_id, payload_path,
+};
+use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId, TopicId};
+use crate::metadata::Image;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::rejection::Rejection;
+use crate::request::{Request, RequestId, RequestResult};
+use crate::store::{
+    PATHS_MAX, StoreCounters, StoreError, StoreRequest, StoreResponse, StoreResult, StoreSettings,
+};
+use crate::time::Now;
+
+/// Maximum number of pins that wait for the store to confirm their object.
+const CONFIRMATIONS_MAX: usize = 256;
+/// Maximum number of partitions to which clients can publish one upload.
+const UPLOAD_PINS_MAX: usize = 64;
+
+/// An output of a [`Catalog`]. A number is the token with which the result is returned.
+#[derive(Debug)]
+pub(crate) enum CatalogEffect {
+    Reply(RequestId, Result<ObjectResponse, Rejection>),
+    /// The response to a successful [`FindObject`], which need not wait for a commit.
+    Found(RequestId),
+    Call(u64, PartitionId, Box<Request>),
+    Store(u64, StoreRequest),
+    AdvanceLogStart(Offset),
+}
+
+/// The inputs and outputs of one call.
+pub(crate) struct CatalogContext<'a> {
+    pub log: PartitionId,
+    pub epoch: LeaderEpoch,
+    pub log_start: Offset,
+    /// The offset of the next entry.
+    pub log_end: Offset,
+    pub now: Now,
+    pub image: &'a Image,
+    pub settings: &'a StoreSettings,
+    pub counters: &'a mut StoreCounters,
+    pub effects: &'a mut Vec<CatalogEffect>,
+    pub last_token: &'a mut u64,
+}
+
+impl CatalogContext<'_> {
+    pub(super) fn call(&mut self, target: PartitionId, request: Request) -> u64 {
+        *self.last_token += 1;
+        let effect = CatalogEffect::Call(*self.last_token, target, Box::new(request));
+        self.effects.push(effect);
+        *self.last_token
+    }
+
+    pub(super) fn store(&mut self, request: StoreRequest) -> u64 {
+        *self.last_token += 1;
+        self.effects
+            .push(CatalogEffect::Store(*self.last_token, request));
+        *self.last_token
+    }
+
+    /// The error is retriable, because the sender's metadata may be ahead of this core's.
+    fn tenant_of(&self, topic: TopicId) -> Result<TenantId, Rejection> {
+        let topic = self.image.topic(topic);
+        let tenant = topic.and_then(|it| self.image.registry().tenant_named(&it.tenant));
+        Ok(tenant.ok_or(Rejection::UnknownTopicOrPartition)?.id)
+    }
+}
+
+/// One partition of the catalog.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    table: Table,
+    collector: Collector,
+    confirmations: BTreeMap<u64, (RequestId, PinObject)>,
+}
+
+impl Catalog {
+    pub fn new(settings: &StoreSettings) -> Self {
+        Self {
+            table: Table::new(settings.objects_max),
+            collector: Collector::default(),
+            confirmations: BTreeMap::new(),
+        }
+    }
+
+    /// Applies the next batch of the log. The error is the reason why it is invalid.
+    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+        self.table.replay(header, batch)
+    }
+
+    /// The next batch of transitions to append.
+    pub fn next_batch(&mut self, now: Now) -> Option<Bytes> {
+        self.table.next_batch(now.wall.0)
+    }
+
+    /// The size of each tenant's sessions and payloads, in bytes.
+    pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        self.table.bytes_by_tenant()
+    }
+
+    /// Returns the requests that have no response yet.
+    pub fn close(self) -> impl Iterator<Item = RequestId> {
+        self.confirmations.into_values().map(|(id, _)| id)
+    }
+
+    pub fn handle(&mut self, id: RequestId, action: ObjectAction, cx: &mut CatalogContext) {
+        let done = |()| ObjectResponse::Done;
+        let response = match action {
+            ObjectAction::Open(open) => self.open(open, cx).map(ObjectResponse::Opened),
+            ObjectAction::Finish(finish) => self.finish(&finish, cx).map(done),
+            ObjectAction::Find(find) => match self.find(&find, cx) {
+                Ok(()) => return cx.effects.push(CatalogEffect::Found(id)),
+                Err(rejection) => Err(rejection),
+            },
+            ObjectAction::Adopt(adopt) => self.adopt(&adopt, cx).map(done),
+            ObjectAction::List(list) => {
+                Ok(ObjectResponse::Listed(self.list(list.after.map(ObjectId))))
+            }
+            ObjectAction::Settle(settle) => {
+                self.settle(&settle);
+                Ok(ObjectResponse::Done)
+            }
+            ObjectAction::Pin(pin) => match self.check_pin(&pin, cx) {
+                Ok(Some(object))
+                    if object.state == ObjectState::Open && holds(Rule::UploadConfirmed) =>
+                {
+                    if self.confirmations.len() < CONFIRMATIONS_MAX {
+                        let path = payload_path(object.tenant, pin.reference.id);
+                        let token = cx.store(StoreRequest::Head { path });
+                        self.confirmations.insert(token, (id, pin));
+                        return;
+                    }
+                    Err(Rejection::Overloaded)
+                }
+                _ => self.pin(&pin, cx).map(done),
+            },
+        };
+        cx.effects.push(CatalogEffect::Reply(id, response));
+    }
+
+    pub fn on_store(&mut self, token: u64, result: StoreResult, cx: &mut CatalogContext) {
+        let Some((id, pin)) = self.confirmations.remove(&token) else {
+            return self.collector.on_store(token, result, &mut self.table, cx);
+        };
+        // The upload has verified the digest, and the object cannot be overwritten.
+        let result = match result {
+            Ok(StoreResponse::Size(size)) if size == pin.reference.size => self.pin(&pin, cx),
+            Ok(_) | Err(StoreError::NotFound) => Err(Rejection::UploadIncomplete),
+            Err(StoreError::Unavailable) => Err(Rejection::ObjectStoreUnavailable),
+        };
+        let response = result.map(|()| ObjectResponse::Done);
+        cx.effects.push(CatalogEffect::Reply(id, response));
+    }
+
+    pub fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut CatalogContext) {
+        self.collector
+            .on_response(token, result, &mut self.table, cx);
+    }
+
+    /// Collects garbage and compacts the log. Called once a second.
+    pub fn maintain(&mut self, cx: &mut CatalogContext) {
+        self.collector.maintain(&mut self.table, cx);
+    }
+
+    fn open(&mut self, open: OpenUpload, cx: &mut CatalogContext) -> Result<Session, Rejection> {
+        let (tenant, id) = (
+            cx.tenant_of(open.topic)?,
+            new_id(cx.log, cx.epoch, open.nonce),
+        );
+        if open.size > PAYLOAD_BYTES_MAX {
+            return Err(Rejection::PayloadTooLarge);
+        }
+        if !is_valid_encryption(&open.encryption) {
+            return Err(Rejection::InvalidRequest);
+        }
+        let mut object = Object {
+            tenant,
+            topic: open.topic,
+            size: open.size,
+            sha256: open.sha256,
+            encryption_crc: crc32c::crc32c(open.encryption.as_bytes()),
+            expires_at_ms: cx.now.wall.0.saturating_add(cx.settings.url_ttl_ms),
+            state: ObjectState::Open,
+            pins: Vec::new(),
+        };
+        if let Some(existing) = self.table.get(id) {
+            object.expires_at_ms = existing.expires_at_ms;
+            if object != *existing {
+                return Err(Rejection::UploadExpired);
+            }
+        } else if self.table.has_capacity(tenant) {
+            cx.counters.sessions_opened += 1;
+        } else {
+            return Err(Rejection::TooManyObjects);
+        }
+        let expires_at_ms = object.expires_at_ms;
+        self.table.write(id, Some(object));
+        Ok(Session {
+            reference: PayloadRef {
+                id,
+                size: open.size,
+                sha256: open.sha256.unwrap_or_default(),
+                encryption: open.encryption,
+            },
+            expires_at_ms,
+        })
+    }
+
+    /// Looks up an object of the tenant that owns `topic`.
+    fn object(
+        &self,
+        id: ObjectId,
+        topic: TopicId,
+        cx: &CatalogContext,
+    ) -> Result<Option<&Object>, Rejection> {
+        let (tenant, object) = (cx.tenant_of(topic)?, self.table.get(id));
+        // This leader may have been deposed. A forged id must not delay its sender for long, so the
+        // epoch must be plausible.
+        let is_newer = |it: LeaderEpoch| (1..=1_000).contains(&it.0.saturating_sub(cx.epoch.0));
+        if object.is_none() && issuing_epoch(id, cx.log).is_some_and(is_newer) {
+            return Err(Rejection::NotLeader);
+        }
+        Ok(object.filter(|it| it.tenant == tenant))
+    }
+
+    /// Looks up the session of a client's upload.
+    fn session(
+        &self,
+        id: ObjectId,
+        topic: TopicId,
+        cx: &CatalogContext,
+    ) -> Result<&Object, Rejection> {
+        let object = self.object(id, topic, cx)?.filter(|it| it.topic == topic);
+        let object = object.ok_or(Rejection::UnknownUpload)?;
+        // A producer may retry a stored publish after the expiry.
+        let is_expired = object.state == ObjectState::Open && cx.now.wall.0 >= object.expires_at_ms;
+        match is_expired || object.is_deleted() {
+            true if holds(Rule::DeletionIsFinal) => Err(Rejection::UploadExpired),
+            _ => Ok(object),
+        }
+    }
+
+    fn finish(&mut self, finish: &FinishUpload, cx: &CatalogContext) -> Result<(), Rejection> {
+        let reference = &finish.reference;
+        let mut object = self.session(reference.id, finish.topic, cx)?.clone();
+        if object.sha256.is_none() && reference.size <= object.size {
+            (object.size, object.sha256) = (reference.size, Some(reference.sha256));
+        }
+        if !object.matches(reference) {
+            return Err(Rejection::PayloadMismatch);
+        }
+        self.table.write(reference.id, Some(object));
+        Ok(())
+    }
+
+    fn find(&self, find: &FindObject, cx: &CatalogContext) -> Result<(), Rejection> {
+        let is_found = |object: &Object| {
+            let mut pins = object.pins.iter();
+            !object.is_deleted()
+                && object.matches(&find.reference)
+                && pins.any(|it| it.partition.topic == find.topic)
+        };
+        let object = self.object(find.reference.id, find.topic, cx)?;
+        // The path of the object still derives from the tenant of the topic.
+        let is_unknown =
+            may_have_lost_pins(find.reference.id, cx) && !object.is_some_and(Object::is_deleted);
+        (object.is_some_and(is_found) || is_unknown)
+            .then_some(())
+            .ok_or(Rejection::UnknownUpload)
+    }
+
+    fn list(&self, after: Option<ObjectId>) -> Vec<ObjectInfo> {
+        let describe = |(id, object): (ObjectId, &Object)| ObjectInfo {
+            id,
+            tenant: object.tenant,
+            topic: object.topic,
+            size: object.size,
+            sha256: object.sha256,
+            state: object.state,
+        };
+        let objects = self.table.after(after).take(PATHS_MAX);
+        objects.map(describe).collect()
+    }
+
+    /// Returns the object to pin. A copy of a reference that is already dangling needs no pin, and rejecting it would
+    /// block all later dead letters.
+    fn check_pin(
+        &self,
+        pin: &PinObject,
+        cx: &CatalogContext,
+    ) -> Result<Option<&Object>, Rejection> {
+        let (id, topic) = (pin.reference.id, pin.partition.topic);
+        if pin.is_copy {
+            let object = self.object(id, topic, cx)?;
+            return Ok(object.filter(|it| !it.is_deleted() && !it.pins.is_empty()));
+        }
+        let object = self.session(id, topic, cx)?;
+        if !object.matches(&pin.reference) {
+            return Err(Rejection::UnknownUpload);
+        }
+        let others = object.pins.iter();
+        if others.filter(|it| it.partition != pin.partition).count() >= UPLOAD_PINS_MAX {
+            return Err(Rejection::InvalidRecord);
+        }
+        Ok(Some(object))
+    }
+
+    fn pin(&mut self, request: &PinObject, cx: &CatalogContext) -> Result<(), Rejection> {
+        let Some(mut object) = self.check_pin(request, cx)?.cloned() else {
+            return Ok(());
+        };
+        let mut pins = object.pins.iter_mut();
+        match pins.find(|it| it.partition == request.partition) {
+            Some(pin) => {
+                // A delayed request of an earlier attempt cannot be settled by the report of the latest one.
+                pin.has_several_pending |= request.ticket < pin.ticket
+                    || (request.ticket > pin.ticket && pin.pending_from.is_some());
+                pin.pending_from = Some(pin.pending_from.unwrap_or(request.from).min(request.from));
+                pin.ticket = pin.ticket.max(request.ticket);
+            }
+            None => object.pins.push(Pin {
+                partition: request.partition,
+                ticket: request.ticket,
+                offsets: None,
+                pending_from: Some(request.from),
+                has_several_pending: false,
+                awaits_topic: false,
+            }),
+        }
+        object.state = ObjectState::Pinned;
+        self.table.write(request.reference.id, Some(object));
+        Ok(())
+    }
+
+    fn adopt(&mut self, adopt: &AdoptObject, cx: &CatalogContext) -> Result<(), Rejection> {
+        let (reference, partition) = (&adopt.reference, adopt.partition);
+        // The collector would take the tenant for deleted.
+        cx.image
+            .registry()
+            .tenant(adopt.tenant)
+            .ok_or(Rejection::CatalogUnavailable)?;
+        let mut object = match self.table.get(reference.id) {
+            // The collector is about to remove the entry.
+            Some(it) if it.is_deleted() => return Err(Rejection::CatalogUnavailable),
+            Some(it) if it.tenant == adopt.tenant && it.matches(reference) => it.clone(),
+            Some(_) => return Err(Rejection::PayloadMismatch),
+            None if !self.table.has_capacity(adopt.tenant) => {
+                return Err(Rejection::TooManyObjects);
+            }
+            None => Object {
+                tenant: adopt.tenant,
+                topic: partition.topic,
+                size: reference.size,
+                sha256: Some(reference.sha256),
+                encryption_crc: crc32c::crc32c(reference.encryption.as_bytes()),
+                expires_at_ms: 0,
+                state: ObjectState::Pinned,
+                pins: Vec::new(),
+            },
+        };
+        if cx.image.topic(object.topic).is_none() {
+            object.topic = partition.topic;
+        }
+        let (first, end) = (
+            adopt.offset,
+            Offset(adopt.offset.0.saturating_add(1).min(i64::MAX as u64)),
+        );
+        match object.pins.iter_mut().find(|it| it.partition == partition) {
+            Some(pin) => {
+                let known = pin.offsets.unwrap_or((first, end));
+                pin.offsets = Some((known.0.min(first), known.1.max(end)));
+            }
+            None => object.pins.push(Pin {
+                partition,
+                ticket: Ticket::default(),
+                offsets: Some((first, end)),
+                pending_from: None,
+                has_several_pending: false,
+                awaits_topic: true,
+            }),
+        }
+        object.state = ObjectState::Pinned;
+        self.table.write(reference.id, Some(object));
+        Ok(())
+    }
+
+    fn settle(&mut self, settle: &SettlePin) {
+        let is_only_attempt = |pin: &Pin| {
+            (pin.partition, pin.ticket) == (settle.partition, settle.ticket)
+                && pin.pending_from.is_some()
+                && !pin.has_several_pending
+        };
+        let object = self.table.get(settle.id);
+        if object.is_some_and(|it| it.pins.iter().any(is_only_attempt)) {
+            self.table
+                .update(settle.id, |it| it.settle(settle.partition, settle.offsets));
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! Garbage collection for one partition of the catalog.
+//!
+//! A *pass* visits a bounded number of objects per second, and compares their pins with the bounds that the partitions
+//! have reported. The objects that no log refers to are then *checked* with the retry logs. A *sweep* lists the store
+//! and deletes the objects that have no entry.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::catalog::{CatalogContext, CatalogEffect};
+use super::table::{Object, Pin, Table};
+use super::{ObjectId, ObjectState, ReferenceBounds, issuing_epoch, payload_path, payload_prefix};
+use crate::ids::{Offset, PartitionId};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::request::{Request, RequestResult, Response};
+use crate::share::{ShareAction, ShareResponse};
+use crate::store::{PATHS_MAX, StoreRequest, StoreResponse, StoreResult};
+use crate::time::Monotonic;
+
+/// The number of objects that a pass visits per second.
+const VISITS_MAX: usize = 4_096;
+/// Maximum number of requests in flight to partitions, and to retry logs.
+const CALLS_MAX: usize = 64;
+/// Maximum interval between the starts of two passes, in milliseconds.
+const PASS_INTERVAL_MS_MAX: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Collector {
+    /// The last object that the current pass has visited.
+    cursor: Option<ObjectId>,
+    next_pass: Monotonic,
+    /// If the current pass writes every object again, the offset at which it began.
+    compacting_from: Option<Offset>,
+    /// The latest report of each partition, and whether the current pass has asked for another.
+    bounds: BTreeMap<PartitionId, (Option<ReferenceBounds>, bool)>,
+    unpolled: BTreeSet<PartitionId>,
+    polls: BTreeMap<u64, PartitionId>,
+    check: Check,
+    deletion: Option<(u64, Vec<ObjectId>)>,
+    sweep: Sweep,
+}
+
+/// An index in [`Check::objects`], and the offsets of one of its pins.
+type Question = (usize, (Offset, Offset));
+
+/// The objects for which retry logs are being asked.
+#[derive(Debug, Default)]
+struct Check {
+    /// Each object, as it was when the check began, and whether a retry log may hold it.
+    objects: Vec<(ObjectId, Object, bool)>,
+    /// The indexes in `objects` and the offsets to send to each retry log.
+    unsent: BTreeMap<PartitionId, Vec<Question>>,
+    calls: BTreeMap<u64, Vec<usize>>,
+}
+
+#[derive(Debug, Default)]
+struct Sweep {
+    due: Option<Monotonic>,
+    request: Option<u64>,
+    /// The last listed path, until the listing is complete.
+    after: Option<String>,
+}
+
+impl Collector {
+    pub fn maintain(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+        if self.check.objects.is_empty() && self.deletion.is_none() {
+            self.advance_pass(table, cx);
+        }
+        self.send_calls(table, cx);
+        self.sweep.advance(cx);
+    }
+
+    fn advance_pass(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+        let (now, settings) = (cx.now.monotonic, cx.settings);
+        if self.cursor.is_none() {
+            if now < self.next_pass {
+                return;
+            }
+            self.next_pass = now.plus_ms((settings.grace_ms / 4).min(PASS_INTERVAL_MS_MAX));
+            self.bounds.retain(|_, it| core::mem::take(&mut it.1));
+            let live = table.len() as u64;
+            let obsolete = (cx.log_end.0.saturating_sub(cx.log_start.0)).saturating_sub(live);
+            let is_due = obsolete >= settings.compaction_entries.max(live);
+            self.compacting_from = is_due.then_some(cx.log_end);
+        }
+        let ids = Vec::from_iter(table.after(self.cursor).map(|it| it.0).take(VISITS_MAX));
+        let mut deleted = Vec::new();
+        for &id in &ids {
+            if deleted.len().max(self.check.objects.len()) == PATHS_MAX {
+                break;
+            }
+            self.cursor = Some(id);
+            if self.compacting_from.is_some() {
+                table.update(id, |_| {});
+            }
+            self.visit(id, table, cx);
+            let object = table.get(id).filter(|it| it.state == ObjectState::Deleting);
+            deleted.extend(object.map(|it| (id, payload_path(it.tenant, id))));
+        }
+        if table.after(self.cursor).next().is_none() {
+            self.cursor = None;
+            let start = self.compacting_from.take();
+            cx.effects.extend(start.map(CatalogEffect::AdvanceLogStart));
+        }
+        if !deleted.is_empty() {
+            let (ids, paths) = deleted.into_iter().unzip();
+            self.deletion = Some((cx.store(StoreRequest::Delete { paths }), ids));
+        }
+    }
+
+    fn visit(&mut self, id: ObjectId, table: &mut Table, cx: &mut CatalogContext) {
+        let is_abandoned = |it: &Object| cx.image.registry().tenant(it.tenant).is_none();
+        let Some(object) = table
+            .get(id)
+            .filter(|it| !may_have_lost_pins(id, cx) || is_abandoned(it))
+        else {
+            return;
+        };
+        let (now_ms, grace_ms) = (cx.now.wall.0, cx.settings.grace_ms);
+        match object.state {
+            ObjectState::Open if now_ms >= object.expires_at_ms => {
+                cx.counters.sessions_expired += 1;
+                table.update(id, |it| it.state = ObjectState::Deleting);
+            }
+            ObjectState::Expired if now_ms >= object.expires_at_ms.saturating_add(grace_ms) => {
+                table.update(id, |it| it.state = ObjectState::Deleting);
+            }
+            ObjectState::Unpinned(since_ms) if now_ms < since_ms.saturating_add(grace_ms) => {}
+            ObjectState::Pinned if object.pins.iter().any(|it| it.awaits_topic) => {
+                let is_abandoned = cx.image.registry().tenant(object.tenant).is_none();
+                let has_ended = |pin: &Pin| {
+                    let (image, topic) = (cx.image, pin.partition.topic);
+                    let is_known = image.topic(topic).is_some()
+                        || image.deleted_remote_topics().any(|it| it == topic);
+                    pin.awaits_topic && (is_known || is_abandoned)
+                };
+                if object.pins.iter().any(has_ended) {
+                    table.update(id, |it| {
+                        it.pins
+                            .iter_mut()
+                            .for_each(|it| it.awaits_topic &= !has_ended(it))
+                    });
+                }
+            }
+            ObjectState::Pinned | ObjectState::Unpinned(_) => {
+                let (mut is_released, mut settled) = (true, None);
+                for pin in &object.pins {
+                    // The catalog knew the topic when it accepted the pin, so the topic is deleted.
+                    if cx.image.partition(pin.partition).is_none() {
+                        continue;
+                    }
+                    // Offsets of an earlier epoch may have been assigned again after an accepted loss.
+                    let bounds = self.bounds_of(pin.partition);
+                    let bounds = bounds.filter(|it| it.oldest_ticket.epoch >= pin.ticket.epoch);
+                    is_released &= bounds.is_some_and(|it| is_deleted(pin, &it));
+                    // Truncated offsets must not remain in the pin: a retry log that waits for new messages there
+                    // would appear to hold the object.
+                    if let Some(bounds) = bounds.filter(|it| is_deleted(pin, it))
+                        && pin.offsets.is_some_and(|it| it.1 > bounds.start)
+                    {
+                        let partition = pin.partition;
+                        return table.update(id, |it| it.truncate(partition, bounds.start));
+                    }
+                    if let Some((from, bounds)) = pin.pending_from.zip(bounds)
+                        && (bounds.oldest_ticket > pin.ticket || !holds(Rule::PinOutlivesAttempt))
+                    {
+                        settled = Some((
+                            pin.partition,
+                            (from < bounds.end).then_some((from, bounds.end)),
+                        ));
+                    }
+                }
+                if let Some((partition, offsets)) = settled {
+                    table.update(id, |it| it.settle(partition, offsets));
+                } else if is_released {
+                    self.check.add(id, object, cx);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the partition's latest report, and requests a new one once per pass.
+    fn bounds_of(&mut self, partition: PartitionId) -> Option<ReferenceBounds> {
+        let (bounds, is_requested) = self.bounds.entry(partition).or_default();
+        if !core::mem::replace(is_requested, true) {
+            self.unpolled.insert(partition);
+        }
+        *bounds
+    }
+
+    fn send_calls(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+        while self.polls.len() < CALLS_MAX
+            && let Some(partition) = self.unpolled.pop_first()
+        {
+            if !self.polls.values().any(|it| *it == partition) {
+                let token = cx.call(partition, Request::ReferenceBounds(partition));
+                self.polls.insert(token, partition);
+            }
+        }
+        self.check.advance(table, cx);
+    }
+
+    pub fn on_response(
+        &mut self,
+        token: u64,
+        result: RequestResult,
+        table: &mut Table,
+        cx: &mut CatalogContext,
+    ) {
+        if let Some(partition) = self.polls.remove(&token) {
+            if let (Ok(Response::ReferenceBounds(new)), Some((bounds, _))) =
+                (result, self.bounds.get_mut(&partition))
+            {
+                *bounds = Some(new);
+            }
+        } else {
+            self.check.on_response(token, result);
+        }
+        self.send_calls(table, cx);
+    }
+
+    pub fn on_store(
+        &mut self,
+        token: u64,
+        result: StoreResult,
+        table: &mut Table,
+        cx: &mut CatalogContext,
+    ) {
+        let Some((_, ids)) = self.deletion.take_if(|it| it.0 == token) else {
+            return self.sweep.on_store(token, result, table, cx);
+        };
+        // After a failure, the next pass repeats the deletion.
+        for id in ids.into_iter().filter(|_| result.is_ok()) {
+            let Some(object) = table.get(id) else {
+                continue;
+            };
+            cx.counters.payloads_deleted += u64::from(!object.pins.is_empty());
+            let last_upload_ms = object.expires_at_ms.saturating_add(cx.settings.grace_ms);
+            if cx.now.wall.0 < last_upload_ms {
+                table.update(id, |it| {
+                    (it.state, it.pins) = (ObjectState::Expired, Vec::new())
+                });
+            } else {
+                table.write(id, None);
+            }
+        }
+    }
+}
+
+/// Whether no replica has any reference of the pin.
+fn is_deleted(pin: &Pin, bounds: &ReferenceBounds) -> bool {
+    let (None, Some((_, end))) = (pin.pending_from, pin.offsets) else {
+        return false;
+    };
+    // A later leader has every record of the pin that can be committed.
+    let is_later = bounds.oldest_ticket.epoch > pin.ticket.epoch;
+    end <= bounds.start || (is_later && bounds.end <= bounds.start)
+}
+
+/// Whether an unsafe recovery of the catalog may have removed entries of the object.
+pub(super) fn may_have_lost_pins(id: ObjectId, cx: &CatalogContext) -> bool {
+    let loss_epoch = cx.image.partition(cx.log).and_then(|it| it.loss_epoch);
+    issuing_epoch(id, cx.log) < loss_epoch
+}
+
+impl Check {
+    fn add(&mut self, id: ObjectId, object: &Object, cx: &CatalogContext) {
+        for pin in object.pins.iter().filter(|_| holds(Rule::RetryLogAsked)) {
+            let offsets = pin.offsets.unwrap_or_default();
+            for retry in cx.image.retry_topics_on(pin.partition.topic) {
+                let log = PartitionId {
+                    topic: retry.id,
+                    ..pin.partition
+                };
+                self.unsent
+                    .entry(log)
+                    .or_default()
+                    .push((self.objects.len(), offsets));
+            }
+        }
+        self.objects.push((id, object.clone(), false));
+    }
+
+    /// A retry log that does not respond may hold every object.
+    fn on_response(&mut self, token: u64, result: RequestResult) {
+        let held = match result {
+            Ok(Response::Share(response)) => match *response {
+                ShareResponse::Held(held) => held,
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
+        };
+        let indexes = self.calls.remove(&token).unwrap_or_default();
+        for (position, index) in indexes.into_iter().enumerate() {
+            self.objects[index].2 |= held.get(position) != Some(&false);
+        }
+    }
+
+    fn advance(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+        while self.calls.len() < CALLS_MAX
+            && let Some((log, questions)) = self.unsent.pop_first()
+        {
+            let (indexes, ranges) = questions.into_iter().unzip();
+            let token = cx.call(log, Request::Share(log, ShareAction::FindHeld(ranges)));
+            self.calls.insert(token, indexes);
+        }
+        if !self.calls.is_empty() {
+            return;
+        }
+        for (id, checked, is_held) in self.objects.drain(..) {
+            let state = match (checked.state, is_held) {
+                (_, true) => ObjectState::Pinned,
+                (ObjectState::Pinned, false) => ObjectState::Unpinned(cx.now.wall.0),
+                (_, false) => ObjectState::Deleting,
+            };
+            // A pin during the check invalidates it.
+            if state != checked.state && table.get(id) == Some(&checked) {
+                table.update(id, |it| it.state = state);
+            }
+        }
+    }
+}
+
+impl Sweep {
+    fn advance(&mut self, cx: &mut CatalogContext) {
+        let (now, settings) = (cx.now.monotonic, cx.settings);
+        // The first sweep is early, so that frequent restarts do not prevent it.
+        let first = now.plus_ms(settings.grace_ms.min(settings.sweep_interval_ms));
+        if self.request.is_none() && *self.due.get_or_insert(first) <= now {
+            self.request = Some(cx.store(StoreRequest::List {
+                prefix: payload_prefix(cx.log.partition),
+                after: self.after.clone(),
+                limit: PATHS_MAX,
+            }));
+        }
+    }
+
+    fn on_store(
+        &mut self,
+        token: u64,
+        result: StoreResult,
+        table: &Table,
+        cx: &mut CatalogContext,
+    ) {
+        let now = cx.now.monotonic;
+        if self.request.take_if(|it| *it == token).is_none() {
+            return;
+        }
+        let mut paths = match result {
+            Ok(StoreResponse::Listed(paths)) => paths,
+            Ok(_) => return,
+            Err(_) => {
+                self.due = Some(now.plus_ms(cx.settings.grace_ms.min(60_000)));
+                return;
+            }
+        };
+        self.after = paths.get(PATHS_MAX - 1).cloned();
+        if self.after.is_none() {
+            self.due = Some(now.plus_ms(cx.settings.sweep_interval_ms));
+        }
+        // An entry is committed before its upload starts. A later leader may have entries that this one lacks.
+        let is_orphan = |id| {
+            issuing_epoch(id, cx.log).is_some_and(|epoch| epoch <= cx.epoch)
+                && !may_have_lost_pins(id, cx)
+                && table.get(id).is_none()
+        };
+        paths.retain(|it| (it.rsplit('/').next().and_then(ObjectId::parse)).is_some_and(is_orphan));
+        if !paths.is_empty() && holds(Rule::OrphansSwept) {
+            cx.counters.orphans_deleted += paths.len() as u64;
+            self.request = Some(cx.store(StoreRequest::Delete { paths }));
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The requests to a partition of the catalog, and their responses.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_batch::payload::{ObjectId, PayloadRef};
+use minicbor::{Decode, Encode};
+
+use super::{object_id, reference};
+use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId, TopicId};
+use crate::operation::PartitionOperation;
+use crate::request::{Request, Response};
+
+/// An operation on a partition of the catalog.
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum ObjectAction {
+    /// Requires write access to the topic.
+    #[n(0)]
+    Open(#[n(0)] OpenUpload),
+    /// Requires write access to the topic.
+    #[n(1)]
+    Finish(#[n(0)] FinishUpload),
+    /// Requires read access to the topic.
+    #[n(2)]
+    Find(#[n(0)] FindObject),
+    /// For operators.
+    #[n(3)]
+    List(#[n(0)] ListObjects),
+    /// Only for brokers.
+    #[n(4)]
+    Pin(#[n(0)] PinObject),
+    /// Only for brokers.
+    #[n(5)]
+    Settle(#[n(0)] SettlePin),
+    /// For operators.
+    #[n(6)]
+    Adopt(#[n(0)] AdoptObject),
+}
+
+/// The response to an [`ObjectAction`].
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum ObjectResponse {
+    /// Response to [`OpenUpload`].
+    #[n(0)]
+    Opened(#[n(0)] Session),
+    /// Response to [`ListObjects`].
+    #[n(1)]
+    Listed(#[n(0)] Vec<ObjectInfo>),
+    /// Response to the other actions.
+    #[n(2)]
+    Done,
+}
+
+/// Opens an upload session. A repeated request may open a second one, which expires unused.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct OpenUpload {
+    /// See [`super::catalog_for`].
+    #[n(0)]
+    pub catalog: PartitionId,
+    /// The topic to which the payload can be published.
+    #[n(1)]
+    pub topic: TopicId,
+    /// The size in bytes, or its upper bound if the digest is unknown.
+    #[n(2)]
+    pub size: u64,
+    /// The digest, or `None` if [`FinishUpload`] follows.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub sha256: Option<[u8; 32]>,
+    /// See [`PayloadRef::encryption`].
+    #[n(4)]
+    pub encryption: String,
+    /// A random number that the client cannot predict.
+    #[n(5)]
+    pub nonce: u64,
+}
+
+/// An open upload session.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Session {
+    /// The payload. Its digest is zero if it is not known yet.
+    #[cbor(n(0), with = "reference")]
+    pub reference: PayloadRef,
+    /// The time until which the payload can be published, in milliseconds since the Unix epoch.
+    #[n(1)]
+    pub expires_at_ms: u64,
+}
+
+/// Records the size and the digest of a payload that a broker has stored for a session without a digest.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct FinishUpload {
+    /// See [`super::catalog_of`].
+    #[n(0)]
+    pub catalog: PartitionId,
+    /// The topic of the session.
+    #[n(1)]
+    pub topic: TopicId,
+    /// The payload.
+    #[cbor(n(2), with = "reference")]
+    pub reference: PayloadRef,
+}
+
+/// Checks that a payload was published to a topic, or dead-lettered into it, and is not deleted.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct FindObject {
+    /// See [`super::catalog_of`].
+    #[n(0)]
+    pub catalog: PartitionId,
+    /// The topic.
+    #[n(1)]
+    pub topic: TopicId,
+    /// The payload.
+    #[cbor(n(2), with = "reference")]
+    pub reference: PayloadRef,
+}
+
+/// Lists up to [`crate::store::PATHS_MAX`] objects by ascending id.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct ListObjects {
+    /// The partition of the catalog.
+    #[n(0)]
+    pub catalog: PartitionId,
+    /// The last id of the previous response.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub after: Option<[u8; 16]>,
+}
+
+/// Registers and pins a payload of a topic that is being restored. The pin holds until the topic has been created and
+/// has deleted the offset. The caller copies the object afterward, when no deletion can be in progress.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct AdoptObject {
+    /// See [`super::catalog_of`].
+    #[n(0)]
+    pub catalog: PartitionId,
+    /// The owner of the topic.
+    #[n(1)]
+    pub tenant: TenantId,
+    /// The partition that has the reference.
+    #[n(2)]
+    pub partition: PartitionId,
+    /// The offset of the reference.
+    #[n(3)]
+    pub offset: Offset,
+    /// The payload.
+    #[cbor(n(4), with = "reference")]
+    pub reference: PayloadRef,
+}
+
+/// The stage of an object's life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ObjectState {
+    /// The session is open. The object may not exist yet.
+    #[n(0)]
+    Open,
+    /// A log or a retry log may refer to the object.
+    #[n(1)]
+    Pinned,
+    /// Nothing has referred to the object since this time, in milliseconds since the Unix epoch.
+    #[n(2)]
+    Unpinned(#[n(0)] u64),
+    /// The object is being deleted, and can no longer be pinned.
+    #[n(3)]
+    Deleting,
+    /// The session has expired and the object is deleted. It is deleted again after the grace period, in case an upload
+    /// was still in progress.
+    #[n(4)]
+    Expired,
+}
+
+/// An entry of the catalog.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct ObjectInfo {
+    /// The object.
+    #[cbor(n(0), with = "object_id")]
+    pub id: ObjectId,
+    /// The owner.
+    #[n(1)]
+    pub tenant: TenantId,
+    /// The topic of its session.
+    #[n(2)]
+    pub topic: TopicId,
+    /// The size in bytes.
+    #[n(3)]
+    pub size: u64,
+    /// The digest, if known.
+    #[cbor(n(4), with = "minicbor::bytes")]
+    pub sha256: Option<[u8; 32]>,
+    /// The state.
+    #[n(5)]
+    pub state: ObjectState,
+}
+
+/// Identifies one attempt to append references to a partition. Later attempts compare greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Ticket {
+    /// The only leader epoch in which the attempt can append.
+    #[n(0)]
+    pub epoch: LeaderEpoch,
+    /// Numbers the attempts on the leader's core.
+    #[n(1)]
+    pub sequence: u64,
+}
+
+/// Keeps an object alive for a reference that a partition's leader is about to append.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct PinObject {
+    /// The payload.
+    #[cbor(n(0), with = "reference")]
+    pub reference: PayloadRef,
+    /// The partition that gets the reference.
+    #[n(1)]
+    pub partition: PartitionId,
+    /// The attempt.
+    #[n(2)]
+    pub ticket: Ticket,
+    /// A lower bound of the reference's offset.
+    #[n(3)]
+    pub from: Offset,
+    /// Whether the broker copied the reference from a stored message. Otherwise a client supplied it.
+    #[n(4)]
+    pub is_copy: bool,
+}
+
+/// Reports the outcome of an attempt. If the report is lost, the catalog assumes that the attempt has appended.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct SettlePin {
+    /// The object.
+    #[cbor(n(0), with = "object_id")]
+    pub id: ObjectId,
+    /// The partition of the attempt.
+    #[n(1)]
+    pub partition: PartitionId,
+    /// The attempt.
+    #[n(2)]
+    pub ticket: Ticket,
+    /// The first offset and the end offset of the batch, or `None` if nothing was appended.
+    #[n(3)]
+    pub offsets: Option<(Offset, Offset)>,
+}
+
+/// What a leader knows about the references in its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ReferenceBounds {
+    /// No earlier attempt will append, and those that have are below `end`.
+    #[n(0)]
+    pub oldest_ticket: Ticket,
+    /// No replica can serve an earlier offset again.
+    #[n(1)]
+    pub start: Offset,
+    /// The log end offset.
+    #[n(2)]
+    pub end: Offset,
+}
+
+macro_rules! object_operations {
+    ($($name:ty, $action:ident => $response:ty, $arm:pat => $value:expr;)*) => {$(
+        impl PartitionOperation for $name {
+            type Response = $response;
+
+            fn into_request(self) -> (PartitionId, Request) {
+                let catalog = self.catalog;
+                (catalog, Request::Object(catalog, Box::new(ObjectAction::$action(self))))
+            }
+
+            fn response(response: Response) -> Option<$response> {
+                match response {
+                    Response::Object($arm) => Some($value),
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+object_operations! {
+    OpenUpload, Open => Session, ObjectResponse::Opened(session) => session;
+    FinishUpload, Finish => (), ObjectResponse::Done => ();
+    FindObject, Find => (), ObjectResponse::Done => ();
+    AdoptObject, Adopt => (), ObjectResponse::Done => ();
+    ListObjects, List => Vec<ObjectInfo>, ObjectResponse::Listed(objects) => objects;
+}

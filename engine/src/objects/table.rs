@@ -1,0 +1,217 @@
+//! The objects of one partition of the catalog, and their log format.
+//!
+//! Each record of the log has the complete state of one object, or its removal. The log can therefore be truncated once
+//! every object has been written again.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use bytes::Bytes;
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, record_refs};
+use minicbor::{Decode, Encode};
+
+use super::{ObjectId, ObjectState, PayloadRef, Ticket, object_id};
+use crate::encoding::{decode, encode};
+use crate::fairness::SharedLimit;
+use crate::ids::{Offset, PartitionId, TenantId, TopicId};
+
+/// The size at which a batch of entries is closed, in bytes.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// A session or a payload.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Object {
+    #[n(0)]
+    pub tenant: TenantId,
+    #[n(1)]
+    pub topic: TopicId,
+    #[n(2)]
+    pub size: u64,
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub sha256: Option<[u8; 32]>,
+    #[n(4)]
+    pub encryption_crc: u32,
+    #[n(5)]
+    pub expires_at_ms: u64,
+    #[n(6)]
+    pub state: ObjectState,
+    /// One per partition. A pin remains after its offsets are deleted, because a redrive can return the message to the
+    /// retry logs of that partition.
+    #[n(7)]
+    pub pins: Vec<Pin>,
+}
+
+/// The references to an object in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Pin {
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The latest attempt.
+    #[n(1)]
+    pub ticket: Ticket,
+    /// A range with the references of all settled attempts.
+    #[n(2)]
+    pub offsets: Option<(Offset, Offset)>,
+    /// If attempts are unsettled, a lower bound of their offsets.
+    #[n(3)]
+    pub pending_from: Option<Offset>,
+    /// Whether attempts other than the latest may be unsettled.
+    #[n(4)]
+    pub has_several_pending: bool,
+    /// Whether a restore has yet to create the topic.
+    #[n(5)]
+    pub awaits_topic: bool,
+}
+
+#[derive(Encode, Decode)]
+struct Entry {
+    #[cbor(n(0), with = "object_id")]
+    id: ObjectId,
+    #[n(1)]
+    object: Option<Object>,
+}
+
+impl Object {
+    pub fn matches(&self, reference: &PayloadRef) -> bool {
+        (self.size, self.sha256) == (reference.size, Some(reference.sha256))
+            && self.encryption_crc == crc32c::crc32c(reference.encryption.as_bytes())
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        matches!(self.state, ObjectState::Deleting | ObjectState::Expired)
+    }
+
+    /// Ends the unsettled attempts of a pin, which have appended at `offsets`.
+    pub fn settle(&mut self, partition: PartitionId, offsets: Option<(Offset, Offset)>) {
+        for pin in self.pins.iter_mut().filter(|it| it.partition == partition) {
+            let ranges = pin.offsets.into_iter().chain(offsets);
+            pin.offsets = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+            (pin.pending_from, pin.has_several_pending) = (None, false);
+        }
+        self.pins
+            .retain(|it| it.offsets.is_some() || it.pending_from.is_some());
+        if self.pins.is_empty() {
+            self.state = ObjectState::Open;
+        }
+    }
+
+    /// Removes the offsets at and above `end` from a pin.
+    pub fn truncate(&mut self, partition: PartitionId, end: Offset) {
+        for pin in self.pins.iter_mut().filter(|it| it.partition == partition) {
+            pin.offsets = pin.offsets.map(|it| (it.0.min(end), it.1.min(end)));
+        }
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        // Without a digest, the size is only an upper bound, and the broker admits the body once it has arrived.
+        if self.is_deleted() || self.sha256.is_none() {
+            0
+        } else {
+            self.size
+        }
+    }
+}
+
+/// The objects by id, with the changes that are not in the log yet.
+#[derive(Debug)]
+pub(super) struct Table {
+    objects: BTreeMap<ObjectId, Object>,
+    unwritten: BTreeSet<ObjectId>,
+    bytes: BTreeMap<TenantId, u64>,
+    count: SharedLimit,
+}
+
+impl Table {
+    pub fn new(objects_max: usize) -> Self {
+        Self {
+            objects: BTreeMap::new(),
+            unwritten: BTreeSet::new(),
+            bytes: BTreeMap::new(),
+            count: SharedLimit::new(objects_max),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.objects.len()
+    }
+
+    pub fn get(&self, id: ObjectId) -> Option<&Object> {
+        self.objects.get(&id)
+    }
+
+    pub fn after(&self, id: Option<ObjectId>) -> impl Iterator<Item = (ObjectId, &Object)> {
+        let from = id.map_or(Bound::Unbounded, Bound::Excluded);
+        let objects = self.objects.range((from, Bound::Unbounded));
+        objects.map(|(id, object)| (*id, object))
+    }
+
+    pub fn has_capacity(&self, tenant: TenantId) -> bool {
+        self.count.fits(tenant, 1)
+    }
+
+    pub fn bytes_by_tenant(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        self.bytes.iter().map(|(tenant, bytes)| (*tenant, *bytes))
+    }
+
+    /// Adds, replaces or removes an object.
+    pub fn write(&mut self, id: ObjectId, object: Option<Object>) {
+        self.apply(id, object);
+        self.unwritten.insert(id);
+    }
+
+    /// Changes an object, if it exists.
+    pub fn update(&mut self, id: ObjectId, change: impl FnOnce(&mut Object)) {
+        if let Some(mut object) = self.get(id).cloned() {
+            change(&mut object);
+            self.write(id, Some(object));
+        }
+    }
+
+    fn apply(&mut self, id: ObjectId, object: Option<Object>) {
+        if let Some(old) = self.objects.remove(&id) {
+            self.count.release(old.tenant, 1);
+            let bytes = self.bytes.remove(&old.tenant).unwrap_or(0);
+            let rest = bytes.saturating_sub(old.stored_bytes());
+            self.bytes.extend((rest > 0).then_some((old.tenant, rest)));
+        }
+        if let Some(mut new) = object {
+            self.count.add(new.tenant, 1);
+            let bytes = self.bytes.entry(new.tenant).or_default();
+            *bytes = bytes.saturating_add(new.stored_bytes());
+            new.pins.shrink_to_fit();
+            self.objects.insert(id, new);
+        }
+    }
+
+    /// Encodes the next batch of changes, if there are any.
+    pub fn next_batch(&mut self, now_ms: u64) -> Option<Bytes> {
+        self.unwritten.first()?;
+        let mut builder = BatchBuilder::new(BatchOptions {
+            batch_bytes_max: usize::MAX,
+            ..BatchOptions::default()
+        });
+        while builder.bytes() < BATCH_BYTES
+            && let Some(id) = self.unwritten.pop_first()
+        {
+            let object = self.get(id).cloned();
+            let value = encode(&Entry { id, object }, 0);
+            let timestamp_ms = i64::try_from(now_ms).unwrap_or(0);
+            let appended = builder.append(timestamp_ms, None, Some(&value), &[]);
+            assert!(appended.is_ok(), "a catalog entry was rejected");
+        }
+        Some(builder.build().ok()?.freeze())
+    }
+
+    /// Applies a batch of the log.
+    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+        for record in record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default()) {
+            let value = record.map_err(|error| error.to_string())?.value;
+            let entry = decode::<Entry>(value.unwrap_or_default());
+            let Entry { id, object } = entry.map_err(|error| error.to_string())?;
+            self.apply(id, object);
+        }
+        Ok(())
+    }
+}

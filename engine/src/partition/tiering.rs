@@ -1,0 +1,215 @@
+//! A replica's view of its remote tier ([`crate::tier`]).
+
+use bytes::Bytes;
+
+use super::store::Store;
+use super::{Replica, Role, encode_producers};
+use crate::context::{Context, Environment};
+use crate::disk::DiskLevel;
+use crate::effect::Effect;
+use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::log::RetentionLimits;
+use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::producer::SnapshotFormat;
+use crate::rejection::Rejection;
+use crate::request::RemoteDescription;
+use crate::time::Now;
+
+/// The interval at which a proposal of a log start offset is repeated, in milliseconds.
+const PROPOSAL_RETRY_MS: u64 = 500;
+
+/// The metadata that concerns a partition's remote tier.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tiering {
+    pub is_enabled: bool,
+    /// Whether closed segments are uploaded.
+    pub copies: bool,
+    /// The limits of both tiers together.
+    pub retention: RetentionLimits,
+    pub remote: Option<RemoteLog>,
+}
+
+impl Tiering {
+    /// Returns `None` for a partition that has never been tiered.
+    pub(super) fn of(id: PartitionId, env: &Environment) -> Option<Self> {
+        let settings = &env.image.topic(id.topic)?.settings;
+        let tiering = Self {
+            is_enabled: settings.is_tiered(),
+            copies: settings.is_tiered() && !settings.flag(Setting::RemoteCopyDisable),
+            retention: settings.retention(),
+            remote: env.image.remote_log(id),
+        };
+        tiering.is_used().then_some(tiering)
+    }
+
+    /// Whether the partition has, or will have, a remote log.
+    pub fn is_used(&self) -> bool {
+        self.is_enabled || self.remote.is_some()
+    }
+
+    /// The remote log, if the metadata decides which records are deleted.
+    pub(super) fn governing(&self) -> Option<RemoteLog> {
+        Some(self.remote.unwrap_or_default()).filter(|it| self.is_enabled || it.has_records())
+    }
+}
+
+impl Store {
+    pub(crate) fn tiering(&self) -> Tiering {
+        self.tiering.as_deref().copied().unwrap_or_default()
+    }
+
+    pub(super) fn refresh_tiering(&mut self, env: &Environment) {
+        self.tiering = Tiering::of(self.partition, env).map(Into::into);
+    }
+
+    /// The oldest retained offset of both tiers.
+    pub(crate) fn log_start(&self) -> Offset {
+        match self.tiering.as_ref().and_then(|it| it.remote.as_ref()) {
+            Some(remote) if remote.has_records() => remote.start,
+            Some(remote) => remote.start.max(self.log.start()),
+            None => self.log.start(),
+        }
+    }
+
+    /// The offset up to which retention may delete local segments.
+    pub(super) fn deletable_end(&self) -> Offset {
+        let remote = self.tiering().governing();
+        let remote = remote.filter(|_| holds(Rule::VerifiedBeforeDeletion));
+        remote.map_or(Offset(u64::MAX), |it| it.end)
+    }
+
+    /// The leader epoch of the record before `offset`.
+    pub(crate) fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.preceding(offset).epoch
+    }
+
+    /// The log start offset that the limits of both tiers give if they apply to the local segments.
+    pub(crate) fn retention_start(&mut self, now: Now, cx: &mut Context) -> Offset {
+        let (limits, committed) = (self.tiering().retention, self.high_watermark());
+        let disk = cx.disk(self.partition);
+        self.log.retention_start(limits, committed, now, disk)
+    }
+
+    /// See [`crate::log::Log::closed_segment`].
+    pub(crate) fn closed_segment(
+        &mut self,
+        offset: Offset,
+        cx: &mut Context,
+    ) -> Option<(Offset, u64)> {
+        self.log.closed_segment(offset, cx.disk_without_poll())
+    }
+
+    /// The producer snapshot at a committed offset.
+    pub(crate) fn producers_at(&self, offset: Offset) -> Bytes {
+        encode_producers(&self.producers().as_of(offset), SnapshotFormat::Replicated)
+    }
+
+    /// Proposes to delete the committed records below `start` from both tiers, unless it has just done so.
+    pub(crate) fn propose_start(&mut self, start: Offset, cx: &mut Context) {
+        let (proposed, retry_at) = self.proposed_start;
+        if start > proposed || cx.now >= retry_at {
+            self.proposed_start = (start, cx.now.plus_ms(PROPOSAL_RETRY_MS));
+            cx.emit(Effect::Propose(MetadataRecord::RemoteLogChanged {
+                partition: self.partition,
+                epoch: self.epoch,
+                change: RemoteChange::Start(start, self.epoch_before(start)),
+            }));
+        }
+    }
+
+    /// The size of the closed segments that wait for their upload, in bytes.
+    fn upload_backlog(&self) -> u64 {
+        let tiering = self.tiering.as_ref().filter(|it| it.copies);
+        tiering.map_or(0, |it| {
+            self.log.closed_from(it.remote.unwrap_or_default().end).0
+        })
+    }
+
+    pub(super) fn describe_remote(&self) -> Option<RemoteDescription> {
+        let tiering = self.tiering.as_ref()?;
+        let remote = tiering.governing()?;
+        let closed = tiering.copies.then(|| self.log.closed_from(remote.end));
+        let (pending_bytes, pending_since_ms) = closed.unwrap_or_default();
+        Some(RemoteDescription {
+            local_start: self.log.start().max(remote.start),
+            end: remote.end,
+            bytes: remote.bytes(),
+            pending_bytes,
+            pending_since_ms,
+        })
+    }
+}
+
+impl Replica {
+    /// The time for retention: the earlier of the local clock and the controller's. Without the latter, a replicated
+    /// log applies only size-based retention.
+    pub(crate) fn retention_time(&self, env: &Environment) -> Now {
+        let fallback = self.is_unreplicated().then_some(env.now.wall);
+        let limit = env.controller_time.or(fallback).unwrap_or_default();
+        Now {
+            wall: env.now.wall.min(limit),
+            ..env.now
+        }
+    }
+
+    /// Makes a leader's local log follow a log start offset in the metadata. Returns whether it is still behind.
+    pub(crate) fn follow_remote_start(&mut self, cx: &mut Context) -> bool {
+        let start = self.store.log_start();
+        let is_behind = self.log().start() < start;
+        if is_behind && self.role.follower().is_none() {
+            self.store
+                .advance_log_start(start.min(self.high_watermark()), cx);
+        }
+        is_behind
+    }
+
+    /// Whether the log ends below the remote log, or has other records at its end.
+    pub(super) fn lacks_remote_records(&self, env: &Environment) -> bool {
+        let (remote, log) = (self.store.tiering().remote.unwrap_or_default(), self.log());
+        let loss_epoch = self.store.metadata(env).loss_epoch;
+        if log.end() < remote.end {
+            return loss_epoch.is_some() || log.end() == Offset::ZERO;
+        }
+        let epochs = remote.end_epoch.zip(self.store.epoch_before(remote.end));
+        remote
+            .manifest
+            .is_some_and(|it| Some(it.epoch) < loss_epoch)
+            && log.start() < remote.end
+            && epochs.is_some_and(|(remote, local)| remote != local)
+    }
+
+    /// Checks that the remote tier permits an append.
+    pub(super) fn check_remote_tier(&self, env: &Environment) -> Result<(), Rejection> {
+        let Some(tiering) = &self.store.tiering else {
+            return Ok(());
+        };
+        // The store may have records at the next offsets.
+        if tiering.remote.is_some_and(|it| it.is_stale)
+            && self.store.metadata(env).loss_epoch.is_some()
+        {
+            return Err(Rejection::ObjectStoreUnavailable);
+        }
+        // Tiered topics yield first, so that an outage of the store does not fill the disk for the others.
+        match env.disk_level != DiskLevel::Normal && self.store.upload_backlog() > 0 {
+            true => Err(Rejection::UploadBacklog),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the replica must reset its log before it leads `epoch`, and starts the reset. After an accepted loss or
+    /// a restore, the store can have records that no replica has, and their offsets must not be assigned again.
+    pub(super) fn skips_to_remote_end(&mut self, epoch: LeaderEpoch, cx: &mut Context) -> bool {
+        let Some(remote) = self.store.tiering().remote else {
+            return false;
+        };
+        let is_behind = self.lacks_remote_records(cx.env);
+        if self.log().phase() != crate::log::LogPhase::Ready {
+            return is_behind || self.store.is_resetting();
+        }
+        if is_behind && matches!(self.role, Role::Follower(_)) && remote.end_epoch <= Some(epoch) {
+            self.store.reset_to_remote_end(&remote, epoch, cx);
+        }
+        is_behind
+    }
+}

@@ -1,0 +1,350 @@
+//! Loads and caches the objects of the remote tier.
+//!
+//! A caller that gets [`Miss::Loading`] repeats its entire operation when [`Cache::on_store`] returns its partition, so
+//! operations keep no state between loads.
+//!
+//! Invariants:
+//! 1. Blocks and metadata have separate limits, so that loading a block cannot evict the index that leads to it. Each
+//!    limit is exceeded only by its newest entry.
+//! 2. Loads take at most half of the limit for blocks, unless a tenant has only one.
+//! 3. A block is cached only if it matches the size and the checksum in its index.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::format::{
+    Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, decode,
+};
+use crate::context::{Context, CoreSettings};
+use crate::effect::Report;
+use crate::fairness::{Share, SharedLimit};
+use crate::ids::{PartitionId, TenantId};
+use crate::limits::BATCH_BYTES_MAX;
+use crate::rejection::Rejection;
+use crate::store::{StoreError, StoreId, StoreRequest, StoreResponse, StoreResult};
+use crate::time::Monotonic;
+
+/// The limit for manifests, pages and indexes, in bytes.
+const METADATA_CACHE_BYTES: usize = 8 << 20;
+/// The minimum size with which a load or an entry counts, in bytes. It bounds their number.
+const LOAD_BYTES_MIN: usize = 64 << 10;
+const ENTRY_BYTES_MIN: usize = 512;
+/// How long the error of a load is returned before the load is repeated, in milliseconds.
+const FAILURE_MS: u64 = 1_000;
+/// An entry is dropped after this long without a use, in milliseconds.
+const IDLE_MS: u64 = 30_000;
+
+/// The reason why an operation on the remote tier has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Miss {
+    Loading,
+    Failed(Rejection),
+}
+
+/// An object that does not have the offsets that its manifest or index names.
+pub(super) const INCONSISTENT: Miss = Miss::Failed(Rejection::ObjectLost);
+
+/// An object, and the position if the entry is one of its blocks.
+type Key = (PartitionId, ObjectName, u32);
+
+#[derive(Debug)]
+enum Content {
+    Manifest(Box<Manifest>),
+    Page(Vec<Extent>),
+    Index(SegmentIndex),
+    Block(Bytes),
+    Failure(Rejection),
+}
+
+#[derive(Debug)]
+struct Entry {
+    content: Content,
+    bytes: usize,
+    expires_at: Monotonic,
+    rank: Rank,
+}
+
+/// The order of eviction: whether the entry is a block that nothing has read yet, and a logical time.
+type Rank = (bool, u64);
+
+/// The entries of one kind, by the order of their eviction.
+#[derive(Debug, Default)]
+struct Pool {
+    order: BTreeMap<Rank, Key>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Load {
+    key: Key,
+    block: Option<Block>,
+    tenant: TenantId,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Cache {
+    entries: BTreeMap<Key, Entry>,
+    /// For metadata and for blocks.
+    pools: [Pool; 2],
+    block_bytes_max: usize,
+    unread_bytes: usize,
+    clock: u64,
+    loads: BTreeMap<StoreId, Load>,
+    loading: BTreeSet<Key>,
+    load_limit: SharedLimit,
+    /// The partitions for which a load could not start.
+    blocked: BTreeSet<PartitionId>,
+}
+
+impl Cache {
+    pub fn new(settings: &CoreSettings) -> Self {
+        let block_bytes_max = settings.store.cache_bytes.min(settings.memory_bytes / 4);
+        Self {
+            entries: BTreeMap::new(),
+            pools: Default::default(),
+            block_bytes_max,
+            unread_bytes: 0,
+            clock: 0,
+            loads: BTreeMap::new(),
+            loading: BTreeSet::new(),
+            load_limit: SharedLimit::new(block_bytes_max / 2),
+            blocked: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn manifest(
+        &mut self,
+        id: PartitionId,
+        name: ObjectName,
+        cx: &mut Context,
+    ) -> Result<&Manifest, Miss> {
+        match self.get((id, name, 0), None, cx)? {
+            Content::Manifest(manifest) => Ok(manifest),
+            _ => Err(INCONSISTENT),
+        }
+    }
+
+    pub(super) fn page(
+        &mut self,
+        id: PartitionId,
+        page: &Extent,
+        cx: &mut Context,
+    ) -> Result<&[Extent], Miss> {
+        match self.get((id, page.name(Kind::Page), 0), None, cx)? {
+            Content::Page(segments) => Ok(segments),
+            _ => Err(INCONSISTENT),
+        }
+    }
+
+    pub(super) fn index(
+        &mut self,
+        id: PartitionId,
+        segment: &Extent,
+        cx: &mut Context,
+    ) -> Result<&[Block], Miss> {
+        match self.get((id, segment.name(Kind::Index), 0), None, cx)? {
+            Content::Index(index) => Ok(&index.blocks),
+            _ => Err(INCONSISTENT),
+        }
+    }
+
+    pub(super) fn block(
+        &mut self,
+        id: PartitionId,
+        (segment, block): &(Extent, Block),
+        cx: &mut Context,
+    ) -> Result<Bytes, Miss> {
+        let key = (id, segment.part_name(block), block.position);
+        match self.get(key, Some(*block), cx)? {
+            Content::Block(bytes) => Ok(bytes.clone()),
+            _ => Err(INCONSISTENT),
+        }
+    }
+
+    /// Starts to load a block that is likely to be read soon. Returns false if there is no memory to spare.
+    pub(super) fn prefetch(
+        &mut self,
+        id: PartitionId,
+        (segment, block): &(Extent, Block),
+        cx: &mut Context,
+    ) -> bool {
+        let key = (id, segment.part_name(block), block.position);
+        if self.entries.contains_key(&key) || self.loading.contains(&key) {
+            return true;
+        }
+        let loading = self.load_limit.capped_total() + block.bytes as usize;
+        let has_memory = loading <= self.block_bytes_max / 8 * 3
+            && loading + self.unread_bytes <= self.block_bytes_max / 4 * 3;
+        has_memory && self.load(key, Some(*block), cx)
+    }
+
+    /// Caches a manifest that this core has written.
+    pub(super) fn insert_manifest(&mut self, id: PartitionId, manifest: Manifest, now: Monotonic) {
+        if let Some(name) = ObjectName::manifest_of(&manifest.log) {
+            let bytes = (manifest.pages.len() + manifest.segments.len()) * size_of::<Extent>();
+            self.insert(
+                (id, name, 0),
+                Content::Manifest(manifest.into()),
+                bytes,
+                now,
+            );
+        }
+    }
+
+    fn get(&mut self, key: Key, block: Option<Block>, cx: &mut Context) -> Result<&Content, Miss> {
+        let entry = self.remove(&key).filter(|it| cx.now < it.expires_at);
+        let Some(mut entry) = entry else {
+            if !self.loading.contains(&key) && !self.load(key, block, cx) {
+                self.blocked.insert(key.0);
+            }
+            return Err(Miss::Loading);
+        };
+        if !matches!(entry.content, Content::Failure(_)) {
+            entry.expires_at = cx.now.plus_ms(IDLE_MS);
+        }
+        self.put(key, entry, false);
+        match &self.entries[&key].content {
+            Content::Failure(rejection) => Err(Miss::Failed(*rejection)),
+            content => Ok(content),
+        }
+    }
+
+    /// Returns false if the limit for loads is reached.
+    fn load(&mut self, key: Key, block: Option<Block>, cx: &mut Context) -> bool {
+        let tenant = Share::of_topic(&cx.env.image, key.0.topic).tenant;
+        let bytes = block.map_or(0, |it| it.bytes as usize).max(LOAD_BYTES_MIN);
+        if self.load_limit.used(tenant) > 0 && !self.load_limit.fits(tenant, bytes) {
+            return false;
+        }
+        let length = block.map_or(METADATA_BYTES_MAX, |it| {
+            u64::from(it.bytes).min(2 * BATCH_BYTES_MAX as u64)
+        });
+        let id = cx.store(StoreRequest::Get {
+            path: key.1.path(key.0),
+            range: u64::from(key.2)..u64::from(key.2) + length,
+        });
+        self.load_limit.add(tenant, bytes);
+        self.loading.insert(key);
+        let load = Load {
+            key,
+            block,
+            tenant,
+            bytes,
+        };
+        self.loads.insert(id, load);
+        true
+    }
+
+    pub(super) fn owns(&self, id: StoreId) -> bool {
+        self.loads.contains_key(&id)
+    }
+
+    /// Completes a load. Returns the partitions whose operations must be repeated.
+    pub(super) fn on_store(
+        &mut self,
+        id: StoreId,
+        result: StoreResult,
+        cx: &mut Context,
+    ) -> Vec<PartitionId> {
+        let Some(load) = self.loads.remove(&id) else {
+            return Vec::new();
+        };
+        let (partition, name, _) = load.key;
+        self.load_limit.release(load.tenant, load.bytes);
+        self.loading.remove(&load.key);
+        let loaded = match result {
+            Ok(StoreResponse::Data(bytes)) => parse(&load, &bytes).map(|it| (it, bytes.len())),
+            Err(StoreError::NotFound) => None,
+            _ => {
+                cx.counters.store.reads_unavailable += 1;
+                Some((Content::Failure(Rejection::ObjectStoreUnavailable), 0))
+            }
+        };
+        let (content, bytes) = loaded.unwrap_or_else(|| {
+            // Retention may have deleted the object during the load.
+            let is_current = cx.env.image.remote_log(partition).is_some_and(|log| {
+                ObjectName::manifest_of(&log) == Some(name)
+                    || (name.kind != Kind::Manifest && name.end > log.start.0)
+            });
+            if is_current {
+                cx.counters.store.reads_lost += 1;
+                cx.report(Report::ObjectLost(partition, name.path(partition)));
+            }
+            (Content::Failure(Rejection::ObjectLost), 0)
+        });
+        self.insert(load.key, content, bytes, cx.now);
+        let blocked = core::mem::take(&mut self.blocked).into_iter();
+        let others = blocked.filter(|it| *it != partition);
+        // The partitions that could not start a load go first, so that one reader cannot keep every slot.
+        others.chain([partition]).collect()
+    }
+
+    fn insert(&mut self, key: Key, content: Content, bytes: usize, now: Monotonic) {
+        let (is_block, lifetime_ms) = match content {
+            Content::Failure(_) => (false, FAILURE_MS),
+            _ => (key.1.kind == Kind::Part, IDLE_MS),
+        };
+        let bytes = bytes.max(ENTRY_BYTES_MIN);
+        let pool = pool_of(&key);
+        let limit = [METADATA_CACHE_BYTES, self.block_bytes_max][pool];
+        self.remove(&key);
+        while self.pools[pool].bytes + bytes > limit
+            && let Some((_, &oldest)) = self.pools[pool].order.first_key_value()
+        {
+            self.remove(&oldest);
+        }
+        let entry = Entry {
+            content,
+            bytes,
+            expires_at: now.plus_ms(lifetime_ms),
+            rank: Rank::default(),
+        };
+        self.put(key, entry, is_block);
+    }
+
+    fn put(&mut self, key: Key, mut entry: Entry, is_unread: bool) {
+        self.clock += 1;
+        entry.rank = (is_unread, self.clock);
+        self.unread_bytes += usize::from(is_unread) * entry.bytes;
+        let pool = &mut self.pools[pool_of(&key)];
+        pool.order.insert(entry.rank, key);
+        pool.bytes += entry.bytes;
+        self.entries.insert(key, entry);
+    }
+
+    fn remove(&mut self, key: &Key) -> Option<Entry> {
+        let entry = self.entries.remove(key)?;
+        self.unread_bytes -= usize::from(entry.rank.0) * entry.bytes;
+        let pool = &mut self.pools[pool_of(key)];
+        pool.order.remove(&entry.rank);
+        pool.bytes -= entry.bytes;
+        Some(entry)
+    }
+
+    /// Drops the entries that have expired.
+    pub(super) fn expire(&mut self, now: Monotonic) {
+        let expired = self.entries.iter().filter(|it| it.1.expires_at <= now);
+        for key in Vec::from_iter(expired.map(|it| *it.0)) {
+            self.remove(&key);
+        }
+    }
+}
+
+fn pool_of(key: &Key) -> usize {
+    usize::from(key.1.kind == Kind::Part)
+}
+
+fn parse(load: &Load, bytes: &Bytes) -> Option<Content> {
+    match (load.key.1.kind, load.block) {
+        (_, Some(block)) => (bytes.len() == block.bytes as usize
+            && crc32c::crc32c(bytes) == block.crc)
+            .then(|| Content::Block(bytes.clone())),
+        (Kind::Manifest, _) => decode(bytes).ok().map(Content::Manifest),
+        (Kind::Page, _) => decode(bytes).ok().map(Content::Page),
+        _ => decode(bytes).ok().map(Content::Index),
+    }
+}

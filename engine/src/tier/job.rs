@@ -1,0 +1,309 @@
+//! One activity of a partition's leader in the store, as a sequence of requests.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::cache::{Cache, Miss};
+use super::format::{Extent, Kind, ObjectName, encode};
+use super::manifest::{Retention, plan};
+use super::reads::Reader;
+use super::sweep::{Sweeps, garbage};
+use super::upload::{Upload, Write};
+use crate::context::Context;
+use crate::ids::{LeaderEpoch, PartitionId};
+use crate::log::{BatchChunks, ReadId, ReadStatus};
+use crate::metadata::RemoteLog;
+use crate::pacer::Pacer;
+use crate::partition::Replica;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::store::{PATHS_MAX, StoreId, StoreRequest, StoreResponse, StoreResult};
+
+/// A job is abandoned after this many consecutive failures of a write.
+const WRITE_ATTEMPTS_MAX: u32 = 3;
+
+/// What a job does once its writes are verified.
+#[derive(Debug)]
+pub(super) enum Stage {
+    Upload(Box<Upload>),
+    /// Write a manifest, with this segment and the epoch of its last record.
+    Commit(Option<(Extent, Option<LeaderEpoch>)>),
+    Sweep(Sweeps, Option<Vec<String>>),
+    /// Find the newest manifest after a recovery of the cluster. Has the last listed path, and whether that is final.
+    Resync(Option<String>, bool),
+    Done(Outcome),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Outcome {
+    /// Propose this successor of the remote log.
+    Propose(RemoteLog),
+    /// The sweep is finished, except for these listings.
+    Swept(Sweeps),
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    Read(ReadId),
+    Store(StoreId),
+}
+
+#[derive(Debug)]
+pub(super) struct Job {
+    id: PartitionId,
+    pub epoch: LeaderEpoch,
+    /// The version of the remote log on which the job is based.
+    pub version: u64,
+    attempt: u64,
+    stage: Stage,
+    /// The listing to repeat if the job does not finish.
+    pub sweeps: Sweeps,
+    writes: VecDeque<Write>,
+    /// Whether the first write is stored and must be read back.
+    is_written: bool,
+    write_failures: u32,
+    wait: Option<Wait>,
+}
+
+impl Job {
+    pub fn new(replica: &Replica, version: u64, attempt: u64, stage: Stage) -> Self {
+        Self {
+            id: replica.partition(),
+            epoch: replica.epoch(),
+            version,
+            attempt,
+            sweeps: match &stage {
+                Stage::Sweep(sweeps, _) => sweeps.clone(),
+                _ => Sweeps::default(),
+            },
+            stage,
+            writes: VecDeque::new(),
+            is_written: false,
+            write_failures: 0,
+            wait: None,
+        }
+    }
+
+    pub fn awaits_read(&self, read: ReadId) -> bool {
+        self.wait == Some(Wait::Read(read))
+    }
+
+    pub fn awaits_store(&self, id: StoreId) -> bool {
+        self.wait == Some(Wait::Store(id))
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.wait.is_some()
+    }
+
+    /// Forgets a read of a log that was closed, which never completes.
+    pub fn on_closed(&mut self) {
+        if let Some(Wait::Read(_)) = self.wait {
+            (self.wait, self.stage) = (None, Stage::Done(Outcome::Failed));
+        }
+    }
+
+    /// Whether the job can continue once the rate limit permits.
+    pub fn is_paced(&self) -> bool {
+        self.wait.is_none() && matches!(self.stage, Stage::Upload(_))
+    }
+
+    /// Continues until the job must wait. Returns its outcome once it has ended.
+    pub fn advance(
+        &mut self,
+        replica: &mut Replica,
+        cache: &mut Cache,
+        pacer: &mut Pacer,
+        cx: &mut Context,
+    ) -> Option<Outcome> {
+        while self.wait.is_none() {
+            if let Some((name, parts)) = self.writes.front() {
+                let (path, bytes) = (name.path(self.id), total_bytes(parts));
+                self.request(
+                    match self.is_written {
+                        // The additional byte detects an object that is too long.
+                        true => StoreRequest::Get {
+                            path,
+                            range: 0..bytes as u64 + 1,
+                        },
+                        false => StoreRequest::Put {
+                            path,
+                            parts: parts.clone(),
+                        },
+                    },
+                    cx,
+                );
+            } else if let Stage::Done(outcome) = &self.stage {
+                return Some(outcome.clone());
+            } else {
+                match self.step(replica, cache, pacer, cx) {
+                    Ok(()) => {}
+                    Err(Miss::Loading) => break,
+                    Err(Miss::Failed(_)) => return Some(Outcome::Failed),
+                }
+            }
+        }
+        None
+    }
+
+    fn step(
+        &mut self,
+        replica: &mut Replica,
+        cache: &mut Cache,
+        pacer: &mut Pacer,
+        cx: &mut Context,
+    ) -> Result<(), Miss> {
+        let id = self.id;
+        match &mut self.stage {
+            Stage::Upload(upload) => {
+                let (settings, unread) = (&cx.env.settings, upload.unread());
+                let part_bytes = settings.store.part_bytes.min(settings.memory_bytes / 16);
+                if let Some(part) = upload.take_part(part_bytes) {
+                    self.writes.push_back(part);
+                } else if unread.is_empty() {
+                    let (segment, writes) = upload.finish(replica.store.producers_at(unread.end));
+                    self.writes.extend(writes);
+                    self.stage = Stage::Commit(Some((segment, upload.end_epoch())));
+                } else if !replica.store.can_read_committed(unread.start) {
+                    self.stage = Stage::Done(Outcome::Failed);
+                } else if !pacer.is_ready(cx.now) {
+                    return Err(Miss::Loading);
+                } else {
+                    match replica.store.read(unread, settings.store.block_bytes, cx) {
+                        ReadStatus::Ready(chunks) => self.on_read(Some(chunks), pacer, cx),
+                        ReadStatus::Pending(read) => self.wait = Some(Wait::Read(read)),
+                    }
+                }
+            }
+            Stage::Commit(added) => {
+                let mut reader = Reader::new(cache, id, cx);
+                let end = added.map_or(reader.log.end, |it| it.0.end);
+                let retention = retention(replica, end, reader.cx);
+                let name = (self.epoch, self.attempt);
+                let (manifest, page) = plan(&mut reader, *added, &retention, name)?;
+                let page = page.map(|(page, segments)| (page.name(Kind::Page), encode(&segments)));
+                let root = ObjectName::manifest_of(&manifest.log).map(|it| (it, encode(&manifest)));
+                let objects = page.into_iter().chain(root);
+                self.writes.extend(objects.map(|it| (it.0, vec![it.1])));
+                self.stage = Stage::Done(Outcome::Propose(manifest.log));
+                cache.insert_manifest(id, manifest, cx.now);
+            }
+            Stage::Sweep(sweeps, None) => {
+                let request = sweeps.request(id);
+                self.request(request, cx);
+            }
+            Stage::Sweep(sweeps, Some(listed)) => {
+                let reader = &mut Reader::new(cache, id, cx);
+                let (paths, orphans) = garbage(reader, listed, self.epoch)?;
+                cx.counters.store.orphans_deleted += orphans;
+                let remainder = sweeps.remainder(listed, !paths.is_empty());
+                self.stage = Stage::Done(Outcome::Swept(remainder));
+                if !paths.is_empty() {
+                    self.request(StoreRequest::Delete { paths }, cx);
+                }
+            }
+            Stage::Resync(after, false) => {
+                let request = StoreRequest::List {
+                    prefix: Kind::Manifest.prefix(id),
+                    after: after.clone(),
+                    limit: PATHS_MAX,
+                };
+                self.request(request, cx);
+            }
+            Stage::Resync(newest, true) => {
+                let newest = newest.as_deref().and_then(ObjectName::parse);
+                let current = cx.env.image.remote_log(id).unwrap_or_default();
+                let log = match newest.filter(|it| it.base > self.version) {
+                    Some(name) => cache.manifest(id, name, cx)?.log,
+                    None => current,
+                };
+                self.stage = Stage::Done(Outcome::Propose(RemoteLog {
+                    is_stale: false,
+                    ..log
+                }));
+            }
+            Stage::Done(_) => {}
+        }
+        Ok(())
+    }
+
+    fn request(&mut self, request: StoreRequest, cx: &mut Context) {
+        self.wait = Some(Wait::Store(cx.store(request)));
+    }
+
+    /// Completes a read of the local log. A corrupt batch fails the job, and the log repairs it meanwhile.
+    pub fn on_read(&mut self, chunks: Option<BatchChunks>, pacer: &mut Pacer, cx: &mut Context) {
+        self.wait = None;
+        let bytes = match &mut self.stage {
+            Stage::Upload(upload) => chunks.and_then(|it| upload.add(it)),
+            _ => None,
+        };
+        match bytes {
+            Some(bytes) => pacer.charge(bytes, cx.env.settings.store.upload_bytes_per_s, cx.now),
+            None => self.stage = Stage::Done(Outcome::Failed),
+        }
+    }
+
+    pub fn on_store(&mut self, result: StoreResult, cx: &mut Context) {
+        self.wait = None;
+        if let Some((name, parts)) = self.writes.front() {
+            let is_verified = match &result {
+                Ok(StoreResponse::Data(bytes)) => is_equal(bytes, parts),
+                _ => !holds(Rule::UploadVerified),
+            };
+            if is_verified {
+                let bytes = u64::from(name.kind == Kind::Part) * total_bytes(parts) as u64;
+                cx.counters.store.bytes_uploaded += bytes;
+                cx.counters.store.segments_uploaded += u64::from(name.kind == Kind::Index);
+                self.writes.pop_front();
+                (self.is_written, self.write_failures) = (false, 0);
+            } else if !self.is_written && result.is_ok() {
+                self.is_written = true;
+            } else if result.is_err() && self.write_failures + 1 < WRITE_ATTEMPTS_MAX {
+                self.write_failures += 1;
+            } else {
+                self.writes.clear();
+                self.stage = Stage::Done(Outcome::Failed);
+            }
+            return;
+        }
+        match (&mut self.stage, result) {
+            (Stage::Sweep(_, listed), Ok(StoreResponse::Listed(paths))) => *listed = Some(paths),
+            (Stage::Resync(newest, is_final), Ok(StoreResponse::Listed(mut paths))) => {
+                *is_final = paths.len() < PATHS_MAX;
+                *newest = paths.pop().or(newest.take());
+            }
+            (Stage::Done(_), Ok(_)) => {}
+            _ => self.stage = Stage::Done(Outcome::Failed),
+        }
+    }
+}
+
+/// The retention of a partition whose remote log ends at `remote_end`.
+pub(super) fn retention(
+    replica: &Replica,
+    remote_end: crate::ids::Offset,
+    cx: &Context,
+) -> Retention {
+    Retention {
+        limits: replica.store.tiering().retention,
+        now_ms: replica.retention_time(cx.env).wall.0,
+        local_bytes: replica.log().bytes_from(remote_end),
+    }
+}
+
+fn total_bytes(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
+}
+
+fn is_equal(bytes: &[u8], parts: &[Bytes]) -> bool {
+    let rest = parts
+        .iter()
+        .try_fold(bytes, |rest, part| rest.strip_prefix(&part[..]));
+    rest.is_some_and(<[u8]>::is_empty)
+}

@@ -1,0 +1,141 @@
+//! Plans the next manifest: adds an uploaded segment, and applies the retention of both tiers.
+
+use alloc::vec::Vec;
+
+use super::cache::{INCONSISTENT, Miss};
+use super::format::{Extent, Manifest, TopicDescription};
+use super::reads::Reader;
+use crate::fairness::Share;
+use crate::ids::{LeaderEpoch, Offset};
+use crate::log::RetentionLimits;
+use crate::metadata::{ManifestSummary, RemoteLog};
+
+/// The inputs of retention.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Retention {
+    pub limits: RetentionLimits,
+    pub now_ms: u64,
+    /// The size of the local records above the remote log.
+    pub local_bytes: u64,
+}
+
+impl Retention {
+    /// Whether a segment is deleted, given the size of the later remote segments.
+    fn deletes(&self, last_append_ms: u64, later_bytes: u64) -> bool {
+        let rest = later_bytes.saturating_add(self.local_bytes);
+        self.limits.is_expired(last_append_ms, self.now_ms)
+            || self.limits.bytes.is_some_and(|limit| rest >= limit)
+    }
+
+    /// Whether the manifest has deleted records, or must delete its oldest segment.
+    pub fn is_due(&self, log: &RemoteLog) -> bool {
+        log.manifest.is_some_and(|it| {
+            let later_bytes = it.bytes.saturating_sub(it.first_bytes);
+            it.start < log.start || self.deletes(it.first_append_ms, later_bytes)
+        })
+    }
+}
+
+/// A manifest, which has no summary if it is empty, and the page that it adds.
+pub(super) type Plan = (Manifest, Option<(Extent, Vec<Extent>)>);
+
+/// Plans the successor of the current manifest. `added` is an uploaded segment and the epoch of its last record.
+pub(super) fn plan(
+    reader: &mut Reader,
+    added: Option<(Extent, Option<LeaderEpoch>)>,
+    retention: &Retention,
+    (epoch, attempt): (LeaderEpoch, u64),
+) -> Result<Plan, Miss> {
+    let mut log = reader.log;
+    let (pages, segments) = reader.extents()?;
+    let (mut pages, mut segments) = (pages.to_vec(), segments.to_vec());
+    let mut end_position = (segments.last().or(pages.last())).map_or(0, Extent::end_position);
+    if let Some((mut segment, end_epoch)) = added {
+        assert_eq!(segment.base, log.end, "gap in the remote log");
+        segment.position = end_position;
+        end_position = segment.end_position();
+        (log.end, log.end_epoch) = (segment.end, end_epoch);
+        segments.push(segment);
+    }
+
+    // A page is deleted if its last segment is.
+    let start = log.start;
+    let deleted_count = |extents: &[Extent]| {
+        let is_deleted = |it: &&Extent| {
+            let later_bytes = end_position.saturating_sub(it.end_position());
+            it.end <= start || retention.deletes(it.last_append_ms, later_bytes)
+        };
+        extents.iter().take_while(is_deleted).count()
+    };
+    pages.drain(..deleted_count(&pages));
+    let first = match pages.first() {
+        Some(page) => {
+            let page = reader.cache.page(reader.id, page, reader.cx)?;
+            Some(*page.get(deleted_count(page)).ok_or(INCONSISTENT)?)
+        }
+        None => {
+            segments.drain(..deleted_count(&segments));
+            segments.first().copied()
+        }
+    };
+
+    log.start = first.map_or(log.end, |it| it.base.max(start));
+    log.version = log.version.saturating_add(1);
+    log.manifest = first.map(|first| ManifestSummary {
+        epoch,
+        attempt,
+        start: log.start,
+        bytes: end_position.saturating_sub(first.position),
+        first_bytes: first.bytes,
+        first_append_ms: first.last_append_ms,
+        max_timestamp_ms: max_timestamp_ms(&pages).max(max_timestamp_ms(&segments)),
+    });
+
+    let env = reader.cx.env;
+    let mut new_page = None;
+    if let [first, .., last] = segments[..]
+        && segments.len() >= env.settings.store.page_segments
+    {
+        let page = Extent {
+            base: first.base,
+            epoch,
+            attempt,
+            position: first.position,
+            bytes: end_position.saturating_sub(first.position),
+            max_timestamp_ms: max_timestamp_ms(&segments),
+            ..last
+        };
+        pages.push(page);
+        new_page = Some((page, core::mem::take(&mut segments)));
+    }
+    let topic = env.image.topic(reader.id.topic).ok_or(INCONSISTENT)?;
+    let manifest = Manifest {
+        log,
+        topic: TopicDescription {
+            tenant: topic.tenant.clone(),
+            tenant_id: Share::of_topic(&env.image, topic.id).tenant,
+            name: topic.name.clone(),
+            partitions: topic.partition_count(),
+            settings: topic.settings.clone(),
+        },
+        pages,
+        segments,
+    };
+    Ok((manifest, new_page))
+}
+
+/// The remote log without records that follows `log`, for a partition that continues at `start`.
+pub(super) fn emptied(log: &RemoteLog, start: Offset, epoch: Option<LeaderEpoch>) -> RemoteLog {
+    RemoteLog {
+        start,
+        end: start,
+        end_epoch: epoch,
+        version: log.version.saturating_add(1),
+        ..RemoteLog::default()
+    }
+}
+
+fn max_timestamp_ms(extents: &[Extent]) -> i64 {
+    let timestamps = extents.iter().map(|it| it.max_timestamp_ms);
+    timestamps.max().unwrap_or(-1)
+}

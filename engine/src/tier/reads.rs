@@ -1,0 +1,238 @@
+//! Fetches and timestamp lookups in the remote tier.
+
+use bytes::Bytes;
+
+use super::cache::{Cache, INCONSISTENT, Miss};
+use super::format::{Block, Extent, ObjectName};
+use crate::context::Context;
+use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
+use crate::log::{BatchChunks, FoundRecord, TimeQuery};
+use crate::metadata::RemoteLog;
+use crate::rejection::Rejection;
+
+/// The number of blocks that are loaded ahead of a fetch.
+const PREFETCH_BLOCKS: usize = 8;
+
+/// The remote tier of one partition, as of its current manifest.
+pub(super) struct Reader<'a, 'c> {
+    pub cache: &'a mut Cache,
+    pub id: PartitionId,
+    pub log: RemoteLog,
+    pub cx: &'a mut Context<'c>,
+}
+
+impl Cache {
+    /// Reads whole batches, starting with the one that contains `offset`. Only the first may exceed `bytes_max` or end
+    /// above `up_to`.
+    pub fn read(
+        &mut self,
+        id: PartitionId,
+        (offset, up_to): (Offset, Offset),
+        bytes_max: usize,
+        cx: &mut Context,
+    ) -> Result<BatchChunks, Miss> {
+        let mut reader = Reader::new(self, id, cx);
+        let mut chunks = BatchChunks::new();
+        let (mut next, mut spare_bytes) = (offset, bytes_max);
+        let mut outcome = Ok(());
+        while outcome.is_ok() && spare_bytes > 0 && (next == offset || next < up_to) {
+            outcome = reader.block_at(next).and_then(|location| {
+                let block = reader.cache.block(id, &location, reader.cx)?;
+                let (chunk, end) = slice(&block, next..up_to, spare_bytes, chunks.is_empty());
+                spare_bytes = match end == location.1.end {
+                    true => spare_bytes.saturating_sub(chunk.len()),
+                    false => 0,
+                };
+                next = end;
+                chunks.extend((!chunk.is_empty()).then_some(chunk));
+                Ok(())
+            });
+        }
+        reader.prefetch(next);
+        match chunks.is_empty() {
+            true => Err(outcome.err().unwrap_or(INCONSISTENT)),
+            false => Ok(chunks),
+        }
+    }
+
+    /// Finds a remote record by timestamp, with the same result as a linear scan.
+    pub fn find(
+        &mut self,
+        id: PartitionId,
+        query: TimeQuery,
+        cx: &mut Context,
+    ) -> Result<Option<FoundRecord>, Miss> {
+        let mut reader = Reader::new(self, id, cx);
+        let timestamp_ms = match (query, reader.log.manifest) {
+            _ if reader.log.is_stale => return Err(Miss::Failed(Rejection::OffsetNotAvailable)),
+            (_, None) => return Ok(None),
+            (TimeQuery::AtOrAfterMs(ms), Some(it)) if ms > it.max_timestamp_ms => return Ok(None),
+            (TimeQuery::AtOrAfterMs(ms), _) => ms,
+            (TimeQuery::Largest, _) => reader.max_timestamp_ms()?.max(0),
+        };
+        let mut from = reader.log.start;
+        // The match of the first block, segment or page may be below the log start.
+        while let Some(location) = reader.next_block(&mut from, timestamp_ms)? {
+            let block = reader.cache.block(id, &location, reader.cx)?;
+            let mut records = records(&block, from, timestamp_ms);
+            if let Some(found) = records.next().transpose()? {
+                return Ok(Some(found));
+            }
+            from = location.1.end;
+        }
+        Ok(None)
+    }
+}
+
+impl<'a, 'c> Reader<'a, 'c> {
+    pub fn new(cache: &'a mut Cache, id: PartitionId, cx: &'a mut Context<'c>) -> Self {
+        let log = cx.env.image.remote_log(id).unwrap_or_default();
+        Self { cache, id, log, cx }
+    }
+
+    /// The pages and the segments of the manifest.
+    pub fn extents(&mut self) -> Result<(&[Extent], &[Extent]), Miss> {
+        let Some(name) = ObjectName::manifest_of(&self.log) else {
+            return Ok((&[], &[]));
+        };
+        let manifest = self.cache.manifest(self.id, name, self.cx)?;
+        Ok((&manifest.pages, &manifest.segments))
+    }
+
+    /// The first segment that ends above `from` and has a timestamp of at least `timestamp_ms`.
+    pub fn next_segment(
+        &mut self,
+        mut from: Offset,
+        timestamp_ms: i64,
+    ) -> Result<Option<Extent>, Miss> {
+        let find = |extents: &[Extent], from: Offset| {
+            let later = &extents[extents.partition_point(|it| it.end <= from)..];
+            let is_match = |it: &&Extent| it.end > from && it.max_timestamp_ms >= timestamp_ms;
+            later.iter().find(is_match).copied()
+        };
+        loop {
+            let (pages, segments) = self.extents()?;
+            let Some(page) = find(pages, from) else {
+                return Ok(find(segments, from));
+            };
+            match find(self.cache.page(self.id, &page, self.cx)?, from) {
+                None => from = page.end,
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Like [`Self::next_segment`], for a block. Advances `from` past the segments without a match.
+    fn next_block(
+        &mut self,
+        from: &mut Offset,
+        timestamp_ms: i64,
+    ) -> Result<Option<(Extent, Block)>, Miss> {
+        while let Some(segment) = self.next_segment(*from, timestamp_ms)? {
+            let blocks = self.cache.index(self.id, &segment, self.cx)?;
+            let later = &blocks[blocks.partition_point(|it| it.end <= *from)..];
+            let is_match = |it: &&Block| it.end > *from && it.max_timestamp_ms >= timestamp_ms;
+            if let Some(block) = later.iter().find(is_match) {
+                return Ok(Some((segment, *block)));
+            }
+            *from = segment.end;
+        }
+        Ok(None)
+    }
+
+    /// The error for an offset above the remote log is retriable, because the leader is about to correct that log.
+    fn block_at(&mut self, mut offset: Offset) -> Result<(Extent, Block), Miss> {
+        if self.log.is_stale || offset >= self.log.end {
+            return Err(Miss::Failed(Rejection::OffsetNotAvailable));
+        }
+        self.next_block(&mut offset, i64::MIN)?.ok_or(INCONSISTENT)
+    }
+
+    fn prefetch(&mut self, mut offset: Offset) {
+        for _ in 0..PREFETCH_BLOCKS {
+            match self.block_at(offset) {
+                Ok(location) if self.cache.prefetch(self.id, &location, self.cx) => {
+                    offset = location.1.end
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// The largest timestamp at or above the log start.
+    fn max_timestamp_ms(&mut self) -> Result<i64, Miss> {
+        let start = self.log.start;
+        let max_above = |extents: &[Extent]| {
+            let whole = extents.iter().filter(|it| it.base > start);
+            whole.map(|it| it.max_timestamp_ms).max()
+        };
+        let (pages, segments) = self.extents()?;
+        let mut max = max_above(pages).max(max_above(segments));
+        if let Some(page) = pages.iter().find(|it| it.end > start).copied() {
+            max = max.max(max_above(self.cache.page(self.id, &page, self.cx)?));
+        }
+        let location = self.block_at(start)?;
+        let blocks = self.cache.index(self.id, &location.0, self.cx)?.iter();
+        let later = blocks.filter(|it| it.end > location.1.end);
+        max = max.max(later.map(|it| it.max_timestamp_ms).max());
+        if max < Some(location.1.max_timestamp_ms) {
+            let block = self.cache.block(self.id, &location, self.cx)?;
+            for record in records(&block, start, max.unwrap_or(0)) {
+                max = max.max(Some(record?.timestamp_ms));
+            }
+        }
+        Ok(max.unwrap_or(-1))
+    }
+}
+
+/// The batches of a block in `offsets` that fit in `bytes_max`, and the offset after them.
+fn slice(
+    block: &Bytes,
+    offsets: core::ops::Range<Offset>,
+    bytes_max: usize,
+    is_first: bool,
+) -> (Bytes, Offset) {
+    let (mut range, mut end) = (0..0, offsets.start);
+    for (header, batch) in corelog_batch::batches(block.clone()).map_while(Result::ok) {
+        let next = Offset::from_wire(header.next_offset()).unwrap_or_default();
+        let fits = range.len() + batch.len() <= bytes_max && next <= offsets.end;
+        if next <= offsets.start {
+            range = range.end + batch.len()..range.end + batch.len();
+        } else if fits || (is_first && range.is_empty()) {
+            (range.end, end) = (range.end + batch.len(), next);
+        } else {
+            break;
+        }
+    }
+    (block.slice(range), end)
+}
+
+/// The records of a block at or above `from` that have a timestamp of at least `timestamp_ms`.
+fn records(
+    block: &Bytes,
+    from: Offset,
+    timestamp_ms: i64,
+) -> impl Iterator<Item = Result<FoundRecord, Miss>> {
+    let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
+    let candidates = batches.filter(move |(header, _)| {
+        header.max_timestamp_ms >= timestamp_ms && header.next_offset() > from.to_wire()
+    });
+    let records = candidates.flat_map(|(header, batch)| {
+        // Without a body, the first record is an error.
+        let body = corelog_batch::decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX);
+        corelog_batch::records(&header, body.unwrap_or_default()).map(move |record| {
+            let record = record.map_err(|_| INCONSISTENT)?;
+            Ok(FoundRecord {
+                offset: Offset::from_wire(record.offset(&header)).unwrap_or_default(),
+                timestamp_ms: record.timestamp_ms(&header),
+                leader_epoch: LeaderEpoch::from_wire(header.leader_epoch).unwrap_or_default(),
+            })
+        })
+    });
+    records.filter(move |it| {
+        it.as_ref().map_or(true, |it| {
+            it.offset >= from && it.timestamp_ms >= timestamp_ms
+        })
+    })
+}

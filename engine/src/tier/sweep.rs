@@ -1,0 +1,120 @@
+//! Decides which objects of a partition to list, and which of them are garbage.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::cache::Miss;
+use super::format::{Kind, ObjectName};
+use super::reads::Reader;
+use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::store::{PATHS_MAX, StoreRequest};
+
+/// The listings that are due. Each job performs one request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sweeps {
+    /// Manifests go first, so that the store never has a manifest without its data.
+    manifests: bool,
+    /// Whether to list the oldest data.
+    head: bool,
+    /// The path after which all data is to be listed.
+    tail: Option<String>,
+}
+
+impl Sweeps {
+    /// Schedules the deletion of replaced manifests, and of the data below the log start if that has advanced.
+    pub fn on_changed(&mut self, has_new_start: bool) {
+        self.manifests = true;
+        self.head |= has_new_start;
+    }
+
+    /// Schedules a search for orphans at and above `offset`.
+    pub fn search_from(&mut self, id: PartitionId, offset: Offset) {
+        let path = format!("{}{:020}", Kind::Part.prefix(id), offset.0);
+        self.tail = self.tail.take().into_iter().chain([path]).min();
+        self.manifests = true;
+    }
+
+    pub fn is_due(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Removes the next listing from the schedule, and returns it as a schedule of its own.
+    pub fn take_next(&mut self) -> Self {
+        let mut next = Self::default();
+        next.manifests = core::mem::take(&mut self.manifests);
+        next.head = !next.manifests && core::mem::take(&mut self.head);
+        next.tail = self.tail.take_if(|_| !next.manifests && !next.head);
+        next
+    }
+
+    /// Schedules the listings of `other` again.
+    pub fn merge(&mut self, other: Self) {
+        self.manifests |= other.manifests;
+        self.head |= other.head;
+        self.tail = self.tail.take().into_iter().chain(other.tail).min();
+    }
+
+    pub fn request(&self, id: PartitionId) -> StoreRequest {
+        let kind = match self.manifests {
+            true => Kind::Manifest,
+            false => Kind::Part,
+        };
+        StoreRequest::List {
+            prefix: kind.prefix(id),
+            after: self.tail.clone(),
+            limit: PATHS_MAX,
+        }
+    }
+
+    /// The listing that continues this one.
+    pub fn remainder(&self, listed: &[String], has_garbage: bool) -> Self {
+        match listed.get(PATHS_MAX - 1) {
+            Some(last) if self.tail.is_some() => Self {
+                tail: Some(last.clone()),
+                ..Self::default()
+            },
+            Some(_) if has_garbage => self.clone(),
+            _ => Self::default(),
+        }
+    }
+}
+
+/// The listed objects that the leader of `epoch` may delete, and the number of orphans among them.
+pub(super) fn garbage(
+    reader: &mut Reader,
+    listed: &[String],
+    epoch: LeaderEpoch,
+) -> Result<(Vec<String>, u64), Miss> {
+    // The start of the manifest, not of the log, keeps the manifest complete for a restore.
+    let start = (reader.log.manifest).map_or(reader.log.start, |it| it.start);
+    let (mut garbage, mut orphans) = (Vec::new(), 0);
+    for path in listed {
+        let name = ObjectName::parse(path);
+        let Some(name) = name.filter(|it| it.epoch <= epoch || !holds(Rule::LaterEpochKept)) else {
+            continue;
+        };
+        let is_orphan = match name.kind {
+            Kind::Manifest if ObjectName::manifest_of(&reader.log) == Some(name) => continue,
+            Kind::Manifest => false,
+            _ if name.end <= start.0 => false,
+            Kind::Page => {
+                let mut pages = reader.extents()?.0.iter();
+                if pages.any(|it| it.name(Kind::Page) == name) {
+                    continue;
+                }
+                true
+            }
+            _ => match reader.next_segment(Offset(name.end - 1), i64::MIN)? {
+                Some(it) if (it.epoch, it.attempt) == (name.epoch, name.attempt) => continue,
+                _ => true,
+            },
+        };
+        if !is_orphan || holds(Rule::OrphansSwept) {
+            orphans += u64::from(is_orphan);
+            garbage.push(path.clone());
+        }
+    }
+    Ok((garbage, orphans))
+}

@@ -1,0 +1,107 @@
+//! Divides the batches of a segment into blocks and parts, and builds its index.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::format::{Block, Extent, Kind, ObjectName, SegmentIndex, encode};
+use crate::ids::{LeaderEpoch, Offset};
+use crate::log::BatchChunks;
+
+/// An object to create.
+pub(super) type Write = (ObjectName, Vec<Bytes>);
+
+/// A segment that is being read from the local log.
+#[derive(Debug)]
+pub(super) struct Upload {
+    segment: Extent,
+    index: SegmentIndex,
+    /// The offset of the next read.
+    next: Offset,
+    part_base: Offset,
+    part: Vec<Bytes>,
+    part_bytes: usize,
+}
+
+impl Upload {
+    /// Starts the upload of `segment`, whose sizes and timestamps are not known yet.
+    pub fn new(segment: Extent) -> Self {
+        Self {
+            segment,
+            index: SegmentIndex::default(),
+            next: segment.base,
+            part_base: segment.base,
+            part: Vec::new(),
+            part_bytes: 0,
+        }
+    }
+
+    /// The offsets that remain to be read.
+    pub fn unread(&self) -> core::ops::Range<Offset> {
+        self.next..self.segment.end
+    }
+
+    /// Adds the result of a read as one block. Returns its size, or `None` if it has no new batch.
+    pub fn add(&mut self, chunks: BatchChunks) -> Option<usize> {
+        let mut block = Block {
+            part_base: self.part_base,
+            position: self.part_bytes as u32,
+            max_timestamp_ms: -1,
+            ..Block::default()
+        };
+        for batch in chunks.iter().cloned().flat_map(corelog_batch::batches) {
+            let (header, _) = batch.ok()?;
+            let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or_default();
+            if self.end_epoch() != Some(epoch) {
+                let first = Offset::from_wire(header.base_offset)?;
+                self.index.epochs.push((epoch, first));
+            }
+            block.end = Offset::from_wire(header.next_offset())?;
+            block.max_timestamp_ms = block.max_timestamp_ms.max(header.max_timestamp_ms);
+        }
+        if block.end <= self.next {
+            return None;
+        }
+        let bytes: usize = chunks.iter().map(Bytes::len).sum();
+        block.bytes = bytes as u32;
+        block.crc = (chunks.iter()).fold(0, |crc, it| crc32c::crc32c_append(crc, it));
+        self.segment.bytes += bytes as u64;
+        self.segment.max_timestamp_ms = self.segment.max_timestamp_ms.max(block.max_timestamp_ms);
+        self.next = block.end;
+        self.part.extend(chunks);
+        self.part_bytes += bytes;
+        self.index.blocks.push(block);
+        Some(bytes)
+    }
+
+    /// Returns the current part if it has at least `bytes_min` bytes or is the last.
+    pub fn take_part(&mut self, bytes_min: usize) -> Option<Write> {
+        if self.part.is_empty() || (self.part_bytes < bytes_min && self.next < self.segment.end) {
+            return None;
+        }
+        let blocks = self.index.blocks.iter_mut().rev();
+        for block in blocks.take_while(|it| it.part_base == self.part_base) {
+            block.part_end = self.next;
+        }
+        (self.part_base, self.part_bytes) = (self.next, 0);
+        let name = self.segment.part_name(self.index.blocks.last()?);
+        Some((name, core::mem::take(&mut self.part)))
+    }
+
+    /// The leader epoch of the last batch so far.
+    pub fn end_epoch(&self) -> Option<LeaderEpoch> {
+        self.index.epochs.last().map(|it| it.0)
+    }
+
+    /// Returns the complete segment and its remaining objects. `producers` is the snapshot at its end.
+    pub fn finish(&mut self, producers: Bytes) -> (Extent, Vec<Write>) {
+        assert_eq!(self.next, self.segment.end, "incomplete upload");
+        self.index.has_producers = !producers.is_empty();
+        let mut writes = vec![(self.segment.name(Kind::Index), vec![encode(&self.index)])];
+        if self.index.has_producers {
+            writes.push((self.segment.name(Kind::Producers), vec![producers]));
+        }
+        (self.segment, writes)
+    }
+}

@@ -1,0 +1,313 @@
+//! Upload sessions, download URLs and the tokens of signed URLs. See `docs/large-payloads.md`.
+//!
+//! Invariants:
+//!
+//! 1. A token is accepted only with the key that signed it, and none of its fields can be changed.
+//! 2. A token is a credential, so it appears in no `Debug` output and in no error.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::{Buf, BufMut};
+use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef, hex, parse_hex};
+use corelog_engine::ids::TenantId;
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use ring::{digest, hmac};
+use serde::{Deserialize, Serialize};
+
+#[cfg(test)]
+use super::openapi::schema;
+use super::{HttpResponse, Problem};
+
+/// The path of a signed URL, up to its token.
+pub const SIGNED_PATH_PREFIX: &str = "/v1/objects/";
+
+/// The size of an encoded [`Grant`] without its signature.
+const GRANT_BYTES: usize = 1 + 4 + 16 + 8 + 32 + 8;
+
+/// The direction of a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    /// `PUT`.
+    Upload = 1,
+    /// `GET` or `HEAD`.
+    Download = 2,
+}
+
+impl Direction {
+    /// The metric label.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Upload => "upload",
+            Self::Download => "download",
+        }
+    }
+}
+
+/// The transfer that a signed URL permits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// Determines the HTTP method.
+    pub direction: Direction,
+    /// The owner of the object, whose quotas apply.
+    pub tenant: TenantId,
+    /// The object.
+    pub id: ObjectId,
+    /// The size of the payload, in bytes.
+    pub size: u64,
+    /// The SHA-256 digest of the payload.
+    pub sha256: [u8; 32],
+    /// The end of the URL's validity, in Unix milliseconds.
+    pub expires_at_ms: u64,
+}
+
+/// Signs and verifies tokens with HMAC-SHA-256.
+#[derive(Clone, Debug)]
+pub struct UrlSigner(hmac::Key);
+
+impl UrlSigner {
+    /// Creates a signer. Brokers with the same `key` accept each other's tokens.
+    pub fn new(key: &[u8]) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA256, key))
+    }
+
+    /// Returns the URL of a grant. `origin` is a scheme and an authority, such as `https://host:8080`.
+    pub fn url(&self, origin: &str, grant: &Grant) -> String {
+        let mut token = vec![grant.direction as u8];
+        token.put_u32(grant.tenant.0);
+        token.put_slice(&grant.id.0);
+        token.put_u64(grant.size);
+        token.put_slice(&grant.sha256);
+        token.put_u64(grant.expires_at_ms);
+        let signature = hmac::sign(&self.0, &token);
+        token.put_slice(signature.as_ref());
+        format!(
+            "{origin}{SIGNED_PATH_PREFIX}{}",
+            URL_SAFE_NO_PAD.encode(token)
+        )
+    }
+
+    /// Returns the grant of a token that permits a transfer in `direction` at `now_ms`.
+    ///
+    /// # Errors
+    /// 403 for an invalid token or an expired download, and `UploadExpired` for an expired upload.
+    pub fn verify(&self, token: &str, direction: Direction, now_ms: u64) -> Result<Grant, Problem> {
+        let grant = self.decode(token, direction).ok_or_else(invalid_url)?;
+        match direction {
+            _ if now_ms < grant.expires_at_ms => Ok(grant),
+            Direction::Upload => Err(Rejection::UploadExpired.into()),
+            Direction::Download => Err(invalid_url().with_detail(format!(
+                "the URL expired {} ms ago; request another with POST /v1/topics/{{topic}}/downloads",
+                now_ms - grant.expires_at_ms
+            ))),
+        }
+    }
+
+    fn decode(&self, token: &str, direction: Direction) -> Option<Grant> {
+        let token = URL_SAFE_NO_PAD.decode(token).ok()?;
+        let (mut fields, signature) = token.split_at_checked(GRANT_BYTES)?;
+        hmac::verify(&self.0, fields, signature).ok()?;
+        (fields.get_u8() == direction as u8).then(|| {
+            let (tenant, id, size) = (fields.get_u32(), fields.get_u128(), fields.get_u64());
+            let mut sha256 = [0; 32];
+            fields.copy_to_slice(&mut sha256);
+            Grant {
+                direction,
+                tenant: TenantId(tenant),
+                id: ObjectId(id.to_be_bytes()),
+                size,
+                sha256,
+                expires_at_ms: fields.get_u64(),
+            }
+        })
+    }
+}
+
+/// Returns the 403 error for a signed URL that permits nothing.
+pub fn invalid_url() -> Problem {
+    Problem::rejected(Rejection::InvalidRequest).with_kind(
+        "invalid_signed_url",
+        403,
+        "the signed URL is invalid, has expired or does not permit this method; request a new URL",
+    )
+}
+
+/// Computes the digest of a payload as it is read.
+pub struct PayloadHasher(digest::Context);
+
+impl Default for PayloadHasher {
+    fn default() -> Self {
+        Self(digest::Context::new(&digest::SHA256))
+    }
+}
+
+impl PayloadHasher {
+    /// Adds the next part of the payload.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// Whether the parts so far have this SHA-256 digest.
+    pub fn matches(&self, sha256: &[u8; 32]) -> bool {
+        self.0.clone().finish().as_ref() == sha256
+    }
+}
+
+/// Returns the error for a payload above [`PAYLOAD_BYTES_MAX`].
+pub fn payload_too_large() -> DetailedRejection {
+    let detail = format!(
+        "the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes; split it into several messages"
+    );
+    DetailedRejection::new(Rejection::PayloadTooLarge, detail)
+}
+
+/// The size and digest of the payload to upload.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = UploadRequest))]
+#[serde(deny_unknown_fields)]
+pub struct UploadBody {
+    /// In bytes.
+    #[cfg_attr(test, schema(value_type = schema::PayloadSize))]
+    size: u64,
+    #[cfg_attr(test, schema(value_type = schema::Sha256))]
+    sha256: String,
+}
+
+impl UploadBody {
+    /// Returns the size and the digest.
+    ///
+    /// # Errors
+    /// 400 unless the digest has 64 hex digits.
+    pub fn validate(&self) -> Result<(u64, [u8; 32]), Problem> {
+        let sha256 = parse_hex(&self.sha256).ok_or_else(|| {
+            Problem::invalid("sha256 must be 64 hex digits, as printed by sha256sum")
+        })?;
+        Ok((self.size, sha256))
+    }
+}
+
+/// An open upload session.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct UploadSession {
+    /// Publish this value once the upload has succeeded.
+    pub upload_id: String,
+    /// The absolute URL that accepts the payload in a PUT request.
+    pub url: String,
+    /// The headers that the PUT request must have.
+    pub headers: BTreeMap<String, String>,
+    /// The payload must be uploaded and published before this time, in Unix milliseconds.
+    pub expires_at_ms: u64,
+}
+
+/// The payload for which a URL is requested.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DownloadRequest))]
+#[serde(deny_unknown_fields)]
+pub struct DownloadBody {
+    /// The value of the message's `corelog.object` header.
+    pub object: String,
+}
+
+/// Parses the value of a `corelog.object` header.
+///
+/// # Errors
+/// `InvalidRequest` if it is malformed.
+pub fn parse_object(value: &[u8]) -> Result<PayloadRef, DetailedRejection> {
+    PayloadRef::from_upload_id(value).ok_or_else(|| {
+        DetailedRejection::new(
+            Rejection::InvalidRequest,
+            "object must be the value of a corelog.object header",
+        )
+    })
+}
+
+/// A URL from which a payload can be downloaded.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct DownloadUrl {
+    /// An absolute URL that needs no credentials.
+    pub url: String,
+    /// The download must start before this time, in Unix milliseconds.
+    pub expires_at_ms: u64,
+}
+
+/// A payload in the object store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PayloadRef))]
+pub struct PayloadLink {
+    /// In bytes.
+    size: u64,
+    #[cfg_attr(test, schema(value_type = schema::Sha256))]
+    sha256: String,
+    /// A short-lived, absolute URL that needs no credentials.
+    url: String,
+}
+
+impl PayloadLink {
+    /// Describes a payload that can be downloaded from `url`.
+    pub fn new(reference: &PayloadRef, url: String) -> Self {
+        Self {
+            size: reference.size,
+            sha256: hex(&reference.sha256),
+            url,
+        }
+    }
+}
+
+/// Builds the head of a response whose body is streamed.
+pub fn download_response(media_type: Option<&'static str>) -> HttpResponse {
+    HttpResponse {
+        status: 200,
+        content_type: media_type.or(Some(super::head::OCTET_STREAM)),
+        ..HttpResponse::no_content()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn token_binds_key_method_expiry_and_every_field() {
+        let signer = UrlSigner::new(b"key");
+        let grant = Grant {
+            direction: Direction::Upload,
+            tenant: TenantId(7),
+            id: ObjectId(*b"0123456789abcdef"),
+            size: 9,
+            sha256: [3; 32],
+            expires_at_ms: 1_000,
+        };
+        let url = signer.url("", &grant);
+        let token = url.strip_prefix(SIGNED_PATH_PREFIX).unwrap();
+        assert_eq!(signer.verify(token, Direction::Upload, 999), Ok(grant));
+        assert_eq!(
+            signer.verify(token, Direction::Upload, 1_000),
+            Err(Rejection::UploadExpired.into())
+        );
+        assert_eq!(
+            signer.verify(token, Direction::Download, 0),
+            Err(invalid_url())
+        );
+        assert_eq!(
+            UrlSigner::new(b"other").verify(token, Direction::Upload, 0),
+            Err(invalid_url())
+        );
+        let bytes = URL_SAFE_NO_PAD.decode(token).unwrap();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            for forged in [&changed, &bytes[..at]] {
+                assert_eq!(
+                    signer.verify(&URL_SAFE_NO_PAD.encode(forged), Direction::Upload, 0),
+                    Err(invalid_url())
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Upload sessions, download URLs, and the streamed bodies of large payloads.
+
+use bytes::Bytes;
+use corelog_batch::payload::PayloadRef;
+use corelog_net::endpoint::Endpoint;
+use corelog_net::http::payloads::{
+    DownloadBody, UploadBody, download_response, invalid_url, parse_object,
+};
+use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
+use corelog_runtime::channel::bounded;
+use corelog_runtime::spawn_local;
+use hyper::header::{HOST, HeaderName};
+
+use super::body::{ClientPace, ResponseBody, ResponseBytes};
+use super::context::RequestContext;
+use crate::service::{Download, Upload};
+
+/// A client that sends this header verifies the digest itself, and needs all bytes to tell a corrupt
+/// object from a lost connection.
+const VERIFIES_DIGEST: HeaderName = HeaderName::from_static("corelog-verifies-digest");
+
+/// The scheme and authority of signed URLs. Every broker serves them, so they use the address that
+/// the client has already reached, which may be that of a load balancer.
+pub(super) fn origin(context: &RequestContext) -> String {
+    let is_tls = context.stream.is_tls();
+    let is_valid = |host: &&str| {
+        host.parse::<Endpoint>().is_ok() || format!("{host}:0").parse::<Endpoint>().is_ok()
+    };
+    match context
+        .header(HOST)
+        .and_then(|host| str::from_utf8(host).ok())
+        .filter(is_valid)
+    {
+        Some(host) => format!("{}://{host}", if is_tls { "https" } else { "http" }),
+        None => context.service.http_origin(is_tls),
+    }
+}
+
+/// Sets the `payload_ref` of each message that refers to an object.
+pub(super) async fn link(context: &RequestContext, messages: &mut [Message]) {
+    let links = messages
+        .iter_mut()
+        .filter_map(|it| Some((it.reference()?, &mut it.payload_ref)));
+    context
+        .service
+        .link_payloads(links, || origin(context))
+        .await;
+}
+
+pub(super) async fn create_upload(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    let (size, sha256) = parse_body::<UploadBody>(&context.read_body(1).await?)?.validate()?;
+    let session = context
+        .service
+        .open_upload(topic, size, sha256, &origin(context))
+        .await?;
+    Ok(HttpResponse::json(201, &session))
+}
+
+pub(super) async fn create_download(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    let reference = parse_object(
+        parse_body::<DownloadBody>(&context.read_body(1).await?)?
+            .object
+            .as_bytes(),
+    )?;
+    let download = context
+        .service
+        .locate_object(topic, reference, &origin(context))
+        .await?;
+    Ok(HttpResponse::json(200, &download))
+}
+
+/// Stores the body of a request to a signed URL.
+pub(super) async fn put(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    let grant = context.service.grant().ok_or_else(invalid_url)?;
+    let mut upload = context
+        .service
+        .start_granted_upload(&grant, context.content_length())
+        .await?;
+    receive(context, Bytes::new(), &mut upload).await?;
+    upload.finish().await?;
+    Ok(HttpResponse::no_content())
+}
+
+/// Sends the payload of a signed URL.
+pub(super) async fn get(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    let grant = context.service.grant().ok_or_else(invalid_url)?;
+    let mut download = context
+        .service
+        .download(grant.id, grant.size, grant.sha256)
+        .await?;
+    download.is_verified_by_client = context.header(VERIFIES_DIGEST).is_some();
+    send(context, download, grant.size);
+    Ok(download_response(None))
+}
+
+/// Sends the payload of a message that the client has read.
+pub(super) async fn read(
+    context: &mut RequestContext,
+    reference: PayloadRef,
+    media_type: &'static str,
+) -> Result<HttpResponse, Problem> {
+    let download = context
+        .service
+        .download(reference.id, reference.size, reference.sha256)
+        .await?;
+    send(context, download, reference.size);
+    Ok(download_response(Some(media_type)))
+}
+
+/// Writes `prefix` and the unread part of the request body to `upload`.
+pub(super) async fn receive(
+    context: &mut RequestContext,
+    prefix: Bytes,
+    upload: &mut Upload,
+) -> Result<(), Problem> {
+    upload.write(prefix).await?;
+    context.body_reservation = None;
+    if let Some((mut body, _)) = context.body.take() {
+        let mut pace = ClientPace::default();
+        while let Some(chunk) = pace.read(&mut body).await? {
+            upload.write(chunk).await?;
+        }
+    }
+    context.has_unread_body = false;
+    Ok(())
+}
+
+/// Streams the response body from a task, which can disconnect a client that reads too slowly. If the
+/// download fails, the body ends before its `Content-Length`, and hyper closes the connection.
+fn send(context: &mut RequestContext, mut download: Download, size: u64) {
+    let (sender, receiver) = bounded(1);
+    context.response_stream = Some(ResponseBody::streamed(receiver, size));
+    let (service, stream, permit) = (
+        context.service.clone(),
+        context.stream.clone(),
+        context.permit.take(),
+    );
+    spawn_local(async move {
+        service.assign_task();
+        let (mut pace, _permit) = (ClientPace::default(), permit);
+        while let Ok(Some((chunk, reservation))) = download.next().await {
+            let bytes = chunk.len();
+            match pace
+                .write(bytes, sender.send(ResponseBytes::new(chunk, reservation)))
+                .await
+            {
+                Some(Ok(())) => {}
+                Some(Err(_)) => return,
+                None => return stream.abort(),
+            }
+        }
+    })
+    .detach();
+}

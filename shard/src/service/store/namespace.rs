@@ -1,0 +1,369 @@
+//! Reads the objects of one cluster, and enumerates those that a manifest needs.
+
+use bytes::Bytes;
+use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
+use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
+use corelog_engine::metadata::{DecodeError, DetailedRejection, RemoteLog};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::store::PATHS_MAX;
+use corelog_engine::tier::format::{
+    Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, TopicDescription,
+    decode, topic_prefix,
+};
+use corelog_net::http::store::{FindingKind, StoreFinding};
+use corelog_store::{Error, ObjectInfo, Store};
+
+use super::{REQUESTS_MAX, Result, Service, concurrently, parse_topic_id, unavailable};
+
+/// Maximum number of segments in a [`Window`].
+const WINDOW_SEGMENTS_MAX: usize = 64;
+/// Bounds the read of a part, in bytes. A part exceeds 8 MiB only by its last batch.
+const PART_BYTES_MAX: u64 = 128 << 20;
+
+/// The outer error is a failure of the store, and the inner one a missing or corrupt object.
+pub(super) type Checked<T> = Result<Result<T, StoreFinding>>;
+
+/// The objects of one cluster. Paths include the directory of the cluster.
+pub(super) struct Namespace<'a> {
+    pub service: &'a Service,
+    /// The store of all clusters.
+    pub store: Store,
+    pub cluster: String,
+}
+
+/// A topic according to the newest manifest of each partition.
+pub(super) struct StoredLogs {
+    pub description: TopicDescription,
+    /// One per partition. It is empty if the partition has no manifest.
+    pub logs: Vec<RemoteLog>,
+    pub updated_at_ms: i64,
+}
+
+impl StoredLogs {
+    pub fn bytes(&self) -> u64 {
+        self.logs
+            .iter()
+            .map(RemoteLog::bytes)
+            .fold(0, u64::saturating_add)
+    }
+}
+
+/// An object that a manifest refers to.
+pub(super) struct Needed {
+    pub name: ObjectName,
+    /// The size in bytes. No index records that of a producer snapshot.
+    pub size: Option<u64>,
+    /// Empty unless the object is a part.
+    pub blocks: Vec<Block>,
+}
+
+/// The objects of a manifest whose first offsets are in a range.
+#[derive(Default)]
+pub(super) struct Window {
+    /// Ordered by offset.
+    pub needed: Vec<Needed>,
+    /// The unreadable pages and indexes. The objects that they refer to are unknown.
+    pub damaged: Vec<(ObjectName, StoreFinding)>,
+    /// The end of the range, unless it is the last.
+    pub end: Option<u64>,
+}
+
+pub(super) fn finding(kind: FindingKind, path: &str, detail: impl Into<String>) -> StoreFinding {
+    StoreFinding {
+        kind,
+        path: path.into(),
+        topic: None,
+        detail: detail.into(),
+    }
+}
+
+/// Turns a missing object into a finding.
+pub(super) fn found<T>(path: &str, result: Result<T, Error>) -> Checked<T> {
+    match result {
+        Err(error @ Error::NotFound) => {
+            Ok(Err(finding(FindingKind::Missing, path, error.to_string())))
+        }
+        result => result.map(Ok).map_err(unavailable),
+    }
+}
+
+/// The error for an object without which a step cannot continue.
+pub(super) fn lost(finding: StoreFinding) -> DetailedRejection {
+    DetailedRejection::new(
+        Rejection::ObjectLost,
+        format!("failed to read {}: {}", finding.path, finding.detail),
+    )
+}
+
+fn compare_size(path: &str, actual: u64, expected: Option<u64>) -> Result<(), StoreFinding> {
+    match expected.filter(|it| *it != actual) {
+        Some(size) => Err(finding(
+            FindingKind::Corrupt,
+            path,
+            format!("the size is {actual} bytes instead of {size}"),
+        )),
+        None => Ok(()),
+    }
+}
+
+impl Namespace<'_> {
+    pub fn of_cluster(&self, cluster: &str) -> Self {
+        Self {
+            service: self.service,
+            store: self.store.clone(),
+            cluster: cluster.into(),
+        }
+    }
+
+    pub fn path(&self, relative: &str) -> String {
+        format!("{}/{relative}", self.cluster)
+    }
+
+    pub async fn list(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<ObjectInfo>> {
+        self.store
+            .list(&self.path(prefix), after, limit)
+            .await
+            .map_err(unavailable)
+    }
+
+    /// The ids of the topics that have a directory, in order.
+    pub async fn topics(&self) -> Result<Vec<TopicId>> {
+        let names = self
+            .store
+            .directories(&self.path("topics"))
+            .await
+            .map_err(unavailable)?;
+        Ok(names.iter().filter_map(|it| parse_topic_id(it)).collect())
+    }
+
+    /// Checks that an object exists and has the expected size, if there is one.
+    pub async fn check_size(&self, path: &str, size: Option<u64>) -> Checked<()> {
+        let actual = found(path, self.store.head(path).await)?;
+        Ok(actual.and_then(|actual| compare_size(path, actual, size)))
+    }
+
+    /// Reads a manifest, a page or an index, and returns it with its size in bytes.
+    async fn read<T: Send + 'static>(
+        &self,
+        path: &str,
+        decode: fn(&[u8]) -> Result<T, DecodeError>,
+    ) -> Checked<(T, u64)> {
+        let bytes = match found(
+            path,
+            self.store.get_range(path, 0..2 * METADATA_BYTES_MAX).await,
+        )? {
+            Ok(bytes) => bytes,
+            Err(finding) => return Ok(Err(finding)),
+        };
+        let decoded = self
+            .service
+            .meter
+            .offload(move || Ok((decode(&bytes)?, bytes.len() as u64)))
+            .await;
+        Ok(decoded
+            .map_err(|error: DecodeError| finding(FindingKind::Corrupt, path, error.to_string())))
+    }
+
+    pub async fn manifest(&self, path: &str) -> Checked<Manifest> {
+        Ok(self
+            .read(path, |it| decode::<Manifest>(it))
+            .await?
+            .and_then(|(manifest, _)| {
+                let is_valid = manifest.log.start < manifest.log.end
+                    && manifest.log.manifest.is_some()
+                    && ObjectName::manifest_of(&manifest.log) == ObjectName::parse(path)
+                    && (1..=TOPIC_PARTITIONS_MAX).contains(&manifest.topic.partitions);
+                let error = || finding(FindingKind::Corrupt, path, "the manifest is inconsistent");
+                is_valid.then_some(manifest).ok_or_else(error)
+            }))
+    }
+
+    /// The manifest with the highest version, and the time at which it was written. It may not be committed, but its
+    /// records are, and its objects were verified before it was written.
+    pub async fn newest_manifest(&self, id: PartitionId) -> Result<Option<(Manifest, i64)>> {
+        let mut newest: Option<ObjectInfo> = None;
+        loop {
+            let after = newest.as_ref().map(|it| it.path.as_str());
+            let mut listed = self
+                .list(&Kind::Manifest.prefix(id), after, PATHS_MAX)
+                .await?;
+            let is_last = listed.len() < PATHS_MAX;
+            newest = listed.pop().or(newest);
+            if is_last {
+                break;
+            }
+        }
+        let Some(newest) = newest else {
+            return Ok(None);
+        };
+        match self.manifest(&newest.path).await? {
+            // Its cluster is running and has just replaced it.
+            Err(finding) if finding.kind == FindingKind::Missing => Err(DetailedRejection {
+                rejection: Rejection::ObjectStoreUnavailable,
+                ..lost(finding)
+            }),
+            manifest => Ok(Some((manifest.map_err(lost)?, newest.modified_ms))),
+        }
+    }
+
+    /// Returns `None` if no partition has a manifest.
+    pub async fn topic(&self, topic: TopicId) -> Result<Option<StoredLogs>> {
+        let names = self
+            .store
+            .directories(&self.path(&topic_prefix(topic)))
+            .await;
+        let indexes = names
+            .map_err(unavailable)?
+            .into_iter()
+            .filter_map(|it| it.parse().ok());
+        let read = |index: u32| async move {
+            let newest = self
+                .newest_manifest(PartitionId {
+                    topic,
+                    partition: PartitionIndex(index),
+                })
+                .await?;
+            Ok(newest.map(|(manifest, time_ms)| (index, manifest.log, manifest.topic, time_ms)))
+        };
+        let partitions = Vec::from_iter(
+            concurrently(REQUESTS_MAX, indexes.map(read))
+                .await?
+                .into_iter()
+                .flatten(),
+        );
+        let Some((_, _, description, time_ms)) =
+            partitions.iter().max_by_key(|it| (it.2.partitions, it.3))
+        else {
+            return Ok(None);
+        };
+        let mut logs = vec![RemoteLog::default(); description.partitions as usize];
+        for (index, log, ..) in &partitions {
+            logs.get_mut(*index as usize)
+                .into_iter()
+                .for_each(|it| *it = *log);
+        }
+        Ok(Some(StoredLogs {
+            description: description.clone(),
+            logs,
+            updated_at_ms: *time_ms,
+        }))
+    }
+
+    /// The objects from offset `from` on. The window ends once its parts have `bytes_min` bytes, or earlier.
+    pub async fn window(
+        &self,
+        id: PartitionId,
+        manifest: &Manifest,
+        from: u64,
+        bytes_min: u64,
+    ) -> Result<Window> {
+        let start = manifest.log.manifest.map_or(0, |it| it.start.0).max(from);
+        let (mut window, mut segments) = (Window::default(), manifest.segments.clone());
+        let mut end = manifest.log.end.0;
+        if let Some(page) = manifest.pages.iter().find(|it| it.end.0 > start) {
+            let name = page.name(Kind::Page);
+            let read = self
+                .read(&self.path(&name.path(id)), |it| decode::<Vec<Extent>>(it))
+                .await?;
+            (segments, end) = (window.add(name, read).unwrap_or_default(), page.end.0);
+        }
+        segments.retain(|it| it.end.0 > start);
+        let count =
+            count_for(segments.iter().map(|it| it.bytes), bytes_min).min(WINDOW_SEGMENTS_MAX);
+        end = segments.get(count).map_or(end, |it| it.base.0);
+        segments.truncate(count);
+
+        let read = |segment: &Extent| {
+            let path = self.path(&segment.name(Kind::Index).path(id));
+            async move { self.read(&path, |it| decode::<SegmentIndex>(it)).await }
+        };
+        let indexes = concurrently(REQUESTS_MAX, segments.iter().map(read)).await?;
+        for (segment, read) in segments.iter().zip(indexes) {
+            let index = window
+                .add(segment.name(Kind::Index), read)
+                .unwrap_or_default();
+            window.needed.extend(index.has_producers.then(|| Needed {
+                name: segment.name(Kind::Producers),
+                size: None,
+                blocks: Vec::new(),
+            }));
+            let parts = index.blocks.chunk_by(|a, b| a.part_base == b.part_base);
+            window
+                .needed
+                .extend(
+                    parts
+                        .filter(|it| it[0].part_end.0 > start)
+                        .map(|blocks| Needed {
+                            name: segment.part_name(&blocks[0]),
+                            size: Some(blocks.iter().map(|it| u64::from(it.bytes)).sum()),
+                            blocks: blocks.to_vec(),
+                        }),
+                );
+        }
+
+        window.needed.retain(|it| it.name.base >= from);
+        let parts = || window.needed.iter().filter(|it| it.name.kind == Kind::Part);
+        let count = count_for(parts().filter_map(|it| it.size), bytes_min);
+        end = parts().nth(count).map_or(end, |it| it.name.base);
+        window.needed.retain(|it| it.name.base < end);
+        window.damaged.retain(|it| (from..end).contains(&it.0.base));
+        window.end = (from < end && end < manifest.log.end.0).then_some(end);
+        Ok(window)
+    }
+
+    /// Reads a part, and passes the blocks with valid checksums to `scan`. Returns its result even for a damaged part.
+    pub async fn scan_part<T: Send + 'static>(
+        &self,
+        id: PartitionId,
+        part: &Needed,
+        scan: impl FnOnce(Vec<Bytes>) -> T + Send + 'static,
+    ) -> Result<(T, Option<StoreFinding>)> {
+        let (path, size, blocks) = (
+            self.path(&part.name.path(id)),
+            part.size,
+            part.blocks.clone(),
+        );
+        // The additional byte detects an object that is too long.
+        let range = 0..size.unwrap_or(0).min(PART_BYTES_MAX) + 1;
+        let read = found(&path, self.store.get_range(&path, range).await)?;
+        let verify = move || {
+            let bytes = read.as_ref().cloned().unwrap_or_default();
+            let intact = Vec::from_iter(blocks.iter().filter_map(|it| it.read_from(&bytes)));
+            let error = read
+                .and_then(|it| compare_size(&path, it.len() as u64, size))
+                .err();
+            let mismatch = || finding(FindingKind::Corrupt, &path, "a checksum does not match");
+            let error = error.or_else(|| (intact.len() < blocks.len()).then(mismatch));
+            (scan(intact), error)
+        };
+        Ok(self.service.meter.offload(verify).await)
+    }
+}
+
+impl Window {
+    fn add<T>(&mut self, name: ObjectName, read: Result<(T, u64), StoreFinding>) -> Option<T> {
+        let (value, size) = read.map_err(|it| self.damaged.push((name, it))).ok()?;
+        self.needed.push(Needed {
+            name,
+            size: Some(size),
+            blocks: Vec::new(),
+        });
+        Some(value)
+    }
+}
+
+/// The number of leading items whose sizes reach `bytes_min`, or of all items.
+pub(super) fn count_for(sizes: impl Iterator<Item = u64>, bytes_min: u64) -> usize {
+    let mut total = 0_u64;
+    let is_needed = |size: &u64| {
+        let before = total;
+        total = total.saturating_add(*size);
+        before < bytes_min
+    };
+    sizes.take_while(is_needed).count()
+}

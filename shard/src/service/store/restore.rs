@@ -1,0 +1,471 @@
+//! Restores a topic from the objects of another cluster.
+//!
+//! The first step validates the request and chooses the id of the new topic. The following steps copy one partition
+//! after the other below that id. The last step creates the topic with the copied manifests.
+//!
+//! Invariants:
+//! 1. The objects of the original topic are only read.
+//! 2. A manifest is copied after all objects that it needs, including the payloads of its records.
+//! 3. A payload is pinned before it is copied, so the collector cannot delete the copy.
+//! 4. Every step can be repeated, and a topic id is never reused.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corelog_batch::payload::{PayloadRef, hex, parse_hex};
+use corelog_engine::controller::{RestoreRequest, TopicRequest, restore_topic, restored_id_prefix};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId};
+use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
+use corelog_engine::metadata::{DetailedRejection, Image, RemoteLog};
+use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tier::format::{Kind, Manifest, ObjectName, encode, topic_prefix};
+use corelog_net::http::store::{FindingKind, RestoreBody, StoreFinding, StoreProgress};
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+
+use super::namespace::{Namespace, Needed, StoredLogs, Window, count_for, found, lost};
+use super::{
+    READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token, encode_token,
+    invalid, invalid_token, parse_topic_id, unavailable,
+};
+use crate::randomness::random_id;
+use crate::service::Routing;
+
+/// Maximum number of payloads that one step copies.
+const PAYLOADS_MAX: usize = 256;
+/// The size of the payloads after which a step ends, in bytes.
+const PAYLOAD_STEP_BYTES: u64 = 512 << 20;
+
+/// The next step.
+#[derive(Default, Deserialize, Serialize)]
+struct Cursor {
+    topic: u128,
+    partitions: u32,
+    partition: u32,
+    /// The name of the manifest that is being copied.
+    manifest: Option<String>,
+    offset: u64,
+    /// The number of references in the part at `offset` whose payloads are copied.
+    references: usize,
+    has_findings: bool,
+}
+
+struct Restore<'a> {
+    service: &'a Service,
+    body: &'a RestoreBody,
+    source: Namespace<'a>,
+    source_topic: TopicId,
+    target: Namespace<'a>,
+    tenant: TenantId,
+}
+
+impl Service {
+    /// Performs the next step of a restore.
+    pub async fn restore_topic(&self, body: &RestoreBody) -> Result<StoreProgress> {
+        self.require_operator()?;
+        let ids = parse_hex::<16>(&body.cluster_id).and(parse_topic_id(&body.topic_id));
+        let source_topic =
+            ids.ok_or_else(|| invalid("cluster_id and topic_id must have 32 hexadecimal digits"))?;
+        let target = self.own_namespace()?;
+        if body.page_token.is_none() {
+            self.refresh_metadata().await?;
+        }
+        let restore = Restore {
+            service: self,
+            body,
+            source: target.of_cluster(&body.cluster_id),
+            source_topic,
+            target,
+            tenant: self.shard.image(|image| {
+                image
+                    .registry()
+                    .require_tenant(&body.tenant)
+                    .map(|it| it.id)
+            })?,
+        };
+        let mut progress = StoreProgress::default();
+        let mut cursor = match &body.page_token {
+            Some(token) => decode_token(token)?,
+            None => restore.prepare(&mut progress).await?,
+        };
+        let id = TopicId(cursor.topic.to_be_bytes());
+        if id.0[..8] != restore.id_prefix() || cursor.partitions > TOPIC_PARTITIONS_MAX {
+            return Err(invalid_token());
+        }
+        progress.topic_id = Some(id.to_string());
+        // The response to the last step may have been lost.
+        if self.shard.image(|image| image.topic(id).is_some()) {
+            return Ok(progress);
+        }
+        if cursor.partition >= cursor.partitions {
+            return restore.create(id, &cursor).await.map(|()| progress);
+        }
+        if body.page_token.is_some() {
+            restore.copy_window(id, &mut cursor, &mut progress).await?;
+        }
+        cursor.has_findings |= !progress.findings.is_empty();
+        progress.next_page_token = Some(encode_token(&cursor));
+        Ok(progress)
+    }
+}
+
+impl Restore<'_> {
+    fn id_prefix(&self) -> [u8; 8] {
+        restored_id_prefix(self.source_topic, self.tenant, &self.body.name)
+    }
+
+    fn configs(&self) -> Vec<(String, Option<String>)> {
+        let settings = self.body.settings.iter();
+        settings
+            .map(|(name, value)| (name.clone(), Some(value.clone())))
+            .collect()
+    }
+
+    async fn original(&self) -> Result<StoredLogs> {
+        self.source.topic(self.source_topic).await?.ok_or_else(|| {
+            let path = self.source.path(&topic_prefix(self.source_topic));
+            let detail = format!("{path} contains no manifest; `corelog store list` shows the topics that can be restored");
+            DetailedRejection::new(Rejection::UnknownTopicOrPartition, detail)
+        })
+    }
+
+    async fn propose(&self, id: TopicId, original: StoredLogs, validate_only: bool) -> Result<()> {
+        let request = RestoreRequest {
+            id,
+            topic: TopicRequest {
+                tenant: self.body.tenant.clone(),
+                tenant_id: Some(self.tenant),
+                name: self.body.name.clone(),
+                partitions: original.logs.len() as i32,
+                replication_factor: self.body.replication_factor.map_or(-1, i16::from),
+                assignments: Vec::new(),
+                configs: self.configs(),
+                validate_only,
+            },
+            settings: original.description.settings,
+            logs: original.logs,
+            now_ms: self.service.shard.now().wall.0,
+        };
+        let plan = move |image: &Image, defaults: &_, disk| {
+            restore_topic(image, &request, defaults, disk, &mut random_id)
+        };
+        self.service.propose(plan).await
+    }
+
+    async fn prepare(&self, progress: &mut StoreProgress) -> Result<Cursor> {
+        let (original, id) = (self.original().await?, self.choose_id().await?);
+        let partitions = original.description.partitions;
+        progress.total_bytes = Some(original.bytes());
+        self.propose(id, original, true).await?;
+        Ok(Cursor {
+            topic: u128::from_be_bytes(id.0),
+            partitions,
+            ..Cursor::default()
+        })
+    }
+
+    /// Returns the id of an interrupted attempt, or a new one. A deleted topic is known until it has no objects, so the
+    /// metadata must be read before the store.
+    async fn choose_id(&self) -> Result<TopicId> {
+        let prefix = self.id_prefix();
+        let used: Vec<TopicId> = self.service.shard.image(|image| {
+            let ids = image
+                .topics()
+                .map(|it| it.id)
+                .chain(image.deleted_remote_topics());
+            ids.filter(|it| it.0[..8] == prefix).collect()
+        });
+        let (directories, mut after) = (format!("topics/{}", hex(&prefix)), None);
+        while let Some(first) = self
+            .target
+            .list(&directories, after.as_deref(), 1)
+            .await?
+            .pop()
+            && let Some(id) = first.path.split('/').nth(2).and_then(parse_topic_id)
+        {
+            if !used.contains(&id) {
+                return Ok(id);
+            }
+            // `0` is the character after `/`.
+            after = Some(self.target.path(&format!("topics/{id}0")));
+        }
+        let mut id = random_id();
+        id[..8].copy_from_slice(&prefix);
+        Ok(TopicId(id))
+    }
+
+    async fn create(&self, id: TopicId, cursor: &Cursor) -> Result<()> {
+        if cursor.has_findings && !self.body.accept_loss {
+            let detail = "the topic was not created, because objects are missing or corrupt; repair them, or repeat the restore with --accept-loss";
+            return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
+        }
+        let mut original = self.original().await?;
+        original.logs = self.target.topic(id).await?.ok_or_else(invalid_token)?.logs;
+        original
+            .logs
+            .resize(cursor.partitions as usize, RemoteLog::default());
+        let RestoreBody {
+            tenant,
+            name,
+            cluster_id,
+            topic_id,
+            ..
+        } = self.body;
+        let resource = format!("topic {tenant}/{name} from {cluster_id}/{topic_id}");
+        self.service
+            .audited("restore_topic", resource, self.propose(id, original, false))
+            .await?;
+        self.service
+            .wait_until_writable(id, cursor.partitions)
+            .await;
+        Ok(())
+    }
+
+    /// Copies the next objects of the cursor's partition, and advances the cursor.
+    async fn copy_window(
+        &self,
+        topic: TopicId,
+        cursor: &mut Cursor,
+        progress: &mut StoreProgress,
+    ) -> Result<()> {
+        let partition = PartitionIndex(cursor.partition);
+        let (from, to) = (
+            PartitionId {
+                topic: self.source_topic,
+                partition,
+            },
+            PartitionId { topic, partition },
+        );
+        let Some((mut manifest, staged)) = self.staged_manifest((from, to), cursor).await? else {
+            cursor.partition += 1;
+            return Ok(());
+        };
+        // A part with many references takes several steps, which need not read the later parts.
+        let bytes = if cursor.references == 0 {
+            STEP_BYTES
+        } else {
+            1
+        };
+        let mut window = self
+            .source
+            .window(from, &manifest, cursor.offset, bytes)
+            .await?;
+        let (references, done) = self
+            .find_references(from, &manifest, &mut window, cursor.references)
+            .await?;
+        if !references.is_empty() {
+            self.service.create_catalog().await?;
+        }
+        // A pin covers a range of offsets, so the first and the last reference to a payload suffice.
+        let mut payloads = BTreeMap::new();
+        for (offset, reference) in references {
+            payloads
+                .entry(reference.id)
+                .or_insert((reference, [offset; 2]))
+                .1[1] = offset;
+        }
+        let copy = |it| self.copy_payload(manifest.topic.tenant_id, to, it);
+        let mut findings = concurrently(REQUESTS_MAX, payloads.values().map(copy)).await?;
+        progress.objects = payloads.len() as u64;
+        progress.bytes = payloads.values().map(|it| it.0.size).sum();
+        cursor.references = done;
+        let copy = |it: &Needed| {
+            self.copy(
+                self.source.path(&it.name.path(from)),
+                self.target.path(&it.name.path(to)),
+                it.size,
+            )
+        };
+        // A later attempt would keep the copy of a corrupt part, even if the original had been repaired.
+        let is_copied = |it: &&Needed| {
+            self.body.accept_loss || window.damaged.iter().all(|(name, _)| *name != it.name)
+        };
+        findings.extend(
+            concurrently(
+                REQUESTS_MAX,
+                window.needed.iter().filter(is_copied).map(copy),
+            )
+            .await?,
+        );
+        progress.objects += window.needed.len() as u64;
+        progress.bytes += window.needed.iter().filter_map(|it| it.size).sum::<u64>();
+        progress.findings.extend(
+            window
+                .damaged
+                .into_iter()
+                .map(|it| it.1)
+                .chain(findings.into_iter().flatten()),
+        );
+        progress.findings.sort_by(|a, b| a.path.cmp(&b.path));
+        progress.findings.dedup_by(|a, b| a.path == b.path);
+        if let Some(end) = window.end {
+            cursor.offset = end;
+            return Ok(());
+        }
+
+        // The copy must describe the new topic, so that it can be restored in turn.
+        let description = &mut manifest.topic;
+        (description.tenant, description.tenant_id) = (self.body.tenant.clone(), self.tenant);
+        description.name.clone_from(&self.body.name);
+        description.settings = description.settings.with_configs(&self.configs())?.0;
+        let name = ObjectName::manifest_of(&manifest.log).ok_or_else(invalid_token)?;
+        self.put(&self.target.path(&name.path(to)), manifest)
+            .await?;
+        self.target
+            .store
+            .delete(vec![staged])
+            .await
+            .map_err(unavailable)?;
+        (cursor.partition, cursor.manifest, cursor.offset) = (cursor.partition + 1, None, 0);
+        Ok(())
+    }
+
+    /// Returns the manifest that is being copied, and the path of its temporary copy. All steps must use the same one,
+    /// even if a running cluster replaces it.
+    async fn staged_manifest(
+        &self,
+        (from, to): (PartitionId, PartitionId),
+        cursor: &mut Cursor,
+    ) -> Result<Option<(Manifest, String)>> {
+        let path = |name: ObjectName| {
+            self.target
+                .path(&name.path(to).replace("/manifests/", "/restoring/"))
+        };
+        if let Some(name) = cursor.manifest.as_deref().and_then(ObjectName::parse) {
+            match self.target.manifest(&path(name)).await? {
+                Err(finding) if finding.kind == FindingKind::Missing => {}
+                manifest => return Ok(Some((manifest.map_err(lost)?, path(name)))),
+            }
+        }
+        (cursor.manifest, cursor.offset, cursor.references) = (None, 0, 0);
+        let Some((manifest, _)) = self.source.newest_manifest(from).await? else {
+            return Ok(None);
+        };
+        let name = ObjectName::manifest_of(&manifest.log).ok_or_else(invalid_token)?;
+        self.put(&path(name), manifest.clone()).await?;
+        cursor.manifest = Some(name.path(to));
+        Ok(Some((manifest, path(name))))
+    }
+
+    async fn put(&self, path: &str, manifest: Manifest) -> Result<()> {
+        let bytes = self.service.meter.offload(move || encode(&manifest)).await;
+        self.target
+            .store
+            .put(path, vec![bytes])
+            .await
+            .map_err(unavailable)
+    }
+
+    /// Copies an object, unless an earlier attempt has done so.
+    async fn copy(
+        &self,
+        from: String,
+        to: String,
+        size: Option<u64>,
+    ) -> Result<Option<StoreFinding>> {
+        if self.target.check_size(&to, size).await?.is_ok() {
+            return Ok(None);
+        }
+        if let Err(finding) = found(&from, self.target.store.copy(&from, &to).await)? {
+            return Ok(Some(finding));
+        }
+        let finding = self.target.check_size(&to, size).await?.err();
+        Ok(finding.map(|it| StoreFinding { path: from, ..it }))
+    }
+
+    /// Returns the references of a window, except for the first `skipped`. If they are too many for one step, the window
+    /// is shortened, and the number counts those of the part at its new end that are returned or skipped.
+    async fn find_references(
+        &self,
+        id: PartitionId,
+        manifest: &Manifest,
+        window: &mut Window,
+        mut skipped: usize,
+    ) -> Result<(Vec<(Offset, PayloadRef)>, usize)> {
+        let (start, mut references, mut end) = (manifest.log.start, Vec::new(), None);
+        let parts = window.needed.iter().filter(|it| it.name.kind == Kind::Part);
+        let scans = parts.map(|part| {
+            let skipped = std::mem::take(&mut skipped);
+            let scan = move |blocks| references_in(blocks, start, skipped);
+            async move {
+                (
+                    part.name,
+                    skipped,
+                    self.source.scan_part(id, part, scan).await,
+                )
+            }
+        });
+        let mut scans = stream::iter(scans).buffered(READS_MAX);
+        while let Some((name, skipped, scanned)) = scans.next().await {
+            let (earlier, (new, finding)) = (references.len(), scanned?);
+            references.extend(new);
+            let count = count_for(references.iter().map(|it| it.1.size), PAYLOAD_STEP_BYTES)
+                .min(PAYLOADS_MAX);
+            if count < references.len() {
+                references.truncate(count);
+                end = Some((name.base, skipped + count - earlier));
+                break;
+            }
+            window.damaged.extend(finding.map(|it| (name, it)));
+        }
+        drop(scans);
+        if let Some((end, _)) = end {
+            window.needed.retain(|it| it.name.base < end);
+            window.damaged.retain(|it| it.0.base < end);
+            window.end = Some(end);
+        }
+        Ok((references, end.map_or(0, |it| it.1)))
+    }
+
+    async fn copy_payload(
+        &self,
+        owner: TenantId,
+        partition: PartitionId,
+        (reference, [first, last]): &(PayloadRef, [Offset; 2]),
+    ) -> Result<Option<StoreFinding>> {
+        let (id, size) = (reference.id, Some(reference.size));
+        let from = self.source.path(&payload_path(owner, id));
+        if let Err(finding) = self.source.check_size(&from, size).await? {
+            return Ok(Some(finding));
+        }
+        let catalog = self.service.shard.image(|image| catalog_of(image, id));
+        for offset in [first].into_iter().chain((last != first).then_some(last)) {
+            let adopt = AdoptObject {
+                catalog: catalog.ok_or(Rejection::CatalogUnavailable)?,
+                tenant: self.tenant,
+                partition,
+                offset: *offset,
+                reference: reference.clone(),
+            };
+            let adopted = self
+                .service
+                .with_routing(Routing::Cluster)
+                .call(adopt)
+                .await;
+            adopted.map_err(|rejection| match rejection {
+            Rejection::PayloadMismatch => invalid(format!("payload {id} belongs to another tenant of this cluster; restore the topic into that tenant")),
+            rejection => rejection.into(),
+        })?;
+        }
+        self.copy(from, self.target.path(&payload_path(self.tenant, id)), size)
+            .await
+    }
+}
+
+/// The references at or above `start` that follow the first `skipped`, up to one more than a step copies.
+fn references_in(blocks: Vec<Bytes>, start: Offset, skipped: usize) -> Vec<(Offset, PayloadRef)> {
+    let batches = blocks
+        .into_iter()
+        .flat_map(|it| corelog_batch::batches(it).map_while(Result::ok));
+    let references = batches.flat_map(|(header, batch)| {
+        let body = corelog_batch::decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX);
+        let records =
+            corelog_batch::records(&header, body.unwrap_or_default()).map_while(Result::ok);
+        records.filter_map(move |record| {
+            let offset = Offset::from_wire(record.offset(&header)).filter(|it| *it >= start)?;
+            Some((offset, PayloadRef::from_headers(record.headers.refs())?))
+        })
+    });
+    references.skip(skipped).take(PAYLOADS_MAX + 1).collect()
+}

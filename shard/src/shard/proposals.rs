@@ -1,0 +1,80 @@
+//! Forwards the engine's metadata records to the control plane.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use corelog_engine::metadata::MetadataRecord;
+use corelog_runtime::channel::{SendError, reply};
+use corelog_runtime::spawn_local;
+
+use super::Shard;
+use crate::mesh::ToSupport;
+
+/// Maximum queued records. Later ones are dropped, and the engine proposes them again.
+const QUEUED_MAX: usize = 4_096;
+
+/// Maximum records in flight, which leaves room in the control plane's queue for elections and clients.
+const IN_FLIGHT_MAX: usize = 128;
+
+/// The records about the remote tier that one core has yet to send.
+#[derive(Default)]
+pub(super) struct ProposalQueue {
+    records: RefCell<VecDeque<MetadataRecord>>,
+    is_sending: Cell<bool>,
+}
+
+impl Shard {
+    pub(super) fn propose(self: &Rc<Self>, record: MetadataRecord) {
+        let MetadataRecord::LogInitialized {
+            partition,
+            log_id,
+            creator,
+        } = record
+        else {
+            return self.queue_proposal(record);
+        };
+        let support = self.support.clone();
+        let message = ToSupport::InitializeLog {
+            partition,
+            log_id,
+            creator,
+        };
+        if let Err(SendError::Full(message)) = support.try_send(message) {
+            // These tasks are bounded by the number of partitions on this core.
+            spawn_local(async move { drop(support.send(message).await) }).detach();
+        }
+    }
+
+    fn queue_proposal(self: &Rc<Self>, record: MetadataRecord) {
+        let mut records = self.proposals.records.borrow_mut();
+        if records.len() < QUEUED_MAX {
+            records.push_back(record);
+        }
+        if !self.proposals.is_sending.replace(true) {
+            spawn_local(Rc::clone(self).send_proposals()).detach();
+        }
+    }
+
+    async fn send_proposals(self: Rc<Self>) {
+        loop {
+            let batch: Vec<MetadataRecord> = {
+                let mut records = self.proposals.records.borrow_mut();
+                let count = records.len().min(IN_FLIGHT_MAX);
+                records.drain(..count).collect()
+            };
+            if batch.is_empty() {
+                return self.proposals.is_sending.set(false);
+            }
+            let (done, receiver) = reply();
+            if self
+                .support
+                .send(ToSupport::ProposeEach(batch, done))
+                .await
+                .is_ok()
+            {
+                let _ = receiver.await;
+            }
+        }
+    }
+}

@@ -1,0 +1,433 @@
+//! `corelog store`, as specified in `docs/object-store-operations.md`.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
+
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{ManifestSummary, RemoteLog, TopicSettings};
+use corelog_engine::tier::format::{Manifest, ObjectName, TopicDescription, encode};
+use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::object_store::{S3Server, directory_arguments, files};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use corelog_tests::zones::{BrokerSpec, TestCluster};
+use serde_json::{Value, json};
+
+use crate::delivery::Fixture;
+use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
+
+const TOPIC: &str = "/v1/topics/events";
+
+/// The number of references to the large payload. They exceed what one step copies.
+const REFERENCES: usize = 300;
+
+/// Starts a cluster that deletes garbage within seconds.
+fn start(mut arguments: Vec<String>, zones: &[&'static str]) -> Fixture {
+    arguments.extend(["--object-url-ttl-ms=2s", "--object-grace-ms=3s"].map(String::from));
+    let spec = |zone: &&'static str| BrokerSpec {
+        arguments: arguments.clone(),
+        ..BrokerSpec::in_zone(zone)
+    };
+    let cluster = match zones {
+        [] => TestCluster::standalone(
+            Broker::start(Options {
+                cores: 1,
+                is_cluster_member: true,
+                arguments,
+                ..Options::default()
+            })
+            .unwrap(),
+        ),
+        _ => TestCluster::start_brokers(zones.iter().map(spec).collect()).unwrap(),
+    };
+    Fixture { cluster }
+}
+
+/// Runs `corelog store`, and returns the lines of its output, and its error if it failed.
+fn store(fixture: &Fixture, arguments: &str) -> (Vec<Value>, Option<String>) {
+    let mut command = Command::new(binary().unwrap());
+    command.arg("store").args(arguments.split(' '));
+    let output = command
+        .args(["--json", "--http", &fixture.broker().http_address()])
+        .output()
+        .unwrap();
+    let lines = String::from_utf8(output.stdout).unwrap();
+    let error = (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap());
+    (
+        lines
+            .lines()
+            .map(|it| serde_json::from_str(it).unwrap())
+            .collect(),
+        error,
+    )
+}
+
+#[track_caller]
+fn succeed(fixture: &Fixture, arguments: &str) -> Vec<Value> {
+    let (lines, error) = store(fixture, arguments);
+    assert_eq!(error, None, "{lines:?}");
+    lines
+}
+
+/// The kind and the file of each finding, in order of their paths.
+fn findings(directory: &Path, lines: &[Value]) -> Vec<(String, PathBuf)> {
+    let finding = |it: &Value| {
+        Some((
+            it["kind"].as_str()?.into(),
+            directory.join(it["path"].as_str()?),
+        ))
+    };
+    let mut findings = Vec::from_iter(lines.iter().filter_map(finding));
+    findings.sort_by_key(|it| it.1.clone());
+    findings
+}
+
+fn files_named(directory: &Path, text: &str) -> Vec<PathBuf> {
+    let mut paths = files(directory);
+    paths.retain(|it| it.to_str().unwrap().contains(text));
+    paths
+}
+
+fn partition(fixture: &Fixture, index: usize) -> Value {
+    fixture.request("GET", TOPIC, &Value::Null).1["partition_states"][index].take()
+}
+
+fn publish(fixture: &Fixture, messages: Vec<Value>) {
+    let messages = messages.into_iter().map(|mut it| {
+        it["partition"] = json!(0);
+        it
+    });
+    fixture.publish_json("events", messages.collect());
+}
+
+/// Publishes `count` segments of ten messages each.
+fn publish_segments(fixture: &Fixture, count: usize) {
+    for segment in 0..count {
+        let message =
+            |index| json!({ "payload": format!("{segment} {index} {}", "x".repeat(4_000)) });
+        publish(fixture, (0..10).map(message).collect());
+    }
+}
+
+fn message(fixture: &Fixture, offset: u64) -> Value {
+    fixture.get(&format!("{TOPIC}/partitions/0/messages/{offset}"))
+}
+
+/// Reads at least these offsets of partition 0, and drops the URLs, which differ between reads.
+fn read(fixture: &Fixture, offsets: std::ops::Range<u64>) -> Vec<Value> {
+    let read = |offset| {
+        let mut message = message(fixture, offset);
+        message["payload_ref"]["url"].take();
+        message
+    };
+    offsets.map(read).collect()
+}
+
+/// Creates a topic with an empty partition 1. Partition 0 has the remote offsets 15 to 380, of which 30 to 330 refer to
+/// one large payload, and ten local messages. Its leader epoch is above zero.
+fn create_source(arguments: Vec<String>) -> Fixture {
+    let mut source = start(arguments, &[]);
+    let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536", "retention.ms": "86400000" });
+    source.create_topic("events", 2, settings);
+    publish_segments(&source, 3);
+    source.restart();
+    let body = sample(LARGE_BYTES, 1);
+    let session = source.post(
+        &format!("{TOPIC}/uploads"),
+        json!({ "size": body.len(), "sha256": sha256(&body) }),
+    );
+    success(&put(&session, &body));
+    publish(
+        &source,
+        vec![json!({ "upload_id": session["upload_id"] }); REFERENCES],
+    );
+    source.post(
+        &format!("{TOPIC}/messages:delete"),
+        json!({ "offsets": [{ "partition": 0, "offset": 15 }] }),
+    );
+    publish_segments(&source, 6);
+    wait::for_state(
+        || partition(&source, 0),
+        |it| it["remote"]["end_offset"] == 380,
+    );
+    source
+}
+
+fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Option<&Path>) {
+    let mut source = create_source(arguments.clone());
+    let expected = [read(&source, 15..35), read(&source, 325..380)];
+    source.cluster.brokers[0].kill9().unwrap();
+    let originals = directory.map(files).unwrap_or_default();
+
+    let mut target = start(arguments, zones);
+    let listed = succeed(&target, "list");
+    assert_eq!(
+        (
+            listed.len(),
+            &listed[0]["name"],
+            &listed[0]["empty_partitions"]
+        ),
+        (1, &json!("events"), &json!([1]))
+    );
+    succeed(&target, "restore events -c retention.bytes=1GiB");
+    assert!(
+        store(&target, "restore events")
+            .1
+            .unwrap()
+            .contains("already exists")
+    );
+    let settings = &target.get(TOPIC)["settings"];
+    let values = ["retention.ms", "retention.bytes", "segment.bytes"]
+        .map(|it| settings[it].as_str().unwrap());
+    assert_eq!(values, ["86400000", "1073741824", "65536"]);
+
+    let verify = |target: &Fixture, end: u64| {
+        wait::for_state(
+            || partition(target, 0),
+            |it| it["log_start_offset"] == 15 && it["high_watermark"] == end,
+        );
+        assert!([read(target, 15..35), read(target, 325..380)] == expected);
+        assert_refers_to(&message(target, 329), &sample(LARGE_BYTES, 1));
+        let object = crate::payloads::object_header(&expected[0][15]);
+        target.post(&format!("{TOPIC}/downloads"), json!({ "object": object }));
+        let time_ms = &expected[1][25]["timestamp_ms"];
+        let first = expected[1]
+            .iter()
+            .find(|it| it["timestamp_ms"] == *time_ms)
+            .unwrap();
+        let reset = target.post(
+            "/v1/groups/g/offsets:reset",
+            json!({ "topic": "events", "to": { "time_ms": time_ms } }),
+        );
+        assert_eq!(reset["offsets"][0]["offset"], first["offset"], "{reset}");
+    };
+    verify(&target, 380);
+    assert_eq!(partition(&target, 1)["high_watermark"], 0);
+    // The reset of the empty logs must also survive a restart before the first append.
+    target.restart();
+    verify(&target, 380);
+    publish_segments(&target, 3);
+    wait::for_state(
+        || partition(&target, 0),
+        |it| it["remote"]["end_offset"] == 400,
+    );
+    target.restart();
+    verify(&target, 410);
+    assert!(
+        message(&target, 409)["payload"]
+            .as_str()
+            .unwrap()
+            .starts_with("2 9 ")
+    );
+    let summary = succeed(&target, "check --deep").pop().unwrap();
+    assert!(
+        summary["bytes"].as_u64() > Some(LARGE_BYTES as u64) && summary["orphans"] == 0,
+        "{summary}"
+    );
+
+    if let Some(directory) = directory {
+        target.call("DELETE", TOPIC, &Value::Null);
+        wait::for_state(|| files(directory), |it| *it == originals);
+        succeed(&target, "restore events");
+        verify(&target, 380);
+    }
+}
+
+#[test]
+fn standalone_broker_restores_a_topic() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    restore_and_use(
+        directory_arguments(directory.path()),
+        &[],
+        Some(directory.path()),
+    );
+}
+
+#[test]
+fn three_zones_restore_a_topic() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    restore_and_use(
+        directory_arguments(directory.path()),
+        &["a", "b", "c"],
+        Some(directory.path()),
+    );
+}
+
+#[test]
+#[ignore = "requires MinIO"]
+fn topic_is_restored_from_s3() {
+    let server = S3Server::minio().unwrap();
+    restore_and_use(server.arguments(), &[], None);
+}
+
+#[test]
+fn incomplete_restore_keeps_its_payloads_and_resumes() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    drop(create_source(arguments.clone()));
+    let part = files_named(directory, ".log").pop().unwrap();
+    fs::remove_file(&part).unwrap();
+
+    let target = start(arguments, &[]);
+    let (lines, error) = store(&target, "restore events");
+    assert!(error.unwrap().contains("--accept-loss"));
+    assert_eq!(findings(directory, &lines), [("missing".into(), part)]);
+    assert_eq!(target.request("GET", TOPIC, &Value::Null).0, 404);
+
+    // The collector deletes the payload of a deleted topic, but not that of the unfinished restore.
+    target.create_topic("other", 1, json!({}));
+    let session = target.post(
+        "/v1/topics/other/uploads",
+        json!({ "size": 1, "sha256": sha256(b"x") }),
+    );
+    success(&put(&session, b"x"));
+    target.publish_json("other", json!([{ "upload_id": session["upload_id"] }]));
+    target.call("DELETE", "/v1/topics/other", &Value::Null);
+    wait::until("a payload is deleted", || {
+        files_named(directory, &session["upload_id"].as_str().unwrap()[..32]).is_empty()
+    });
+    assert_eq!(files_named(directory, "/payloads/").len(), 2);
+
+    let copied = files(directory);
+    succeed(&target, "restore events --accept-loss");
+    assert_eq!(files(directory), copied);
+    assert_refers_to(&message(&target, 30), &sample(LARGE_BYTES, 1));
+    assert_eq!(
+        store(&target, "check events").0.pop().unwrap()["missing"],
+        1
+    );
+}
+
+/// Writes the manifest of a topic of another cluster, whose records have expired. Returns a request to restore it.
+pub fn write_expired_topic(directory: &Path) -> Value {
+    let (cluster, topic) = ("1".repeat(32), TopicId([2; 16]));
+    let configs = [("remote.storage.enable".into(), Some("true".into()))];
+    let manifest = Manifest {
+        log: RemoteLog {
+            end: Offset(1),
+            manifest: Some(ManifestSummary::default()),
+            ..RemoteLog::default()
+        },
+        topic: TopicDescription {
+            partitions: 1,
+            settings: TopicSettings::default().with_configs(&configs).unwrap().0,
+            ..TopicDescription::default()
+        },
+        ..Manifest::default()
+    };
+    let id = PartitionId {
+        topic,
+        partition: PartitionIndex(0),
+    };
+    let path = directory
+        .join(&cluster)
+        .join(ObjectName::manifest_of(&manifest.log).unwrap().path(id));
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, encode(&manifest)).unwrap();
+    json!({
+        "cluster_id": cluster,
+        "topic_id": topic.to_string(),
+        "tenant": "default",
+        "name": "restored",
+        "settings": { "retention.ms": "-1" },
+    })
+}
+
+#[test]
+fn restore_rejects_settings_that_would_delete_its_records() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    let mut body = write_expired_topic(directory.path());
+    let target = start(directory_arguments(directory.path()), &[]);
+    target.post("/v1/store:restore", body.clone());
+    for (settings, name) in [
+        (json!({}), "retention.ms"),
+        (
+            json!({ "remote.storage.enable": "false" }),
+            "remote.storage",
+        ),
+    ] {
+        body["settings"] = settings;
+        let (status, problem) = target.request("POST", "/v1/store:restore", &body);
+        assert!(
+            status == 400 && problem["detail"].as_str().unwrap().contains(name),
+            "{problem}"
+        );
+    }
+}
+
+#[test]
+fn check_reports_missing_corrupt_and_orphaned_objects() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let directory = scratch.path();
+    let source = create_source(directory_arguments(directory));
+    let make_old = |path: &PathBuf| {
+        drop(File::open(path).and_then(|it| it.set_modified(SystemTime::UNIX_EPOCH)))
+    };
+    files(directory).iter().for_each(make_old);
+    assert_eq!(succeed(&source, "check --deep").len(), 1);
+
+    let (mut parts, payload) = (
+        files_named(directory, ".log"),
+        files_named(directory, "/payloads/").remove(0),
+    );
+    let [truncated, flipped, missing] = [(); 3].map(|()| parts.pop().unwrap());
+    fs::remove_file(&missing).unwrap();
+    fs::write(&truncated, "short").unwrap();
+    for path in [&flipped, &payload] {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[100] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+    let unknown_topic = missing.ancestors().nth(4).unwrap().join("f".repeat(32));
+    fs::create_dir(&unknown_topic).unwrap();
+    let orphans = [
+        payload.with_file_name("f".repeat(32)),
+        truncated.with_extension("log2"),
+        unknown_topic.join("x"),
+    ];
+    for path in &orphans {
+        fs::write(path, "orphan").unwrap();
+        make_old(path);
+    }
+    fs::write(payload.with_file_name("e".repeat(32)), "may be in progress").unwrap();
+
+    let check = |arguments: &str, expected: &[(&str, &PathBuf)]| {
+        let (lines, error) = store(&source, arguments);
+        assert!(error.unwrap().contains("missing or corrupt"));
+        let mut expected =
+            Vec::from_iter(expected.iter().map(|it| (it.0.to_owned(), it.1.clone())));
+        expected.sort_by_key(|it| it.1.clone());
+        assert_eq!(findings(directory, &lines), expected);
+    };
+    let mut expected = vec![
+        ("missing", &missing),
+        ("corrupt", &truncated),
+        ("orphan", &orphans[1]),
+    ];
+    check("check events", &expected);
+    expected.extend([
+        ("corrupt", &flipped),
+        ("corrupt", &payload),
+        ("orphan", &orphans[0]),
+        ("orphan", &unknown_topic),
+    ]);
+    check("check --deep", &expected);
+}
+
+#[test]
+fn check_ignores_objects_that_retention_deletes() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    let fixture = start(directory_arguments(directory.path()), &[]);
+    let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536", "retention.bytes": "400000" });
+    fixture.create_topic("events", 1, settings);
+    std::thread::scope(|scope| {
+        let publisher = scope.spawn(|| publish_segments(&fixture, 150));
+        while !publisher.is_finished()
+            || partition(&fixture, 0)["log_start_offset"].as_u64() < Some(1_300)
+        {
+            assert_eq!(succeed(&fixture, "check events --deep").len(), 1);
+        }
+    });
+}

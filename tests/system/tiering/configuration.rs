@@ -1,0 +1,181 @@
+//! The selection of a store, and the probe for presigned URLs.
+
+use std::fs;
+
+use corelog_tests::broker::free_ports;
+use corelog_tests::object_store::{Fault, S3Server, directory_arguments};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::zones::BrokerSpec;
+use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+
+use super::*;
+
+const PRESIGNS: &str = "corelog_store_presigned_urls";
+
+#[test]
+fn cluster_without_a_store_rejects_tiering_and_names_the_setting() {
+    let cluster = TestCluster::start_brokers(vec![BrokerSpec::in_zone("a")]).unwrap();
+    let fixture = Fixture { cluster };
+    fixture.create_topic(TOPIC, 1, json!({ "remote.storage.enable": "false" }));
+    let settings = json!({ "remote.storage.enable": "true" });
+    for (method, path, body) in [
+        (
+            "POST",
+            "/v1/topics",
+            json!({ "name": "new", "settings": settings }),
+        ),
+        (
+            "PATCH",
+            "/v1/topics/events",
+            json!({ "settings": settings }),
+        ),
+    ] {
+        let (status, problem) = fixture.request(method, path, &body);
+        assert!(
+            status >= 400 && problem.to_string().contains("object_store_url"),
+            "{problem}"
+        );
+    }
+    let request = CreateTopicsRequest {
+        topics: vec![CreatableTopic {
+            name: "new".into(),
+            num_partitions: 1,
+            replication_factor: 1,
+            configs: vec![CreatableTopicConfig {
+                name: "remote.storage.enable".into(),
+                value: Some("true".into()),
+            }],
+            ..CreatableTopic::default()
+        }],
+        validate_only: true,
+        ..CreateTopicsRequest::default()
+    };
+    let mut response = fixture
+        .broker()
+        .kafka()
+        .unwrap()
+        .request(&request, 5)
+        .unwrap();
+    let result = response.topics.remove(0);
+    assert_eq!(result.error_code, ErrorCode::INVALID_CONFIG);
+    assert!(result.error_message.unwrap().contains("object_store_url"));
+}
+
+#[test]
+fn standalone_broker_becomes_a_cluster_once_its_objects_are_moved() {
+    let mut fixture = start(Vec::new(), None);
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    let scratch = Scratch::new("store").unwrap();
+    let (secret, store) = (scratch.path().join("secret"), scratch.path().join("store"));
+    fs::write(&secret, "the secret of a cluster under test").unwrap();
+    let [port, _] = free_ports().unwrap();
+    let broker = &mut fixture.cluster.brokers[0];
+    broker.stop().unwrap();
+    broker.set_argument("--peer-listen", &format!("127.0.0.1:{port}"));
+    broker.set_argument("--cluster-secret-file", secret.to_str().unwrap());
+    let error = broker.restart().unwrap_err().to_string();
+    assert!(error.contains("set object_store_url"), "{error}");
+
+    fs::rename(broker.data_directory().join("objects"), &store).unwrap();
+    let arguments = directory_arguments(&store);
+    broker.set_argument(&arguments[0], &arguments[1]);
+    fixture.restart();
+    partition.read(&fixture, 0..300);
+}
+
+#[test]
+fn invalid_store_settings_stop_startup() {
+    for (argument, expected) in [
+        (
+            "--object-store-url=ftp://host/path",
+            "object_store_url must be",
+        ),
+        ("--object-grace-ms=1m", "must exceed object_url_ttl_ms"),
+    ] {
+        let started = Broker::start(Options {
+            is_cluster_member: true,
+            arguments: vec![String::from(argument)],
+            ..Options::default()
+        });
+        let error = started.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "requires MinIO"]
+fn minio_passes_the_probe_after_an_outage_at_startup() {
+    let s3 = S3Server::minio().unwrap();
+    s3.proxy.inject(Fault::Unavailable, &[]);
+    let encryption = "export AWS_SERVER_SIDE_ENCRYPTION=AES256";
+    let fixture = start(s3.arguments(), Some(encryption));
+    wait::until("the probe fails", || {
+        read_log(fixture.broker()).contains("failed to probe")
+    });
+    assert_eq!(fixture.broker().counter(PRESIGNS).unwrap(), 0);
+    s3.proxy.heal();
+    wait_for_counter(fixture.broker(), PRESIGNS);
+    assert_eq!(s3.objects(), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "requires MinIO"]
+fn minio_fails_the_probe_if_it_accepts_forged_signatures() {
+    let version = std::process::Command::new("minio")
+        .arg("--version")
+        .output();
+    let version = String::from_utf8(version.unwrap().stdout).unwrap();
+    let release = version.split_once("RELEASE.").map(|it| it.1);
+    let expected = match release.is_some_and(|it| it < "2025-04-03") {
+        true => "accepts a chunked upload with an invalid signature",
+        false => "supports presigned URLs",
+    };
+    let s3 = S3Server::minio().unwrap();
+    s3.proxy.forward_unsigned_trailers();
+    let fixture = start(s3.arguments(), None);
+    wait::until("the probe ends", || {
+        read_log(fixture.broker()).contains(expected)
+    });
+    assert_eq!(s3.objects(), Vec::<String>::new());
+}
+
+#[test]
+fn missing_store_directory_is_unavailable_and_not_empty() {
+    let mut fixture = start(Vec::new(), None);
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    let store = fixture.broker().data_directory().join("objects");
+    let moved = store.with_extension("moved");
+    let broker = &mut fixture.cluster.brokers[0];
+    broker.kill9().unwrap();
+    // An unmounted file system leaves an empty directory.
+    fs::rename(&store, &moved).unwrap();
+    fs::create_dir(&store).unwrap();
+    fixture.restart();
+    partition.append(&fixture, 300);
+    wait::until("an upload fails", || {
+        read_log(fixture.broker()).contains("does not exist; mount or restore it")
+    });
+    fs::remove_dir(&store).unwrap();
+    fs::rename(&moved, &store).unwrap();
+    partition.wait_until_tiered(&fixture);
+    partition.read(&fixture, 0..600);
+}
+
+#[test]
+#[ignore = "requires SeaweedFS"]
+fn seaweedfs_fails_the_probe_but_stores_segments() {
+    let s3 = S3Server::seaweedfs().unwrap();
+    let fixture = start(s3.arguments(), None);
+    wait::until("the probe ends", || {
+        read_log(fixture.broker()).contains("accepts a body with the wrong SHA-256 checksum")
+    });
+    assert_eq!(fixture.broker().counter(PRESIGNS).unwrap(), 0);
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    partition.read(&fixture, 0..300);
+}

@@ -1,0 +1,147 @@
+//! Reads across both tiers.
+
+use std::process::Command;
+
+use corelog_tests::broker::binary;
+use corelog_tests::clients::installed;
+use corelog_tests::object_store::directory_arguments;
+use corelog_tests::scratch::Scratch;
+use corelog_wire::DescribeLogDirsRequest;
+
+use super::*;
+
+#[test]
+fn replay_from_the_start_and_by_time_covers_both_tiers() {
+    let mut fixture = start(Vec::new(), None);
+    let mut partition = Partition::create(&fixture, "a");
+    assert_eq!(list_offset(&fixture, LATEST_TIERED), -1);
+    partition.append(&fixture, 1_000);
+    partition.wait_until_tiered(&fixture);
+    fixture.restart();
+    let local_start = partition.wait_until_tiered(&fixture);
+
+    partition.read(&fixture, 0..1_000);
+    for offset in [0, 333, local_start - 1, 999] {
+        assert_eq!(list_offset(&fixture, START_MS + offset), offset);
+        let path = format!("/v1/topics/{TOPIC}/partitions/0/messages/{offset}");
+        assert_eq!(fixture.get(&path)["payload"], partition.value(offset));
+    }
+    let timestamps = [
+        EARLIEST,
+        EARLIEST_LOCAL,
+        LATEST_TIERED,
+        EARLIEST_PENDING_UPLOAD,
+    ];
+    assert_eq!(
+        timestamps.map(|timestamp| list_offset(&fixture, timestamp)),
+        [0, local_start, local_start - 1, local_start]
+    );
+    assert!(
+        fixture
+            .broker()
+            .counter("corelog_remote_read_bytes_total")
+            .unwrap()
+            > 0
+    );
+}
+
+#[test]
+fn descriptions_and_metrics_report_each_tier() {
+    let fixture = Fixture::standalone();
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 500);
+    let local_start = partition.wait_until_tiered(&fixture);
+    let broker = fixture.broker();
+    let stored = objects(&broker.data_directory().join("objects"), "log");
+    let remote_bytes: u64 = stored.iter().map(|it| it.metadata().unwrap().len()).sum();
+    let state = describe(&fixture);
+    let local_bytes = state["log_bytes"].as_u64().unwrap();
+    assert!(local_bytes <= SEGMENT_BYTES, "{state}");
+    assert_eq!(state["remote"]["bytes"], remote_bytes, "{state}");
+    assert_eq!(
+        broker.counter("corelog_topic_remote_bytes").unwrap(),
+        remote_bytes
+    );
+    assert_eq!(
+        broker.counter("corelog_remote_upload_lag_bytes").unwrap(),
+        0
+    );
+
+    let request = DescribeLogDirsRequest { topics: None };
+    let directories = broker.kafka().unwrap().request(&request, 4).unwrap();
+    let topics = &directories.results[0].topics;
+    let topic = topics.iter().find(|topic| &*topic.name == TOPIC).unwrap();
+    assert_eq!(topic.partitions[0].partition_size as u64, local_bytes);
+
+    let mut command = Command::new(binary().unwrap());
+    command.args([
+        "--json",
+        "topic",
+        "describe",
+        TOPIC,
+        "--bootstrap",
+        &broker.kafka_address(),
+    ]);
+    let described: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
+    let described = &described["partitions"][0];
+    assert_eq!(described["local_bytes"], local_bytes, "{described}");
+    assert_eq!(
+        described["remote"]["local_start_offset"], local_start,
+        "{described}"
+    );
+}
+
+#[test]
+fn share_group_reads_remote_records() {
+    let fixture = start(Vec::new(), None);
+    let mut partition = Partition::create(&fixture, "a");
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    let mut offsets = Vec::new();
+    wait::until("every record is delivered", || {
+        let messages = fixture.poll("workers", TOPIC, 100);
+        for message in &messages {
+            let offset = message["offset"].as_i64().unwrap();
+            assert_eq!(message["payload"], partition.value(offset));
+            offsets.push(offset);
+        }
+        if !messages.is_empty() {
+            fixture.ack("workers", &messages);
+        }
+        offsets.len() >= 300
+    });
+    offsets.sort_unstable();
+    assert_eq!(offsets, Vec::from_iter(0..300));
+}
+
+#[test]
+#[ignore = "requires root, kcat, the Python clients"]
+fn kafka_clients_replay_a_topic_ten_times_the_size_of_its_volume() {
+    let store = Scratch::new("store").unwrap();
+    let fixture = start(directory_arguments(store.path()), Some(SMALL_VOLUME));
+    let mut partition = Partition::create(&fixture, "a");
+    alter(&fixture, json!({ "segment.bytes": "1048576" }));
+    partition.append(
+        &fixture,
+        10 * SMALL_VOLUME_BYTES / VALUE_BYTES as i64 + BATCH_RECORDS,
+    );
+    let (address, late) = (fixture.broker().kafka_address(), partition.end - 5_005);
+    assert!(list_offset(&fixture, EARLIEST_LOCAL) > late);
+    for client in installed() {
+        for first in [0, late] {
+            let mut consumer = match first {
+                0 => client.consume(&address, TOPIC, None),
+                _ => client.consume_from(&address, TOPIC, START_MS + first),
+            };
+            consumer.wait_for_records((partition.end - first) as usize);
+            for (record, offset) in consumer.close().into_iter().zip(first..) {
+                let is_intact = record.value == Some(partition.value(offset));
+                assert!(
+                    record.offset == offset && is_intact,
+                    "{}: {offset}",
+                    client.name
+                );
+            }
+        }
+    }
+}

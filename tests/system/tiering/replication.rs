@@ -1,0 +1,134 @@
+//! Tiered storage and the scrubber in three zones.
+
+use std::fs;
+use std::process::Command;
+
+use corelog_tests::broker::binary;
+use corelog_tests::object_store::directory_arguments;
+use corelog_tests::scratch::Scratch;
+use corelog_tests::zones::BrokerSpec;
+
+use super::*;
+
+fn start_zones(arguments: Vec<String>) -> Fixture {
+    let spec = |zone| BrokerSpec {
+        arguments: with_sweeps(arguments.clone()),
+        ..BrokerSpec::in_zone(zone)
+    };
+    let cluster = TestCluster::start_brokers(["a", "b", "c"].map(spec).to_vec()).unwrap();
+    Fixture { cluster }
+}
+
+/// Makes the broker at `index` the leader.
+fn move_leader(fixture: &Fixture, index: usize) {
+    let cluster = &fixture.cluster;
+    cluster.wait_converged(TOPIC).unwrap();
+    let change =
+        json!({ "change": "move_leader", "topic": TOPIC, "partition": 0, "to": index + 1 });
+    wait::until("the leader moves", || {
+        let _ = cluster.request_change(&change);
+        leader(&cluster.addresses(), TOPIC, 0) == Some(cluster.brokers[index].kafka_address())
+    });
+}
+
+/// The local segments of the partition on one broker, oldest first.
+fn segments(fixture: &Fixture, index: usize) -> Vec<PathBuf> {
+    let topic = fixture.get(&format!("/v1/topics/{TOPIC}"));
+    let topics = fixture.cluster.brokers[index]
+        .data_directory()
+        .join("topics");
+    objects(&topics.join(topic["id"].as_str().unwrap()), "log")
+}
+
+#[test]
+fn leader_is_killed_and_its_replacement_copies_only_the_local_tier() {
+    let store = Scratch::new("store").unwrap();
+    let mut fixture = start_zones(directory_arguments(store.path()));
+    let mut partition = Partition::create(&fixture, "a");
+    move_leader(&fixture, 2);
+    partition.append(&fixture, 1_000);
+    fixture.cluster.brokers[2].kill9().unwrap();
+    let survivors = fixture.cluster.addresses()[..2].to_vec();
+    wait::until("another broker leads", || {
+        leader(&survivors, TOPIC, 0).is_some_and(|it| survivors.contains(&it))
+    });
+    partition.append(&fixture, 500);
+    let local_start = partition.wait_until_tiered(&fixture);
+    partition.read(&fixture, 0..partition.end);
+    wait::until("the follower deletes its uploaded segments", || {
+        (0..2).all(|index| segments(&fixture, index).len() <= 2)
+    });
+
+    // From here on no replica deletes a segment, so the replacement keeps all that it copies.
+    alter(&fixture, json!({ "local.retention.bytes": "-2" }));
+    fs::remove_dir_all(fixture.cluster.brokers[2].data_directory()).unwrap();
+    fixture.cluster.start_stopped().unwrap();
+    move_leader(&fixture, 2);
+    assert!(list_offset(&fixture, EARLIEST_LOCAL) >= local_start);
+    assert!(segments(&fixture, 2).len() <= 2);
+    assert_eq!(list_offset(&fixture, START_MS + 77), 77);
+
+    alter(&fixture, json!({ "local.retention.bytes": "0" }));
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    partition.read(&fixture, 0..partition.end);
+    delete_topic(&fixture);
+    wait::for_state(|| files(store.path()), Vec::is_empty);
+}
+
+#[test]
+fn scrubber_repairs_a_follower_segment_that_no_client_reads() {
+    let fixture = start_zones(vec![String::from("--scrub-interval-ms=500")]);
+    fixture.create_topic(
+        TOPIC,
+        1,
+        json!({ "segment.bytes": SEGMENT_BYTES.to_string() }),
+    );
+    let mut partition = Partition { tag: "a", end: 0 };
+    move_leader(&fixture, 0);
+    partition.append(&fixture, 300);
+    fixture.cluster.wait_converged(TOPIC).unwrap();
+    let segment = segments(&fixture, 1).remove(0);
+    wait::until("the segment is sealed", || {
+        segment.with_extension("seal").exists()
+    });
+    let position = 30_000;
+    let byte = || fs::read(&segment).unwrap()[position];
+    let original = byte();
+    overwrite(&segment, position as u64, !original);
+
+    let follower = &fixture.cluster.brokers[1];
+    wait_for_counter(follower, "corelog_scrub_errors_total");
+    wait_for_counter(follower, "corelog_batches_repaired_total");
+    wait::until("the segment is restored", || byte() == original);
+}
+
+#[test]
+fn remote_tier_survives_the_new_cluster_id_of_a_quorum_recovery() {
+    let store = Scratch::new("store").unwrap();
+    let mut fixture = start_zones(directory_arguments(store.path()));
+    let mut partition = Partition::create(&fixture, "a");
+    move_leader(&fixture, 0);
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    for lost in &mut fixture.cluster.brokers[1..] {
+        lost.kill9().unwrap();
+        fs::remove_dir_all(lost.data_directory()).unwrap();
+    }
+    let survivor = &mut fixture.cluster.brokers[0];
+    survivor.kill9().unwrap();
+    let mut command = Command::new(binary().unwrap());
+    command.args(["cluster", "recover", "--accept-data-loss", "--reason=fire"]);
+    let output = command
+        .env("CORELOG_DATA_DIR", survivor.data_directory())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    survivor.restart().unwrap();
+    partition.read(&fixture, 0..300);
+    fixture.cluster.start_stopped().unwrap();
+    move_leader(&fixture, 1);
+    partition.append(&fixture, 300);
+    partition.wait_until_tiered(&fixture);
+    partition.read(&fixture, 0..600);
+}
