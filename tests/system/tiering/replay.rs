@@ -133,7 +133,11 @@ fn kafka_clients_replay_a_topic_ten_times_the_size_of_its_volume() {
                 0 => client.consume(&address, TOPIC, None),
                 _ => client.consume_from(&address, TOPIC, START_MS + first),
             };
-            consumer.wait_for_records((partition.end - first) as usize);
+            // The timeout applies to each step, because the slowest clients need over a minute in total.
+            let count = (partition.end - first) as usize;
+            for step in (0..count).step_by(2_000).chain([count]) {
+                consumer.wait_for_records(step);
+            }
             for (record, offset) in consumer.close().into_iter().zip(first..) {
                 let is_intact = record.value == Some(partition.value(offset));
                 assert!(
