@@ -79,7 +79,7 @@ class Minio(contextlib.AbstractContextManager):
         os.environ.update(AWS_ACCESS_KEY_ID=USER, AWS_SECRET_ACCESS_KEY=SECRET)
         self.settings = dict(object_store_url="s3://bucket", object_store_options=f"endpoint=http://{address},allow_http=true")
 
-        def settings_with_filter(self):
+    def settings_with_filter(self):
         """Hides CVE-2025-31489 from a broker's probe, so that presigned URLs can be measured. Clients bypass the filter."""
         server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Filter)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -204,7 +204,7 @@ def transfers():
             sys.exit("a download differs from the payload")
         return size / 1e6 / elapsed
 
-        with Minio() as minio, Broker("presigned", **minio.settings_with_filter()) as presigned, \
+    with Minio() as minio, Broker("presigned", **minio.settings_with_filter()) as presigned, \
             Broker("proxied", **minio.settings, object_store_presigned_urls="false") as proxied:
         url = f"{minio.bucket}/plain"
         actions = {
