@@ -6,7 +6,7 @@
 //! Invariants:
 //! 1. A [`DiskRequest::Write`] starts at a multiple of [`BLOCK_BYTES`], and the executor pads it
 //!    with zeros to a block boundary.
-//! 2. At most one in-flight write covers a given block.
+//! 2. At most one in-flight write covers a given block, and at most one replaces a given file.
 //! 3. A request completes once, and only after its durability guarantee is met.
 
 use alloc::string::String;

@@ -51,6 +51,8 @@ impl Sealer {
             io.replace(queue, Task::Close, file, content);
         } else if may_start
             && !io.is_backing_off()
+            // A checkpoint that started while the segment was open may still be writing its index files.
+            && !io.is_running(Task::CheckpointFile)
             && let Some(segment) = segments.first_closing()
             && let (Some(index), Some(crc)) = (segment.index(), segment.crc())
         {

@@ -7,7 +7,7 @@
 //!
 //! The disk asserts these invariants of the log:
 //! 1. Requests are aligned for direct I/O.
-//! 2. Pending writes and extensions do not overlap.
+//! 2. Pending writes and extensions do not overlap, and neither do replacements of a file.
 //! 3. A file is not truncated while it is extended, because its length would be unknown.
 //! 4. Unless the files were corrupted, no read is empty and no extension overwrites data.
 //!
@@ -187,7 +187,8 @@ fn written_range(request: &DiskRequest) -> Option<(LogFile, Range<u64>)> {
 fn conflict(first: &DiskRequest, second: &DiskRequest) -> bool {
     match (first, second) {
         (DiskRequest::Truncate { file, .. }, DiskRequest::Extend { file: other, .. })
-        | (DiskRequest::Extend { file, .. }, DiskRequest::Truncate { file: other, .. }) => {
+        | (DiskRequest::Extend { file, .. }, DiskRequest::Truncate { file: other, .. })
+        | (DiskRequest::Replace { file, .. }, DiskRequest::Replace { file: other, .. }) => {
             file == other
         }
         _ => match (written_range(first), written_range(second)) {

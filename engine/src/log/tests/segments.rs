@@ -362,3 +362,24 @@ fn idle_log_is_small() {
     // Ten thousand idle logs must use little memory.
     assert!(core::mem::size_of::<crate::log::Log>() <= 1_024);
 }
+
+#[test]
+fn segment_is_not_closed_while_a_checkpoint_writes_its_index() {
+    let mut harness = Harness::new(LogSettings {
+        segment_bytes_max: 2 << 20,
+        ..settings()
+    });
+    harness.append(&[batch(700_000, 1), batch(700_000, 2)]);
+    harness.run();
+    harness.call(|log, _, queue| log.checkpoint(Bytes::new(), queue));
+    let is_replace = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
+    assert!(harness.disk.pending.iter().any(|it| is_replace(&it.1)));
+
+    harness.append(&[batch(800_000, 3)]);
+    while !harness.disk.pending.iter().all(|it| is_replace(&it.1)) {
+        harness.complete_where(|request| !is_replace(request));
+    }
+    harness.run();
+    assert_eq!(harness.segments(), [0, 2]);
+    assert_sealed(&harness);
+}
