@@ -97,7 +97,7 @@ pub struct StoreSettings {
     pub scrub_interval_ms: u64,
     /// The size of a data object in bytes. At most a sixteenth of the core's memory budget is used.
     pub part_bytes: usize,
-    /// The size of one remote read, in bytes.
+    /// The size of one remote read, in bytes. At most a sixteenth of the cache is used.
     pub block_bytes: usize,
     /// The number of segments that a manifest moves into one page.
     pub page_segments: usize,
@@ -118,7 +118,7 @@ impl Default for StoreSettings {
             scrub_bytes_per_s: 4 << 20,
             scrub_interval_ms: 24 * 3_600_000,
             part_bytes: 8 << 20,
-            block_bytes: 1 << 20,
+            block_bytes: 4 << 20,
             page_segments: 256,
             compaction_entries: 50_000,
         }

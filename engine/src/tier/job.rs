@@ -174,7 +174,9 @@ impl Job {
                 } else if !pacer.is_ready(cx.now) {
                     return Err(Miss::Loading);
                 } else {
-                    match replica.store.read(unread, settings.store.block_bytes, cx) {
+                    let cache_bytes = settings.store.cache_bytes.min(settings.memory_bytes / 4);
+                    let block_bytes = settings.store.block_bytes.min(cache_bytes / 16).max(1);
+                    match replica.store.read(unread, block_bytes, cx) {
                         ReadStatus::Ready(chunks) => self.on_read(Some(chunks), pacer, cx),
                         ReadStatus::Pending(read) => self.wait = Some(Wait::Read(read)),
                     }
