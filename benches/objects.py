@@ -39,8 +39,8 @@ RECORD_BYTES = 1_000
 PACE_BYTES_PER_S = 25_000_000
 
 
-def scratch(name):
-    path = ARGUMENTS.directory / name
+def scratch(name, parent=None):
+    path = (parent or ARGUMENTS.directory) / name
     shutil.rmtree(path, ignore_errors=True)
     path.mkdir()
     return path
@@ -69,7 +69,7 @@ class Minio(contextlib.AbstractContextManager):
         program = shutil.which("minio") or INSTALLED / "minio/bin/minio"
         if not os.path.exists(program):
             run("micromamba", "create", "--yes", "--prefix", INSTALLED / "minio", "--channel", "conda-forge", "minio-server")
-        self.data, address = scratch("minio"), f"127.0.0.1:{free_ports(1)[0]}"
+        self.data, address = scratch("minio", ARGUMENTS.store_directory), f"127.0.0.1:{free_ports(1)[0]}"
         self.bucket = f"http://{address}/bucket"
         self.process = start([program, "server", self.data, "--address", address], ARGUMENTS.directory / "minio.log",
                              env=os.environ | dict(MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off"))
@@ -371,6 +371,7 @@ if __name__ == "__main__":
     PARTS = {part.__name__: part for part in (transfers, replay, latency, replacement, manifests)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--directory", type=lambda it: pathlib.Path(it).resolve(), required=True, help="a directory on the disk under test")
+    parser.add_argument("--store-directory", type=pathlib.Path, help="an existing directory for MinIO, so that it does not share the brokers' disk")
     parser.add_argument("--binary", type=pathlib.Path, default=ROOT / "target/release/corelog",
                         help="the broker; `examples/synthetic_tier` must be in its directory")
     parser.add_argument("--quick", action="store_true", help="test this script with small sizes, and ignore the targets")
