@@ -8,59 +8,25 @@ Prints Markdown tables and exits with status 1 if a target is missed. Takes abou
 """
 
 import argparse
-import contextlib
 import itertools
-import json
 import pathlib
-import re
 import shutil
 import statistics
-import subprocess
 import sys
-import urllib.request
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
-from processes import INSTALLED, ROOT, free_ports, progress, run, start, terminate_all, wait_for
-from targets import flags, header, missed, row
+from fixtures import Corelog, build_load, load
+from processes import ROOT, progress, run, wait_for
+from targets import header, missed, row
 
-LOAD = INSTALLED / "delivery-load"
 GROUPS = (f"group-{number}" for number in itertools.count())
 PAUSE_KEY = {"corelog.on_failure": "pause-key"}
 
 
-class Corelog(contextlib.AbstractContextManager):
-    """Brokers with one core each and empty data directories."""
-
-    def __init__(self, *command):
-        ports, self.data = free_ports(6), ARGUMENTS.directory / "corelog"
-        self.bootstrap, self.http = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[3]}"
-        options = dict(kafka_listen=self.bootstrap, http_listen=self.http)
-        if not command:
-            command, options = ["dev"], dict(zones=ARGUMENTS.zones, kafka_port=ports[0], http_port=ports[3])
-        shutil.rmtree(self.data, ignore_errors=True)
-        self.process = start([ARGUMENTS.release / "corelog", *command, "--json", "--cores=1", "--data-dir", self.data, *flags(options)],
-                             ARGUMENTS.directory / "corelog.log", stdout=subprocess.PIPE)
-        if not self.process.stdout.readline():
-            sys.exit(f"the broker did not start; see {ARGUMENTS.directory / 'corelog.log'}")
-
-    def __exit__(self, *_):
-        terminate_all([self.process])
-        shutil.rmtree(self.data)
-
-    def call(self, path, **body):
-        data = json.dumps(body).encode() if body else None
-        request = urllib.request.Request(f"http://{self.http}/v1/{path}", data, {"content-type": "application/json"})
-        return json.load(urllib.request.urlopen(request))
-
-    def resident_mb(self, field):
-        status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(re.search(rf"{field}:\s+(\d+)", status)[1]) * 1024 / 1e6
-
-
-def load(bootstrap, mode, **options):
-    return json.loads(run(LOAD, *flags(dict(bootstrap=bootstrap, mode=mode, topic="load") | options), timeout=600))
+def start_corelog(*flags, zones=None):
+    return Corelog(ARGUMENTS.release / "corelog", ARGUMENTS.directory, *flags, zones=zones)
 
 
 def consumption_rates(bootstrap, warm_up_rounds):
@@ -76,7 +42,7 @@ def consumption_rates(bootstrap, warm_up_rounds):
 
 
 def unordered():
-    with Corelog() as corelog:
+    with start_corelog(zones=ARGUMENTS.zones) as corelog:
         ours = consumption_rates(corelog.bootstrap, 1)
     version, directory = kafka.install(), ARGUMENTS.directory / "kafka"
     shutil.rmtree(directory, ignore_errors=True)
@@ -98,7 +64,7 @@ def unordered():
 
 
 def ordered():
-    with Corelog() as corelog:
+    with start_corelog(zones=ARGUMENTS.zones) as corelog:
         corelog.call("topics", name="load", partitions=1, settings=PAUSE_KEY | {"corelog.retry.backoff.ms": "100"})
         load(corelog.bootstrap, "publish", records=200_000, keys=10_000)
 
@@ -116,7 +82,7 @@ def ordered():
 
 def parked():
     # A small tail cache, because it would otherwise account for most of the growth.
-    with Corelog("serve", "--tail-cache-bytes-per-core=4MiB") as corelog:
+    with start_corelog("--tail-cache-bytes-per-core=4MiB") as corelog:
         address, group = corelog.bootstrap, next(GROUPS)
         corelog.call("topics", name="load", partitions=1, settings=PAUSE_KEY)
         load(address, "publish", records=100_000, keys=100_000, record_bytes=100)
@@ -147,7 +113,7 @@ if __name__ == "__main__":
     parser.add_argument("--only", action="append", choices=PARTS)
     ARGUMENTS = parser.parse_args()
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
-    run("go", "build", "-o", LOAD, "./delivery-load", cwd=ROOT / "tests/clients/go")
+    build_load()
     for name in ARGUMENTS.only or PARTS:
         PARTS[name]()
         print()

@@ -253,6 +253,8 @@ impl Cluster {
             deadline: Monotonic(u64::MAX),
             follows_rejected: false,
             ignores_min_insync: false,
+            transaction: None,
+            serial: None,
         });
         let id = RequestId(id);
         self.pending_events

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 
 use corelog_bench::CODE_INTERRUPTED;
-use corelog_client::transport::ClientError;
+use corelog_client::transport::{ClientError, TransactionError};
 
 /// Exit code of a command that failed.
 const CODE_FAILED: u8 = 1;
@@ -56,6 +56,12 @@ impl Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
+impl From<TransactionError> for Failure {
+    fn from(error: TransactionError) -> Self {
         Self::new(error.to_string())
     }
 }

@@ -56,6 +56,9 @@ enum Command {
     /// Inspect and manage consumer groups and share groups.
     #[command(subcommand)]
     Group(command::group::GroupCommand),
+    /// Inspect and abort transactions.
+    #[command(subcommand, visible_alias = "txn")]
+    Transaction(command::transaction::TransactionCommand),
     /// Inspect and redrive dead letters.
     #[command(subcommand)]
     Dlq(command::dlq::DlqCommand),
@@ -142,6 +145,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Publish(arguments) => command::publish::run(&arguments, output),
         Command::Consume(arguments) => command::consume::run(&arguments, output),
         Command::Group(command) => command::group::run(&command, output),
+        Command::Transaction(command) => command::transaction::run(&command, output),
         Command::Dlq(command) => command::dlq::run(&command, output),
         Command::Cluster(command) => command::cluster::run(&command, output),
         Command::Store(command) => command::store::run(&command, output),

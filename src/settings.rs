@@ -21,9 +21,9 @@ use clap::builder::ValueParser;
 use serde::Deserialize;
 
 use corelog_shard::{
-    AuthenticationMode, Capacity, ClientAuth, ClusterOptions, IoBackend, IoLimits, PeerTlsMode,
-    ProducerLimits, ResourceOptions, Secret, StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode,
-    TlsOptions, TopicLimits,
+    AuthenticationMode, Capacity, ClientAuth, ClusterOptions, CompactionSettings, IoBackend,
+    IoLimits, PeerTlsMode, ProducerLimits, ResourceOptions, Secret, StoreSettings,
+    TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
 
@@ -278,6 +278,11 @@ settings! {
     remote_cache_bytes_per_core: usize = StoreSettings::default().cache_bytes, "CORELOG_REMOTE_CACHE_BYTES_PER_CORE", "start";
     /// Rate at which each core uploads segments, in bytes per second; 0 for no limit.
     remote_upload_bytes_per_s_per_core: u64 = StoreSettings::default().upload_bytes_per_s, "CORELOG_REMOTE_UPLOAD_BYTES_PER_S_PER_CORE", "start";
+    /// Maximum size of each core's key map for compaction, in bytes, in addition to `memory_bytes_per_core`. It is allocated
+    /// on demand, at about 24 bytes per key. A log with more new keys takes several passes.
+    compaction_map_bytes_per_core: usize = CompactionSettings::default().map_bytes, "CORELOG_COMPACTION_MAP_BYTES_PER_CORE", "start";
+    /// Rate at which each core reads, examines and writes batches for compaction, in bytes per second; 0 for no limit.
+    compaction_bytes_per_s_per_core: u64 = CompactionSettings::default().bytes_per_s, "CORELOG_COMPACTION_BYTES_PER_S_PER_CORE", "start";
     /// Rate at which each core reads closed segments to find and repair corruption, in bytes per second; 0 disables it.
     scrub_bytes_per_s_per_core: u64 = StoreSettings::default().scrub_bytes_per_s, "CORELOG_SCRUB_BYTES_PER_S_PER_CORE", "start";
     /// Minimum time between the starts of two passes over the closed segments, in milliseconds.
@@ -459,6 +464,11 @@ impl Settings {
                 "partitions_per_topic_max",
                 self.partitions_per_topic_max as usize,
                 1..=TOPIC_PARTITIONS_MAX as usize,
+            ),
+            (
+                "compaction_map_bytes_per_core",
+                self.compaction_map_bytes_per_core,
+                1 << 10..=64 << 30,
             ),
             (
                 "fetches_waiting_per_core_max",

@@ -46,6 +46,10 @@ pub struct Monoio;
 pub type Client = transport::Client<Monoio>;
 /// [`transport::Producer`] on monoio.
 pub type Producer = transport::Producer<Monoio>;
+/// [`transport::TransactionalProducer`] on monoio.
+pub type TransactionalProducer = transport::TransactionalProducer<Monoio>;
+/// [`transport::Transaction`] on monoio.
+pub type Transaction<'a> = transport::Transaction<'a, Monoio>;
 /// [`transport::Delivery`] on monoio.
 pub type Delivery = transport::Delivery<Monoio>;
 /// [`transport::Consumer`] on monoio.

@@ -25,6 +25,10 @@ pub struct Tokio;
 pub type Client = transport::Client<Tokio>;
 /// [`transport::Producer`] on tokio.
 pub type Producer = transport::Producer<Tokio>;
+/// [`transport::TransactionalProducer`] on tokio.
+pub type TransactionalProducer = transport::TransactionalProducer<Tokio>;
+/// [`transport::Transaction`] on tokio.
+pub type Transaction<'a> = transport::Transaction<'a, Tokio>;
 /// [`transport::Delivery`] on tokio.
 pub type Delivery = transport::Delivery<Tokio>;
 /// [`transport::Consumer`] on tokio.

@@ -161,3 +161,20 @@ tests:
           - {labels: '{alertname="CorelogOrphanedObjects"}', value: 1}
           - {labels: '{alertname="CorelogScrubErrors"}', value: 1}
       - {expr: 'ALERTS', eval_time: 120m, exp_samples: []}
+
+  - name: one partition always has some open transaction, and another has one that hangs until it is aborted
+    interval: 1m
+    input_series:
+      - {series: 'corelog_partition_last_stable_offset{topic="busy", partition="0"}', values: "0+10x200"}
+      - {series: 'corelog_partition_high_watermark{topic="busy", partition="0"}', values: "5+10x200"}
+      - {series: 'corelog_partition_last_stable_offset{topic="idle", partition="0"}', values: "7x179 9x20"}
+      - {series: 'corelog_partition_high_watermark{topic="idle", partition="0"}', values: "7x99 8x79 9x20"}
+      - {series: 'corelog_oldest_open_transaction_seconds{instance="a"}', values: "0x99 0+60x79 0x20"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[160m])', eval_time: 160m, exp_samples: []}
+      - expr: 'count by (alertname, topic) (ALERTS{alertstate="firing"})'
+        eval_time: 170m
+        exp_samples:
+          - {labels: '{alertname="CorelogTransactionHanging", topic="idle"}', value: 1}
+          - {labels: '{alertname="CorelogTransactionIncomplete"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 190m, exp_samples: []}

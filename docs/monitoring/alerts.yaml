@@ -227,3 +227,19 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the scrubber found a corrupt or unreadable segment"
+
+      - alert: CorelogTransactionHanging
+        # No transaction timeout exceeds one hour.
+        expr: >
+          max by (tenant, topic, partition) (corelog_partition_last_stable_offset < corelog_partition_high_watermark
+          and changes(corelog_partition_last_stable_offset[5m]) == 0)
+        for: 65m
+        labels: {severity: page}
+        annotations:
+          summary: "a transaction has blocked {{ $labels.topic }}-{{ $labels.partition }} of tenant {{ $labels.tenant }} for over an hour"
+
+      - alert: CorelogTransactionIncomplete
+        expr: max by (instance) (corelog_oldest_open_transaction_seconds) > 3900
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: a transaction has not reached all its partitions after its timeout"

@@ -293,6 +293,8 @@ pub struct PublishRules {
     pub deliver_at_ms_max: u64,
     /// The compression of stored batches; `None` keeps the producer's.
     pub compression: Option<Compression>,
+    /// Whether every record must have a key, because the topic is compacted.
+    pub requires_keys: bool,
 }
 
 impl PublishRules {
@@ -305,6 +307,7 @@ impl PublishRules {
         timestamps_ms: (i64::MIN, i64::MAX),
         deliver_at_ms_max: u64::MAX,
         compression: None,
+        requires_keys: false,
     };
 
     /// The rules for publishing one batch to a topic at the time `now`.
@@ -324,6 +327,7 @@ impl PublishRules {
             },
             deliver_at_ms_max: now.0.saturating_add(DELAY_MS_MAX),
             compression: settings.compression(),
+            requires_keys: settings.is_compacted(),
         }
     }
 }
@@ -453,9 +457,6 @@ impl BatchValidator {
             ..BatchLimits::default()
         };
         let header = corelog_batch::verify_producer_batch(&batch, &limits)?;
-        if header.attributes.is_transactional() {
-            return Err(Rejection::TransactionalIdAuthorizationFailed.into());
-        }
         if batch_producer(&header).is_some_and(|it| it.id.is_outbox()) {
             return Err(Rejection::UnknownProducer.into());
         }
@@ -489,6 +490,12 @@ impl BatchValidator {
         {
             let (bytes, bytes_max) = (bytes as u32, limit as u32);
             let cause = RecordError::TooLarge { bytes, bytes_max };
+            return Err(BatchError::Record { index, cause }.into());
+        }
+        if self.rules.requires_keys && scan.null_keys > 0 {
+            let records = corelog_batch::record_refs(&batch.header, body);
+            let index = records.flatten().take_while(|it| it.key.is_some()).count() as u32;
+            let cause = RecordError::NullKey;
             return Err(BatchError::Record { index, cause }.into());
         }
         let valid_ms = self.rules.timestamps_ms;
@@ -589,6 +596,7 @@ mod tests {
         timestamps_ms: (0, 1_000_000),
         deliver_at_ms_max: 0,
         compression: None,
+        requires_keys: false,
     };
 
     fn batch(codec: Codec, timestamps: &[i64], value: &[u8]) -> Vec<u8> {

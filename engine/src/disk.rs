@@ -36,6 +36,10 @@ pub enum LogFile {
     Seal(Offset),
     /// A snapshot of the producer table at this offset.
     Producers(Offset),
+    /// A segment that is being written to replace one or more closed segments.
+    StagedSegment(Offset),
+    /// The seal of a complete staged segment. Its presence commits the replacement.
+    StagedSeal(Offset),
 }
 
 /// Identifies a file in the data directory. Its path contains the topic id and partition, and is
@@ -58,6 +62,8 @@ impl LogFile {
             Self::TimeIndex(offset) => alloc::format!("{:020}.timeindex", offset.get()),
             Self::Seal(offset) => alloc::format!("{:020}.seal", offset.get()),
             Self::Producers(offset) => alloc::format!("{:020}.producers", offset.get()),
+            Self::StagedSegment(offset) => alloc::format!("{:020}.log.staged", offset.get()),
+            Self::StagedSeal(offset) => alloc::format!("{:020}.seal.staged", offset.get()),
         }
     }
 
@@ -82,6 +88,8 @@ impl LogFile {
             "timeindex" => Some(Self::TimeIndex(offset)),
             "seal" => Some(Self::Seal(offset)),
             "producers" => Some(Self::Producers(offset)),
+            "log.staged" => Some(Self::StagedSegment(offset)),
+            "seal.staged" => Some(Self::StagedSeal(offset)),
             _ => None,
         }
     }
@@ -189,6 +197,14 @@ pub enum DiskRequest {
         /// The new content.
         content: Bytes,
     },
+    /// Atomically renames a synced file, replacing any file with the new name, and syncs the
+    /// directory. Returns [`DiskReply::Done`].
+    Rename {
+        /// The file.
+        file: FileId,
+        /// The new name in the same directory.
+        to: LogFile,
+    },
     /// Removes files, ignoring missing ones, then syncs the directory. Returns [`DiskReply::Done`].
     Remove {
         /// The partition.
@@ -223,6 +239,7 @@ impl DiskRequest {
             | Self::Extend { file, .. }
             | Self::Sync { file }
             | Self::Truncate { file, .. }
+            | Self::Rename { file, .. }
             | Self::Replace { file, .. } => file.partition,
         }
     }

@@ -145,6 +145,8 @@ pub enum Report {
     ObjectLost(PartitionId, alloc::string::String),
     /// The scrubber found corrupt or unreadable data, for the given reason.
     ScrubFailed(PartitionId, alloc::string::String),
+    /// A compaction pass failed or skipped a batch, for the given reason.
+    CompactionFailed(PartitionId, alloc::string::String),
     /// A consumer group started or completed a rebalance.
     Rebalance(RebalanceEvent),
     /// Recovery of a partition completed.

@@ -118,6 +118,10 @@ number!(
     ProducerId(u64), max = i64::MAX
 );
 number!(
+    /// Numbers the transactions of one transactional id, in increasing order.
+    TransactionSerial(u64)
+);
+number!(
     /// Fences older incarnations of one producer id. At most `i16::MAX`.
     ProducerEpoch(u16), max = i16::MAX
 );

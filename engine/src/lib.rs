@@ -41,6 +41,8 @@ pub mod store;
 mod pacer;
 pub mod tier;
 pub mod objects;
+mod state_log;
+pub mod transaction;
 pub mod effect;
 mod context;
 pub mod partition;

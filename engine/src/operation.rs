@@ -183,6 +183,8 @@ group_operations! {
         GroupResponse::Left(results) => results;
     Commit => PartitionResults, |it| GroupAction::Commit(it),
         GroupResponse::Committed(results) => results;
+    crate::transaction::TransactionalCommit => PartitionResults, |it| GroupAction::CommitInTransaction(it.into()),
+        GroupResponse::Committed(results) => results;
     OffsetFetch => Vec<CommittedOffset>, |it| GroupAction::FetchOffsets(it),
         GroupResponse::Offsets(offsets) => offsets;
     DescribeGroup => GroupDescription, |_| GroupAction::Describe,

@@ -181,8 +181,24 @@ rejections! {
     DuplicateSequence, 46, 409, "duplicate_sequence_number", Never, "the batch is a duplicate; its original offset is no longer tracked";
     /// An older producer epoch.
     InvalidProducerEpoch(StaleEpoch), 47, 409, "invalid_producer_epoch", Never, "a newer epoch of this producer exists";
-    /// Transactions are not supported.
-    TransactionalIdAuthorizationFailed, 53, 403, "transactional_id_authorization_failed", Never, "transactions are not supported";
+    /// The transaction is not in a state that allows the request.
+    InvalidTxnState, 48, 409, "invalid_txn_state", Never, "the transaction is not in a state that allows this request; abort it and start a new one";
+    /// The producer id does not belong to the transactional id.
+    InvalidProducerIdMapping, 49, 409, "invalid_producer_id_mapping", Never, "the transactional id has expired or has another producer id; initialize the producer again";
+    /// A transaction timeout is outside the limits.
+    InvalidTransactionTimeout, 50, 400, "invalid_transaction_timeout", Never, "the transaction timeout must be between 1 ms and 1 h";
+    /// The markers of the previous transaction are still being written.
+    ConcurrentTransactions, 51, 503, "concurrent_transactions", Later, "the previous transaction of this id has not reached all its partitions yet; try again shortly";
+    /// The principal is not authorized to use the transactional id, or a transactional batch has none.
+    TransactionalIdAuthorizationFailed, 53, 403, "transactional_id_authorization_failed", Never, "the principal is not authorized to use the transactional id, or a transactional batch was sent without one";
+    /// An open transaction may still change the requested offsets (KIP-447).
+    UnstableOffsetCommit, 88, 503, "unstable_offset_commit", Later, "an open transaction has committed offsets for this partition; try again shortly";
+    /// No such transactional id.
+    TransactionalIdNotFound, 105, 404, "transactional_id_not_found", Never, "no such transactional id";
+    /// A coordinator or a partition has reached a limit on transactions.
+    TooManyTransactions, 44, 409, "too_many_transactions", Never, "the number of transactional ids, of partitions in a transaction or of aborted transactions in a partition is at its limit; reuse ids, use smaller transactions or lower the retention";
+    /// The coordinator has not confirmed a transaction's first write to a partition. Nothing was appended.
+    TransactionUnverified, 19, 503, "transaction_unverified", Later, "the transaction's coordinator has not confirmed the write; retry after a backoff";
     /// The log has stopped after a disk error or corruption.
     StorageError, 56, 503, "storage_error", AfterRefresh, "the partition's log is stopped after a disk error or corruption; see the broker's log";
     /// The client's credentials are missing or invalid.
@@ -309,6 +325,8 @@ rejections! {
     CatalogUnavailable, 19, 503, "object_catalog_unavailable", Later, "the catalog of large payloads has no leader or is loading; retry after a backoff";
     /// Disk space is low and the partition has segments that are not uploaded yet.
     UploadBacklog, 19, 507, "upload_backlog", Later, "the broker is low on disk space and the partition's segments are waiting for their upload; check the object store, or publish more slowly";
+    /// DeleteRecords on a topic whose only cleanup policy is `compact`.
+    TopicCompacted, 44, 409, "topic_compacted", Never, "records cannot be deleted from a topic with cleanup.policy=compact; publish tombstones, or set it to compact,delete";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
 }

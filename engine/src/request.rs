@@ -19,6 +19,10 @@ use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
 use crate::share::{ShareAction, ShareFetch, ShareFetched, ShareResponse};
 use crate::time::Monotonic;
+use crate::transaction::{
+    AbortedTransaction, Isolation, Marker, TransactionRef, TransactionRequest, TransactionResponse,
+    TransactionalCommit,
+};
 
 /// Correlates a request with its response. Chosen by the caller, and unique on the target core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -67,6 +71,15 @@ pub enum Request {
     /// Return the bounds of the payload references in a partition. Only for brokers.
     #[n(12)]
     ReferenceBounds(#[n(0)] PartitionId),
+    /// A request to the transaction coordinator that leads this partition.
+    #[n(13)]
+    Transaction(
+        #[n(0)] PartitionId,
+        #[n(1)] alloc::boxed::Box<TransactionRequest>,
+    ),
+    /// End a transaction in a partition. The response is that of a publish.
+    #[n(14)]
+    Marker(#[n(0)] PartitionId, #[n(1)] Marker),
 }
 
 impl Request {
@@ -127,6 +140,9 @@ pub enum Response {
     /// Response to [`Request::ReferenceBounds`].
     #[n(12)]
     ReferenceBounds(#[n(0)] ReferenceBounds),
+    /// Response to [`Request::Transaction`].
+    #[n(13)]
+    Transaction(#[n(0)] TransactionResponse),
 }
 
 /// One partition's part of a publish.
@@ -152,6 +168,12 @@ pub struct Publish {
     /// Not serialized, because Kafka requests are never forwarded.
     #[cbor(skip)]
     pub ignores_min_insync: bool,
+    /// The transaction of a transactional batch.
+    #[n(4)]
+    pub transaction: Option<alloc::boxed::Box<TransactionRef>>,
+    /// Set by the partition's core once the coordinator has confirmed the transaction.
+    #[cbor(skip)]
+    pub serial: Option<crate::ids::TransactionSerial>,
 }
 
 /// The durability of an acknowledged publish.
@@ -226,6 +248,9 @@ pub struct Fetch {
     /// serialized, because the leader must serve a forwarded fetch.
     #[cbor(skip)]
     pub client_zone: Option<String>,
+    /// Which records are readable.
+    #[cbor(n(4), skip_if = "Isolation::is_uncommitted")]
+    pub isolation: Isolation,
 }
 
 /// One partition of a [`Fetch`].
@@ -277,6 +302,28 @@ pub struct Fetched {
     /// A broker in the consumer's zone that has the requested records. If set, `batches` is empty.
     #[cbor(skip)]
     pub preferred_replica: Option<BrokerId>,
+    /// The last stable offset, if it is below the high watermark.
+    #[n(4)]
+    pub last_stable_offset: Option<Offset>,
+    /// The aborted transactions of `batches`, in offset order. Empty unless the fetch is `read_committed`.
+    #[cbor(n(5), skip_if = "Vec::is_empty")]
+    pub aborted: Vec<AbortedTransaction>,
+}
+
+impl Fetched {
+    /// The last stable offset.
+    pub fn stable_end(&self) -> Offset {
+        self.last_stable_offset.unwrap_or(self.high_watermark)
+    }
+
+    /// The filter that hides the markers and the aborted batches of this response.
+    pub fn visibility(&self) -> corelog_batch::transaction::Visibility {
+        let aborted = self
+            .aborted
+            .iter()
+            .map(|it| (it.producer.get() as i64, it.first_offset.to_wire()));
+        corelog_batch::transaction::Visibility::new(aborted)
+    }
 }
 
 /// A fetch error for one partition, with the readable offset range.
@@ -305,6 +352,9 @@ pub struct FindOffset {
     /// The current leader epoch according to the client, if provided.
     #[n(2)]
     pub leader_epoch: Option<LeaderEpoch>,
+    /// Which records are readable.
+    #[cbor(n(3), skip_if = "Isolation::is_uncommitted")]
+    pub isolation: Isolation,
 }
 
 /// The target of an offset lookup.
@@ -391,6 +441,19 @@ pub struct PartitionDescription {
     /// The remote tier, if the partition is tiered.
     #[n(5)]
     pub remote: Option<RemoteDescription>,
+    /// The last stable offset, if it is below the high watermark.
+    #[n(6)]
+    pub last_stable_offset: Option<Offset>,
+    /// The progress of compaction, if the partition is or was compacted.
+    #[n(7)]
+    pub compaction: Option<crate::partition::compaction::CompactionDescription>,
+}
+
+impl PartitionDescription {
+    /// The last stable offset.
+    pub fn stable_end(&self) -> Offset {
+        self.last_stable_offset.unwrap_or(self.high_watermark)
+    }
 }
 
 /// The remote tier of a partition. It has the offsets from the log start offset to `end`.
@@ -487,6 +550,12 @@ pub enum GroupAction {
     /// Like [`Self::Join`], for an HTTP member. Converts a classic group to a consumer group if possible.
     #[n(14)]
     JoinIncrementally(#[n(0)] Join),
+    /// Commit offsets as part of a transaction. The response is that of [`Self::Commit`].
+    #[n(15)]
+    CommitInTransaction(#[n(0)] alloc::boxed::Box<TransactionalCommit>),
+    /// Apply or discard the offsets of a transaction. Only for brokers.
+    #[n(16)]
+    EndTransaction(#[n(0)] Marker),
 }
 
 impl GroupAction {
@@ -615,6 +684,13 @@ pub struct OffsetFetch {
     /// The partitions to read, or `None` for all partitions with committed offsets.
     #[n(1)]
     pub partitions: Option<Vec<PartitionId>>,
+    /// Whether the request fails while a transaction may change one of the offsets (KIP-447).
+    #[cbor(n(2), skip_if = "is_false")]
+    pub requires_stable: bool,
+}
+
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
 /// The response to a [`GroupAction`].
@@ -673,6 +749,9 @@ pub enum GroupResponse {
     /// Response to [`GroupAction::ClaimShareGroup`].
     #[n(13)]
     Claimed,
+    /// Response to [`GroupAction::EndTransaction`].
+    #[n(14)]
+    TransactionEnded,
 }
 
 /// A successful JoinGroup response.
@@ -870,6 +949,7 @@ impl ResponseLimit {
             self.bytes = total;
         } else {
             fetched.batches.clear();
+            fetched.aborted.clear();
         }
     }
 }

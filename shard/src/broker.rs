@@ -14,6 +14,7 @@ use corelog_engine::core_state::CoreSettings;
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::{Address, Image};
+use corelog_engine::partition::compaction::CompactionSettings;
 use corelog_engine::partition::protocol::ReplicationSettings;
 use corelog_engine::producer::ProducerLimits;
 use corelog_engine::store::StoreSettings;
@@ -103,6 +104,8 @@ pub struct BrokerOptions {
     pub object_store: StoreOptions,
     /// Lifetimes, sizes and rates of tiered storage, large payloads and the scrubber.
     pub store_settings: StoreSettings,
+    /// The memory and rate of compaction on each core.
+    pub compaction: CompactionSettings,
     /// Cluster membership settings, or `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
 }
@@ -159,6 +162,7 @@ impl BrokerOptions {
             producer_horizon_ms: ProducerLimits::default().horizon_ms,
             object_store: StoreOptions::default(),
             store_settings: StoreSettings::default(),
+            compaction: CompactionSettings::default(),
             cluster: None,
         }
     }
@@ -362,6 +366,7 @@ impl Broker {
                     },
                     replication,
                     store: options.store_settings,
+                    compaction: options.compaction,
                     log: options.io_limits.log_settings(),
                     ..resources.apply(&options.capacity, CoreSettings::new(broker, core))
                 },

@@ -150,6 +150,7 @@ impl Disk {
                 self.evict_file(&file);
                 to_disk_result(self.replace(&file, content).await)
             }
+            DiskRequest::Rename { file, to } => to_disk_result(self.rename(file, to).await),
             DiskRequest::Remove { partition, files } => {
                 to_disk_result(self.remove(partition, &files).await)
             }
@@ -281,6 +282,15 @@ impl Disk {
             .create(&self.partition_directory(&id.partition))
             .await?;
         directory::replace_small(&self.root.join(id.path()), content).await
+    }
+
+    async fn rename(&self, from: FileId, file: LogFile) -> io::Result<()> {
+        let to = FileId { file, ..from };
+        let paths = [from, to].map(|id| self.root.join(id.path()));
+        let result = directory::rename(&paths[0], &paths[1]).await;
+        self.evict_file(&from);
+        self.evict_file(&to);
+        result
     }
 
     async fn remove(&self, partition: PartitionId, files: &[LogFile]) -> io::Result<()> {

@@ -38,6 +38,7 @@ pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNode
 pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;
 pub use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
+pub use corelog_engine::partition::compaction::CompactionSettings;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_engine::store::StoreSettings;
 pub use corelog_net::endpoint::{Endpoint, ListenerAddress};

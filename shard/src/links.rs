@@ -118,6 +118,7 @@ fn estimated_size(message: &PeerMessage) -> usize {
         PeerBody::Append(append) => append.batches.iter().map(Bytes::len).sum(),
         PeerBody::Reset(restart) => restart.producers.len(),
         PeerBody::RepairResponse { batch } => batch.len(),
+        PeerBody::CopyResponse { batches, .. } => batches.len(),
         _ => 0,
     };
     MESSAGE_OVERHEAD_BYTES + payload_bytes

@@ -142,6 +142,8 @@ pub struct CoreReport {
     pub share_stalls: Vec<Stall>,
     /// Memory that share groups use, in bytes.
     pub share_memory_bytes: usize,
+    /// The number of incomplete transactions that this core coordinates, and the age of the oldest in milliseconds.
+    pub open_transactions: (u64, u64),
     /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
     pub tenant_cpu: Vec<(TenantId, u64, usize)>,
     /// Each tenant with its disk traffic in bytes and its number of waiting operations.

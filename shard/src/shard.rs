@@ -510,6 +510,11 @@ impl Shard {
                 .filter_map(|(_, it)| it.stall)
                 .collect(),
             share_memory_bytes: state.share_memory_bytes(),
+            open_transactions: state
+                .open_transactions()
+                .fold((0, 0), |(count, oldest_ms), (_, age_ms)| {
+                    (count + 1, age_ms.max(oldest_ms))
+                }),
             tenant_cpu: tenants::usage(),
             tenant_disk: self.disk_queue.borrow().usage(),
             disk_operations: self.disk_queue.borrow().depths(),

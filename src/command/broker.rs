@@ -9,8 +9,8 @@ use corelog_bench::CODE_INTERRUPTED;
 use corelog_bench::local_cluster::{LocalCluster, PORTS_FILE};
 use corelog_shard::data_directory::DataDirectory;
 use corelog_shard::{
-    AuthenticationMode, Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare,
-    ProcessLimits, TlsMode, VirtualNodeOptions,
+    AuthenticationMode, Broker, BrokerOptions, CompactionSettings, IoBackend, ListenerAddress,
+    MachineShare, ProcessLimits, TlsMode, VirtualNodeOptions,
 };
 use rustix::process::Signal;
 use serde::Serialize;
@@ -243,6 +243,10 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             cluster: settings.cluster()?,
             object_store: settings.store_options(),
             store_settings: settings.store_settings(),
+            compaction: CompactionSettings {
+                map_bytes: settings.compaction_map_bytes_per_core,
+                bytes_per_s: settings.compaction_bytes_per_s_per_core,
+            },
             io_backend: settings.io_backend,
             zone: settings.zone,
             ..BrokerOptions::new(&settings.data_dir)

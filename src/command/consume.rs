@@ -8,10 +8,10 @@ use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use clap::builder::NonEmptyStringValueParser;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use corelog_bench::StopRequest;
 use corelog_client::core::{
-    ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, StartAt,
+    ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, Isolation, StartAt,
     StoredPayload,
 };
 use corelog_client::tokio::{Client, Consumer};
@@ -66,6 +66,18 @@ pub struct ConsumeArguments {
     /// Exit after reaching the end of all partitions. With --share, exit when no message is available.
     #[arg(short, long)]
     exit_at_end: bool,
+    /// With read_committed, skip aborted transactions and stop at the oldest open one.
+    #[arg(
+        long,
+        alias = "isolation-level",
+        value_name = "LEVEL",
+        conflicts_with = "share"
+    )]
+    #[arg(default_value = "read_uncommitted", value_parser = isolation_parser())]
+    isolation: Isolation,
+    /// Print NULL for a null key or value, such as that of a tombstone, instead of nothing.
+    #[arg(short = 'Z', long)]
+    print_null: bool,
     /// Print the key and a tab before each value.
     #[arg(long)]
     print_key: bool,
@@ -102,12 +114,20 @@ impl ConsumeArguments {
 
     fn record_format(&self, output: &Output) -> RecordFormat {
         let tab = self.print_key.then_some("\t");
-        match &self.format {
+        let format = match &self.format {
             _ if output.is_json() => RecordFormat::json(),
             Some(format) => format.clone(),
             None => RecordFormat::lines(self.key_delimiter.as_deref().or(tab)),
-        }
+        };
+        format.with_null(if self.print_null { "NULL" } else { "" })
     }
+}
+
+fn isolation_parser() -> impl TypedValueParser<Value = Isolation> {
+    PossibleValuesParser::new(["read_uncommitted", "read_committed"]).map(|name| match &*name {
+        "read_committed" => Isolation::ReadCommitted,
+        _ => Isolation::ReadUncommitted,
+    })
 }
 
 /// The value of `--from`.
@@ -201,7 +221,8 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
             )));
         }
         Some(Position::BeforeEnd(records)) => {
-            for offsets in client.partition_offsets(arguments.topic()).await? {
+            let offsets = client.partition_offsets_with(arguments.topic(), arguments.isolation);
+            for offsets in offsets.await? {
                 let start = offsets.latest.saturating_sub_unsigned(records);
                 if start > offsets.earliest
                     && (selected.is_empty() || selected.contains(&offsets.partition))
@@ -215,6 +236,7 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
     let settings = ConsumerSettings {
         metadata_max_age_ms: METADATA_MAX_AGE_MS,
         load_payloads: false,
+        isolation: arguments.isolation,
         ..ConsumerSettings::default()
     };
     let mut consumer = Consumer::new(client, settings);

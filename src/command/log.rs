@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
+use corelog_batch::transaction::EndMarker;
 use corelog_batch::{
     BatchError, BatchHeader, Codec, HEADER_BYTES, decompress, peek_batch_bytes, scan_records,
     verify_stored_batch,
@@ -31,6 +32,7 @@ pub enum LogCommand {
     /// Verify the checksum, records and offset continuity of every batch.
     Verify(LogArguments),
     /// Print the header of every batch.
+    #[command(visible_alias = "dump")]
     Inspect(LogArguments),
 }
 
@@ -73,6 +75,9 @@ struct BatchRow {
     producer_epoch: i16,
     base_sequence: i32,
     control: bool,
+    transactional: bool,
+    /// `commit` or `abort`, if the batch is a transaction marker.
+    marker: Option<&'static str>,
 }
 
 /// Runs the command.
@@ -230,7 +235,7 @@ fn read_segment(
         let batch = buffer.split_to(needed_bytes.min(buffer.len())).freeze();
         match check_batch(&batch, expected) {
             Ok(header) => {
-                on_batch(row(&name, report.bytes, &header))?;
+                on_batch(row(&name, report.bytes, &header, &batch))?;
                 report.batches += 1;
                 report.records += u64::try_from(header.record_count).unwrap_or(0);
                 report.bytes += batch.len() as u64;
@@ -282,7 +287,8 @@ fn check_batch(batch: &Bytes, expected: Option<i64>) -> Result<BatchHeader, Stri
     }
 }
 
-fn row(segment: &str, position: u64, header: &BatchHeader) -> BatchRow {
+fn row(segment: &str, position: u64, header: &BatchHeader, batch: &[u8]) -> BatchRow {
+    let marker = EndMarker::parse(header, batch);
     BatchRow {
         segment: segment.to_owned(),
         position,
@@ -298,12 +304,19 @@ fn row(segment: &str, position: u64, header: &BatchHeader) -> BatchRow {
         producer_epoch: header.producer_epoch,
         base_sequence: header.base_sequence,
         control: header.attributes.is_control(),
+        transactional: header.attributes.is_transactional(),
+        marker: marker.map(|it| if it.is_commit { "commit" } else { "abort" }),
     }
 }
 
 fn format_row(row: &BatchRow) -> String {
+    let kind = match row.marker {
+        Some(outcome) => format!(", {outcome} marker"),
+        None if row.transactional => ", transactional".to_owned(),
+        None => String::new(),
+    };
     format!(
-        "{} @{}: offsets {} to {}, {}, {} bytes, epoch {}, {}, producer {}/{}, sequence {}",
+        "{} @{}: offsets {} to {}, {}, {} bytes, epoch {}, {}, producer {}/{}, sequence {}{kind}",
         row.segment,
         row.position,
         row.base_offset,

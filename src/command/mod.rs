@@ -18,6 +18,7 @@ pub mod store;
 pub mod tenant;
 pub mod topic;
 mod topic_changes;
+pub mod transaction;
 pub mod tune;
 pub mod user;
 pub mod http_client;

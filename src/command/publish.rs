@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use corelog_bench::StopRequest;
 use corelog_client::batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_client::batch::{Codec, HeaderRef};
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
-use corelog_client::tokio::{Delivery, Producer};
-use corelog_client::transport::wall_ms;
+use corelog_client::tokio::{Delivery, Producer, Transaction, TransactionalProducer};
+use corelog_client::transport::{TransactionSettings, wall_ms};
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::fs::File;
@@ -40,6 +41,7 @@ const DELIVERIES_MAX: usize = 100_000;
 const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// No topic accepts a longer line.
 const LINE_BYTES_MAX: usize = 32 << 20;
+const NOTHING_PUBLISHED: &str = "interrupted: nothing was published";
 
 /// Arguments of `publish`.
 #[derive(Args, Debug)]
@@ -73,6 +75,17 @@ pub struct PublishArguments {
     /// it has no key.
     #[arg(short = 'K', long, conflicts_with_all = ["key", "key_field"], value_parser = unescape)]
     key_delimiter: Option<String>,
+    /// Publish an empty value as a tombstone, which deletes its key from a compacted topic.
+    #[arg(short = 'Z', long, conflicts_with_all = ["payload_file", "key_field"])]
+    tombstone: bool,
+    /// Publish all input in one transaction, which commits at the end of the input. This fences any
+    /// other producer with the same id.
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    transactional_id: Option<String>,
+    /// The time after which the broker aborts the transaction. At most 1h.
+    #[arg(long, value_name = "DURATION", requires = "transactional_id")]
+    #[arg(default_value = "1min", value_parser = parse_duration_ms)]
+    transaction_timeout: u64,
     /// Add a header to all records, as NAME=VALUE or NAME:VALUE. May be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     headers: Vec<String>,
@@ -190,15 +203,27 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     let (mut source, total) = open(arguments).await?;
     let mut client = arguments.bootstrap.connect().await?;
     client.topic(arguments.topic()).await?;
-    let producer = Producer::start(
-        client,
-        ProducerSettings {
-            batch_bytes_max: arguments.batch_bytes,
-            linger_ms: arguments.linger_ms,
-            codec: arguments.compression,
-            ..ProducerSettings::default()
-        },
-    );
+    let settings = ProducerSettings {
+        batch_bytes_max: arguments.batch_bytes,
+        linger_ms: arguments.linger_ms,
+        codec: arguments.compression,
+        ..ProducerSettings::default()
+    };
+    let mut transactional;
+    let sink = match &arguments.transactional_id {
+        None => Sink::Plain(Producer::start(client, settings)),
+        Some(id) => {
+            let transaction = TransactionSettings {
+                id: id.clone(),
+                timeout_ms: arguments.transaction_timeout.try_into().unwrap_or(i32::MAX),
+            };
+            transactional = tokio::select! {
+                started = TransactionalProducer::init(client, settings, transaction) => started?,
+                () = stop.until_requested() => return Err(Failure::interrupted(NOTHING_PUBLISHED)),
+            };
+            Sink::Transaction(transactional.begin().await?)
+        }
+    };
     let total = total.or(arguments.payload_file.as_ref().map(|_| 0));
     let bar = output.progress(total, Unit::Bytes);
     let headers: Vec<_> = arguments
@@ -213,7 +238,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             ..ProducerRecord::to(arguments.topic())
         },
         arguments,
-        producer,
+        sink,
         deliveries: VecDeque::new(),
         summary: Summary::default(),
         first_failure: None,
@@ -240,10 +265,23 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     // Wait for the enqueued records even if reading failed.
     publisher.drain(&stop, output).await?;
     publisher.bar.finish_and_clear();
+    if let Sink::Transaction(transaction) = publisher.sink {
+        let first_failure = publisher.first_failure.map(Failure::new);
+        let failure = match read {
+            Ok(true) => first_failure,
+            Ok(false) => Some(Failure::interrupted("interrupted")),
+            Err(failure) => first_failure.or(Some(failure)),
+        };
+        end_transaction(transaction, failure, &stop).await?;
+        return output.result(&publisher.summary, |summary| {
+            let bytes = counted(summary.bytes, "byte");
+            format!("{} committed ({bytes})", counted(summary.records, "record"))
+        });
+    }
     if arguments.payload_file.is_some() {
         match read {
             Ok(true) => {}
-            Ok(false) => return Err(Failure::interrupted("interrupted: nothing was published")),
+            Ok(false) => return Err(Failure::interrupted(NOTHING_PUBLISHED)),
             Err(failure) => return Err(failure),
         }
     }
@@ -274,6 +312,49 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             publisher.summary.unknown
         ))),
     }
+}
+
+/// Commits the transaction, or aborts it and returns `failure`.
+async fn end_transaction(
+    transaction: Transaction<'_>,
+    failure: Option<Failure>,
+    stop: &StopRequest,
+) -> Result<(), Failure> {
+    let given_up = async {
+        stop.until_requested().await;
+        tokio::time::sleep(STOP_TIMEOUT).await;
+    };
+    let Some(mut failure) = failure else {
+        return tokio::select! {
+            committed = transaction.commit() => Ok(committed?),
+            () = given_up => Err(Failure::interrupted(
+                "interrupted: the transaction may have committed; see `corelog transaction describe`",
+            )),
+        };
+    };
+    // If the abort fails, the transaction times out.
+    tokio::select! {
+        _ = transaction.abort() => {}
+        () = given_up => {}
+    }
+    failure.message += "; no record was committed";
+    Err(failure)
+}
+
+/// Where the records are enqueued.
+enum Sink<'a> {
+    Plain(Producer),
+    Transaction(Transaction<'a>),
+}
+
+/// Calls a method that both variants of a [`Sink`] have.
+macro_rules! on_sink {
+    ($sink:expr, $($call:tt)*) => {
+        match &$sink {
+            Sink::Plain(it) => it.$($call)*.await,
+            Sink::Transaction(it) => it.$($call)*.await,
+        }
+    };
 }
 
 type Source = Box<dyn AsyncBufRead + Unpin>;
@@ -317,7 +398,7 @@ struct Publisher<'a> {
     arguments: &'a PublishArguments,
     /// The fields that all records share.
     template: ProducerRecord<'a>,
-    producer: Producer,
+    sink: Sink<'a>,
     /// Outstanding deliveries, in input order.
     deliveries: VecDeque<Delivery>,
     summary: Summary,
@@ -345,7 +426,7 @@ impl Publisher<'_> {
             self.bar.set_length(size);
             self.bar.set_position(sent);
         };
-        let enqueued = self.producer.enqueue_from(&record, file, on_progress).await;
+        let enqueued = on_sink!(self.sink, enqueue_from(&record, file, on_progress));
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.failure())))?;
         self.deliveries.push_back(delivery);
@@ -417,11 +498,11 @@ impl Publisher<'_> {
         };
         let record = ProducerRecord {
             key,
-            value: Some(value),
+            value: Some(value).filter(|it| !(arguments.tombstone && it.is_empty())),
             deliver_at_ms: arguments.deliver_at_ms(),
             ..self.template
         };
-        let enqueued = self.producer.enqueue(&record).await;
+        let enqueued = on_sink!(self.sink, enqueue(&record));
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("line {number}: {}", error.failure())))?;
         self.deliveries.push_back(delivery);
@@ -446,7 +527,8 @@ impl Publisher<'_> {
         let mut stop_requested_at = None;
         let mut is_notice_printed = false;
         loop {
-            let flushed = timeout(DRAIN_POLL_INTERVAL, self.producer.flush()).await;
+            let flushed =
+                timeout(DRAIN_POLL_INTERVAL, async { on_sink!(self.sink, flush()) }).await;
             self.collect_outcomes();
             if flushed.is_ok() {
                 return Ok(());

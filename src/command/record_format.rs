@@ -66,7 +66,11 @@ impl<'a> From<&'a Message> for RecordView<'a> {
 
 /// The parts that are printed for each record.
 #[derive(Clone, Debug)]
-pub struct RecordFormat(Vec<Part>);
+pub struct RecordFormat {
+    parts: Vec<Part>,
+    /// The text of a null key or value.
+    null: &'static str,
+}
 
 #[derive(Clone, Debug)]
 enum Part {
@@ -102,37 +106,48 @@ impl Encoding {
 }
 
 impl RecordFormat {
+    fn new(parts: Vec<Part>) -> Self {
+        Self { parts, null: "" }
+    }
+
+    /// Sets the text of a null key or value outside JSON.
+    pub fn with_null(self, null: &'static str) -> Self {
+        Self { null, ..self }
+    }
+
     /// One JSON object per line.
     pub fn json() -> Self {
-        Self(vec![Part::Json])
+        Self::new(vec![Part::Json])
     }
 
     /// One value per line, preceded by the key if there is a delimiter.
     pub fn lines(key_delimiter: Option<&str>) -> Self {
         let key = key_delimiter.map(|text| vec![Part::Key(Encoding::Raw), Part::Text(text.into())]);
         let value = vec![Part::Value(Encoding::Raw), Part::Text("\n".into())];
-        Self([key.unwrap_or_default(), value].concat())
+        Self::new([key.unwrap_or_default(), value].concat())
     }
 
     /// Whether the format contains the value. Otherwise a stored payload need not be downloaded.
     pub fn has_value(&self) -> bool {
-        (self.0.iter()).any(|part| matches!(part, Part::Value(_) | Part::Json))
+        (self.parts.iter()).any(|part| matches!(part, Part::Value(_) | Part::Json))
     }
 
-    /// Writes a record. A null key or value is empty and has the size -1.
+    /// Writes a record. A null key or value has the size -1.
     pub fn write(&self, out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
         let size = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i64);
-        for part in &self.0 {
+        for part in &self.parts {
             match part {
                 Part::Text(text) => out.write_all(text.as_bytes())?,
                 Part::Topic => out.write_all(record.topic.as_bytes())?,
                 Part::Partition => write!(out, "{}", record.partition)?,
                 Part::Offset => write!(out, "{}", record.offset)?,
                 Part::Timestamp => write!(out, "{}", record.timestamp_ms)?,
+                Part::Key(_) if record.key.is_none() => out.write_all(self.null.as_bytes())?,
                 Part::Key(encoding) => encoding.write(out, record.key)?,
                 Part::KeySize => write!(out, "{}", size(record.key))?,
                 Part::Value(encoding) => match record.spool {
                     Some(spool) => spool.for_each_chunk(|it| encoding.write(out, Some(it)))?,
+                    None if record.value.is_none() => out.write_all(self.null.as_bytes())?,
                     None => encoding.write(out, record.value)?,
                 },
                 Part::ValueSize => match PayloadRef::from_headers(record.headers.refs()) {
@@ -205,7 +220,7 @@ impl FromStr for RecordFormat {
             parts.extend([Part::Text(unescape(text)?), field]);
         }
         parts.push(Part::Text(unescape(template)?));
-        Ok(Self(parts))
+        Ok(Self::new(parts))
     }
 }
 

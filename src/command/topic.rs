@@ -2,6 +2,7 @@
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
+use corelog_client::core::Isolation;
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
 use serde::{Deserialize, Serialize};
@@ -127,10 +128,14 @@ struct PartitionDescription {
     /// `None` while the partition has no leader.
     earliest: Option<i64>,
     latest: Option<i64>,
+    /// Below `latest` while a transaction is open.
+    last_stable: Option<i64>,
     /// The size of the leader's local log, from the HTTP API.
     local_bytes: Option<u64>,
     /// `None` unless the topic is tiered.
     remote: Option<RemoteDescription>,
+    /// `None` unless the topic is or was compacted.
+    compaction: Option<CompactionDescription>,
     /// Replica details from the HTTP API.
     replica_states: Vec<ReplicaDescription>,
 }
@@ -142,6 +147,14 @@ struct RemoteDescription {
     end_offset: u64,
     bytes: u64,
     pending_bytes: u64,
+}
+
+/// The progress of a partition's compaction.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct CompactionDescription {
+    clean_offset: u64,
+    horizon_offset: u64,
+    dirty_bytes: u64,
 }
 
 /// One replica of a partition.
@@ -166,8 +179,10 @@ struct HttpPartition {
     partition: i32,
     log_start_offset: Option<i64>,
     high_watermark: Option<i64>,
+    last_stable_offset: Option<i64>,
     log_bytes: Option<u64>,
     remote: Option<RemoteDescription>,
+    compaction: Option<CompactionDescription>,
     replicas: Vec<ReplicaDescription>,
 }
 
@@ -249,10 +264,16 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     let mut client = arguments.name.bootstrap.connect_with(settings).await?;
     let name = &arguments.name.topic;
     // If any leader is missing or unresponsive, all offsets come from the HTTP API instead.
-    let offsets = match client.partition_offsets(name).await {
-        Err(ClientError::NoLeader { .. }) => Vec::new(),
-        Err(error) if error.is_retriable() => Vec::new(),
-        offsets => offsets?,
+    let mut list = async |isolation| match client.partition_offsets_with(name, isolation).await {
+        Err(ClientError::NoLeader { .. }) => Ok(Vec::new()),
+        Err(error) if error.is_retriable() => Ok(Vec::new()),
+        offsets => offsets,
+    };
+    let offsets = list(Isolation::ReadUncommitted).await?;
+    // In this order, a publish between the two requests does not look like an open transaction.
+    let stable_offsets = match offsets.is_empty() {
+        true => Vec::new(),
+        false => list(Isolation::ReadCommitted).await?,
     };
     let settings = match client.topic_settings(name).await {
         Err(ClientError::Rejected {
@@ -281,6 +302,10 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         let kafka_offsets = offsets.iter().find(|entry| entry.partition == *partition);
         let mut states = http_topic.partition_states.iter().filter(|_| is_same_topic);
         let state = states.find(|entry| entry.partition == *partition);
+        let stable = stable_offsets.iter().find(|it| it.partition == *partition);
+        let stable = stable
+            .zip(kafka_offsets)
+            .map(|(a, b)| a.latest.min(b.latest));
         PartitionDescription {
             partition: *partition,
             // Without a controller, Metadata still names a leader that is down.
@@ -297,8 +322,10 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             latest: kafka_offsets.map_or(state.and_then(|entry| entry.high_watermark), |entry| {
                 Some(entry.latest)
             }),
+            last_stable: stable.or(state.and_then(|entry| entry.last_stable_offset)),
             local_bytes: state.and_then(|entry| entry.log_bytes),
             remote: state.and_then(|entry| entry.remote),
+            compaction: state.and_then(|entry| entry.compaction),
             replica_states: state.map_or_else(Vec::new, |entry| entry.replicas.clone()),
         }
     });
@@ -389,6 +416,24 @@ fn format_description(description: &TopicDescription) -> String {
         ],
         tiers,
     );
+    let compaction = description.partitions.iter().filter_map(|entry| {
+        let progress = entry.compaction?;
+        Some([
+            cell(entry.partition),
+            cell(progress.clean_offset),
+            cell(progress.horizon_offset),
+            cell(ByteSize(progress.dirty_bytes)),
+        ])
+    });
+    let compaction = Table::new(
+        [
+            "PARTITION",
+            "COMPACTED TO",
+            "ON ALL REPLICAS",
+            "UNCOMPACTED SIZE",
+        ],
+        compaction,
+    );
     let settings = description.settings.iter();
     let settings = Table::new(
         ["SETTING", "VALUE"],
@@ -398,6 +443,14 @@ fn format_description(description: &TopicDescription) -> String {
         "topic {} ({})\n\n{partitions}",
         description.topic, description.id
     );
+    for entry in &description.partitions {
+        if let Some(offset) = entry.last_stable.filter(|it| Some(*it) < entry.latest) {
+            text += &format!(
+                "\npartition {} has an open transaction; its last stable offset is {offset}",
+                entry.partition
+            );
+        }
+    }
     if description
         .partitions
         .iter()
@@ -407,6 +460,13 @@ fn format_description(description: &TopicDescription) -> String {
     }
     if description.partitions.iter().any(|it| it.remote.is_some()) {
         text += &format!("\n\n{tiers}");
+    }
+    if description
+        .partitions
+        .iter()
+        .any(|it| it.compaction.is_some())
+    {
+        text += &format!("\n\n{compaction}");
     }
     if !description.settings.is_empty() {
         text += &format!("\n\n{settings}");

@@ -6,7 +6,7 @@
 //! level changes:
 //!
 //! ```sh
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_8.tar.gz cargo test --test system current_format
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_9.tar.gz cargo test --test system current_format
 //! ```
 //!
 //! Never modify an existing archive. Each contains batches in every codec, closed segments with
@@ -15,7 +15,8 @@
 //! retention is disabled. From number 5, each also has a tenant with users, ACLs, a quota, a producer
 //! and group offsets. From number 6, each has a share group with settings, an acknowledged message and
 //! a paused key with its dead letter. From number 7, each has a tiered topic and a large payload, in the default
-//! object store inside the directory.
+//! object store inside the directory. From number 8, each has a committed, an aborted and an open transaction, and a
+//! compacted topic.
 //!
 //! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
@@ -32,6 +33,8 @@ use corelog_tests::scratch::Scratch;
 use corelog_tests::{http, kafka, message_api, wait};
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
+
+use crate::kafka::transactions::Producer;
 
 /// Environment variable with the path at which to save a new archive.
 const ARCHIVE_PATH_VARIABLE: &str = "CORELOG_WRITE_DIRECTORY";
@@ -54,6 +57,8 @@ struct Manifest {
     has_share_group: bool,
     /// Whether the directory has the state of [`populate_object_store`].
     has_objects: bool,
+    /// Whether the directory has the state of [`populate_transactions`] and [`populate_compacted_topic`].
+    has_transactions: bool,
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -92,6 +97,7 @@ impl Manifest {
             "tenant": self.tenant.as_deref().map(Self::to_json),
             "has_share_group": self.has_share_group,
             "has_objects": self.has_objects,
+            "has_transactions": self.has_transactions,
         })
     }
 
@@ -106,6 +112,7 @@ impl Manifest {
             tenant: tenant.map(Self::from_json).map(Box::new),
             has_share_group: document["has_share_group"] == true,
             has_objects: document["has_objects"] == true,
+            has_transactions: document["has_transactions"] == true,
             ..Self::default()
         };
         for entry in entries("batches") {
@@ -265,6 +272,9 @@ fn populate_directory(data: &Path) -> Manifest {
             let mut http = http::Connection::open(&broker.http_address()).unwrap();
             let deleted = http.request("DELETE", "/v1/topics/gone", b"").unwrap();
             assert_eq!(deleted.status, 204);
+            populate_transactions(&broker);
+            populate_compacted_topic(&broker);
+            manifest.has_transactions = true;
             assert!(broker.stop().unwrap().success());
             broker.restart().unwrap();
             kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
@@ -348,6 +358,74 @@ fn assert_object_store(broker: &Broker) {
         let response = http.request_with("GET", &path, "accept: application/octet-stream\r\n", &[]);
         assert!(response.unwrap().body == payload, "offset {offset}");
     }
+}
+
+fn populate_transactions(broker: &Broker) {
+    let topic = json!({ "name": "orders", "partitions": 1, "settings": { "retention.ms": "-1" } });
+    broker.http().unwrap().post("/v1/topics", &topic).unwrap();
+    let steps = "init write/12 offset/5 commit/5 write/12 offset/5 abort/5 write/12 offset/5";
+    Producer::new(&[broker.kafka_address()], "payer", 0).run(steps);
+}
+
+/// Asserts that the open transaction is aborted, by its timeout or by the new producer.
+fn assert_transactions(broker: &Broker) {
+    assert_eq!(
+        Producer::new(&[broker.kafka_address()], "payer", 0).run("init"),
+        "new | Empty, stable 6/6, records [1], offset 2"
+    );
+}
+
+/// Publishes the values `from..from + 4` of one key, and waits until compaction has removed the first of them.
+fn overwrite_key(broker: &Broker, from: u8) {
+    let mut kafka = broker.kafka().unwrap();
+    let offsets = Vec::from_iter((from..from + 4).map(|number| {
+        let value = [b"same".as_slice(), &[number; 40_000]].concat();
+        let stored = kafka.produce("table", 0, batch(Codec::None, None, -1, &[value]));
+        stored.unwrap().base_offset
+    }));
+    wait::until("the topic is compacted", || {
+        !compacted_offsets(broker).contains(&offsets[0])
+    });
+}
+
+/// The base offsets of the batches that have records.
+fn compacted_offsets(broker: &Broker) -> Vec<i64> {
+    let (mut kafka, mut offsets, mut next) = (broker.kafka().unwrap(), Vec::new(), 0);
+    loop {
+        let fetched = kafka.fetch("table", 0, next).unwrap();
+        assert_eq!(fetched.error_code, ErrorCode::NONE);
+        if next == fetched.high_watermark {
+            return offsets;
+        }
+        for (header, _) in corelog_batch::batches(fetched.records.to_bytes()).flatten() {
+            offsets.extend((header.record_count > 0).then_some(header.base_offset));
+            next = header.next_offset();
+        }
+    }
+}
+
+fn populate_compacted_topic(broker: &Broker) {
+    let settings = json!({ "cleanup.policy": "compact", "segment.bytes": "65536", "min.cleanable.dirty.ratio": "0" });
+    let mut http = broker.http().unwrap();
+    let topic = json!({ "name": "table", "partitions": 1, "settings": settings });
+    http.post("/v1/topics", &topic).unwrap();
+    message_api::publish(&mut http, "table", &[("other", "kept")]).unwrap();
+    overwrite_key(broker, 0);
+}
+
+/// Asserts that removed values stay removed, and that compaction continues.
+fn assert_compacted_topic(broker: &Broker) {
+    let offsets = compacted_offsets(broker);
+    assert!(
+        offsets[0] == 0 && offsets[1] > 1 && offsets.ends_with(&[4]),
+        "{offsets:?}"
+    );
+    overwrite_key(broker, 4);
+    let offsets = compacted_offsets(broker);
+    assert!(
+        offsets[0] == 0 && offsets[1] > 5 && offsets.ends_with(&[8]),
+        "{offsets:?}"
+    );
 }
 
 fn populate_share_group(broker: &Broker) {
@@ -500,6 +578,10 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
     }
     if manifest.has_objects {
         assert_object_store(&broker);
+    }
+    if manifest.has_transactions {
+        assert_transactions(&broker);
+        assert_compacted_topic(&broker);
     }
 }
 

@@ -10,6 +10,7 @@ mod runtimes;
 mod broker_harness;
 mod calibration;
 mod cli;
+mod compaction;
 mod container;
 mod crashes;
 mod delivery;

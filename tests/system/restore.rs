@@ -16,6 +16,7 @@ use corelog_tests::zones::{BrokerSpec, TestCluster};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
+use crate::delivery::transactions::transact;
 use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 
 const TOPIC: &str = "/v1/topics/events";
@@ -430,4 +431,34 @@ fn check_ignores_objects_that_retention_deletes() {
             assert_eq!(succeed(&fixture, "check events --deep").len(), 1);
         }
     });
+}
+
+#[test]
+fn aborted_records_stay_hidden_in_the_remote_tier_and_after_a_restore() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    let mut source = start(directory_arguments(directory.path()), &[]);
+    let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536", "local.retention.bytes": "0" });
+    source.create_topic("events", 1, settings);
+    let value = "x".repeat(25_000);
+    for committed in [true, false, false, true, false, true, true] {
+        transact(&source, "events", &[("key", &value)], committed);
+    }
+    wait::for_state(
+        || partition(&source, 0),
+        |it| it["remote"]["local_start_offset"] == 12,
+    );
+    let committed_offsets = |fixture: &Fixture, count| {
+        let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
+        fixture.call("PATCH", "/v1/groups/readers/settings", &settings);
+        let messages = fixture.lease("readers", "events", count);
+        Vec::from_iter(messages.iter().map(|it| it["offset"].as_u64().unwrap()))
+    };
+    assert_eq!(committed_offsets(&source, 4), [0, 6, 10, 12]);
+    source.cluster.brokers[0].kill9().unwrap();
+
+    let target = start(directory_arguments(directory.path()), &[]);
+    succeed(&target, "restore events");
+    transact(&target, "events", &[("key", "new")], true);
+    assert_eq!(committed_offsets(&target, 4), [0, 6, 10, 12]);
+    succeed(&target, "check --deep");
 }

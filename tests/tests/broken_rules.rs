@@ -1,14 +1,14 @@
-//! Disables each safety rule of replication, delivery and object storage in turn, and checks that the
-//! simulator reports the violation that the rule prevents. A rule is broken for the whole process, so this
-//! binary has a single test.
+//! Disables each safety rule of replication, delivery, object storage, transactions and compaction in
+//! turn, and checks that the simulator reports the violation that the rule prevents. A rule is broken for
+//! the whole process, so this binary has a single test.
 
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
 use corelog_tests::delivery;
-use corelog_tests::sim::cluster::objects;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
+use corelog_tests::sim::cluster::{objects, transactions};
 use corelog_tests::sim::{Run, Workload, search};
 
-use Runs::{Delivery, Objects, Replicated, Scripted};
+use Runs::{Delivery, Objects, Replicated, Scripted, Transactions};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -24,6 +24,7 @@ enum Runs {
     Replicated,
     Delivery,
     Objects,
+    Transactions,
     /// A scenario, for a violation that random runs rarely cause.
     Scripted(&'static str),
 }
@@ -121,6 +122,52 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         | Rule::PinOutlivesAttempt
         | Rule::DeletionIsFinal => (objects::LOG_REFERENCES, Objects),
         Rule::RetryLogAsked => (objects::DELIVERED_REFERENCES, Objects),
+        Rule::DecisionCommitted => (
+            transactions::ATOMICITY,
+            Scripted("coordinator-fails-before-decision"),
+        ),
+        Rule::LateMarkerIgnored => (transactions::DURABILITY, Transactions),
+        Rule::MarkersResumed => ("does not commit", Transactions),
+        Rule::MarkerRepeated | Rule::TransactionTimesOut => {
+            (transactions::COMPLETION, Transactions)
+        }
+        Rule::LateWriteRejected => (
+            transactions::COMPLETION,
+            Scripted("verification-after-marker"),
+        ),
+        Rule::ZombieFenced | Rule::WriteVerified | Rule::OffsetsFenced => {
+            (transactions::FENCING, Transactions)
+        }
+        Rule::OpenTransactionHidden | Rule::MarkerCommitted => {
+            (transactions::STABLE_PREFIX, Transactions)
+        }
+        Rule::TransactionReopened => (transactions::STABLE_PREFIX, Scripted("marker-truncated")),
+        Rule::TransactionStartsAtWrite => (transactions::STABLE_OFFSET, Transactions),
+        Rule::AbortIndexed | Rule::AbortedRemoved => (transactions::COMMITTED_READS, Transactions),
+        Rule::OffsetsPending => (transactions::ATOMICITY, Transactions),
+        Rule::FatalErrorConfirmed => (
+            transactions::NO_SPURIOUS_ERRORS,
+            Scripted("deposed-coordinator"),
+        ),
+        Rule::HorizonRespected => (
+            transactions::DELETED_KEYS,
+            Scripted("replica-misses-tombstones"),
+        ),
+        Rule::CleanCopy => (
+            transactions::DELETED_KEYS,
+            Scripted("repair-from-uncompacted-replica"),
+        ),
+        Rule::ProducerBatchKept => (
+            transactions::KEPT_SEQUENCES,
+            Scripted("replica-misses-tombstones"),
+        ),
+        Rule::StableCompaction => (transactions::LATEST_VALUES, Transactions),
+        Rule::SwapCommitted => (
+            "a replica has all batches below its high watermark",
+            Scripted("crash-during-swap"),
+        ),
+        Rule::TargetReached => (transactions::COMPACTION_PROGRESS, Transactions),
+        Rule::PlaceholderOfEpoch => (transactions::COMPACTED_COPIES, Transactions),
     }
 }
 
@@ -133,6 +180,7 @@ fn is_detected(rule: Rule) -> bool {
         }
         Delivery => (vec![Workload::Delivery(1), Workload::Delivery(3)], 3_000),
         Objects => (vec![Workload::Objects(1), Workload::Objects(3)], 3_000),
+        Transactions => ([1, 3].map(Workload::Transactions).to_vec(), 3_000),
         Replicated => (
             vec![Workload::Replicated(3), Workload::Replicated(4)],
             3_000,

@@ -124,6 +124,44 @@ fn object_storage_survives_random_faults() {
 }
 
 #[test]
+fn transactions_and_compaction_survive_random_faults() {
+    let coverage = sweep(&[1, 3, 4].map(Workload::Transactions), 30, 5_000);
+    let mut missing = vec![
+        "commit with protocol 1",
+        "commit with protocol 2",
+        "abort with protocol 1",
+        "abort with protocol 2",
+        "transaction timeout",
+        "abort by a successor",
+        "rejected commit",
+        "illegal transition",
+        "fenced request",
+        "write of a zombie",
+        "committed offset",
+        "pending offset",
+        "offsets of a stale generation",
+        "repeated marker",
+        "duplicate marker",
+        "marker without records",
+        "hidden aborted batch on a follower",
+        "hidden aborted batch in the remote tier",
+        "removed superseded record",
+        "removed aborted record",
+        "removed tombstone",
+        "removed marker",
+        "full key map",
+        "failed compaction",
+        "crash during a rewrite",
+        "crash during a swap",
+        "copy of a compacted log",
+        "repair of a compacted log",
+        "retry after compaction",
+    ];
+    missing.retain(|situation| !coverage.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
+}
+
+#[test]
 fn all_scenario_variants_pass() {
     let workloads: Vec<Workload> = scenarios::all().flat_map(Scenario::workloads).collect();
     sweep(&workloads, 1, 10);
@@ -154,6 +192,7 @@ fn same_seed_produces_same_trace() {
         Workload::Replicated(4),
         Workload::Delivery(3),
         Workload::Objects(3),
+        Workload::Transactions(3),
     ] {
         let mut previous_hash = 0;
         for seed in 1..=6 {
@@ -175,6 +214,7 @@ fn replay_command_reproduces_the_trace() {
         Workload::Standalone(Some(Mode::Media), None),
         Workload::Delivery(1),
         Workload::Objects(1),
+        Workload::Transactions(1),
         Workload::Replicated(4),
         scenarios::all()
             .flat_map(Scenario::workloads)

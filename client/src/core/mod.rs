@@ -23,7 +23,7 @@ pub use connection::{
     Connection, ConnectionError, ConnectionSettings, FRAME_BYTES_MAX, RequestId, ResponseFrame,
 };
 pub use consumer::{
-    ConsumedBatch, ConsumedRecords, ConsumerCore, ConsumerSettings, FetchError, FetchId,
+    ConsumedBatch, ConsumedRecords, ConsumerCore, ConsumerSettings, FetchError, FetchId, Isolation,
     OutgoingFetch, StartAt,
 };
 #[cfg(feature = "credentials")]

@@ -15,7 +15,7 @@ const fn version_max(api: ApiKey) -> i16 {
         ApiKey::OffsetFetch => 7,
         ApiKey::FindCoordinator => 3,
         ApiKey::LeaveGroup => 2,
-        ApiKey::DeleteTopics => 5,
+        ApiKey::DeleteTopics | ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 5,
         api => api.versions().max,
     }
 }

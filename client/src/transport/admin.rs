@@ -15,7 +15,7 @@ use corelog_wire::{
 use super::client::Client;
 use super::error::ClientError;
 use super::runtime::Runtime;
-use crate::core::CONSUMER_PROTOCOL_TYPE;
+use crate::core::{CONSUMER_PROTOCOL_TYPE, Isolation};
 
 /// The broker-side timeout of admin requests.
 const ADMIN_TIMEOUT_MS: i32 = 30_000;
@@ -63,7 +63,7 @@ pub struct PartitionOffsets {
     pub partition: i32,
     /// The log start offset.
     pub earliest: i64,
-    /// The offset after the last committed record.
+    /// The high watermark, or the last stable offset for [`Isolation::ReadCommitted`].
     pub latest: i64,
 }
 
@@ -209,12 +209,30 @@ impl<R: Runtime> Client<R> {
         &mut self,
         name: &str,
     ) -> Result<Vec<PartitionOffsets>, ClientError> {
+        self.partition_offsets_with(name, Isolation::ReadUncommitted)
+            .await
+    }
+
+    /// Like [`Client::partition_offsets`], with the latest offsets that a consumer with this isolation
+    /// level can read up to.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the broker returns an error code, or a connection error.
+    pub async fn partition_offsets_with(
+        &mut self,
+        name: &str,
+        isolation: Isolation,
+    ) -> Result<Vec<PartitionOffsets>, ClientError> {
         let partitions: Vec<i32> = self.topic(name).await?.partitions.keys().copied().collect();
         let mut offsets = Vec::with_capacity(partitions.len());
         let mut retry = self.new_retry_state();
         let (earliest, latest) = loop {
-            let earliest = self.list_offsets(name, &partitions, EARLIEST).await;
-            let latest = self.list_offsets(name, &partitions, LATEST).await;
+            let earliest = self
+                .list_offsets(name, &partitions, EARLIEST, isolation)
+                .await;
+            let latest = self
+                .list_offsets(name, &partitions, LATEST, isolation)
+                .await;
             match (earliest, latest) {
                 (Ok(earliest), Ok(latest)) => break (earliest, latest),
                 // A leader may have just changed or failed.
@@ -385,7 +403,7 @@ impl<R: Runtime> Client<R> {
         group: &str,
     ) -> Result<(DescribedGroup, Vec<GroupPosition>), ClientError> {
         let timeout_ms = self.settings.request_timeout_ms;
-        let mut coordinator = self.connect_to_coordinator(group).await?;
+        let mut coordinator = self.connect_to_coordinator(group.into()).await?;
         let describe = DescribeGroupsRequest {
             groups: vec![group.into()],
             ..DescribeGroupsRequest::default()
@@ -438,6 +456,7 @@ impl<R: Runtime> Client<R> {
         name: &str,
         partitions: &[i32],
         timestamp: i64,
+        isolation: Isolation,
     ) -> Result<Vec<i64>, ClientError> {
         let mut offsets = BTreeMap::new();
         let mut leaders: Vec<i32> = partitions
@@ -460,6 +479,7 @@ impl<R: Runtime> Client<R> {
                     name: name.into(),
                     partitions: requested.collect(),
                 }],
+                isolation_level: isolation as i8,
                 timeout_ms: ADMIN_TIMEOUT_MS,
                 ..ListOffsetsRequest::default()
             };

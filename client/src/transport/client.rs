@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use corelog_wire::{ErrorCode, Request};
+use corelog_wire::{ApiKey, ErrorCode, Request};
 
 use super::clock::Clock;
 use super::connection::BrokerConnection;
@@ -177,7 +177,10 @@ impl<R: Runtime> Client<R> {
 
     /// Creates retry state with a deadline that allows for a leader failover.
     pub(super) fn new_retry_state(&self) -> RetryState {
-        let timeout_ms = self.settings.leader_timeout_ms;
+        self.retry_state_for(self.settings.leader_timeout_ms)
+    }
+
+    pub(super) fn retry_state_for(&self, timeout_ms: u64) -> RetryState {
         RetryState {
             attempts: 1,
             deadline_ms: self.clock.now_ms().saturating_add(timeout_ms),
@@ -255,6 +258,15 @@ impl<R: Runtime> Client<R> {
             .await?;
         self.connection = Some(connection);
         Ok(response)
+    }
+
+    /// The highest version of `api` that the client has in common with any one broker.
+    pub(super) async fn version(&mut self, api: ApiKey) -> Result<Option<i16>, ClientError> {
+        if self.connection.is_none() {
+            self.connection = Some(self.connect_any().await?);
+        }
+        let versions = self.connection.as_ref().and_then(|it| it.versions());
+        Ok(versions.and_then(|versions| versions.choose(api).ok()))
     }
 
     /// Sends a request to a specific broker on a new connection.

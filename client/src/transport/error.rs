@@ -347,6 +347,13 @@ fn remedy(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::NON_EMPTY_GROUP => "stop the group's members first",
         ErrorCode::OFFSET_OUT_OF_RANGE => "show the valid offsets with `corelog topic describe`",
         ErrorCode::GROUP_ID_NOT_FOUND => "list groups with `corelog group list`",
+        ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => {
+            "list transactional ids with `corelog transaction list`"
+        }
+        ErrorCode::PRODUCER_FENCED => "another producer has taken over the transactional id",
+        ErrorCode::INVALID_TRANSACTION_TIMEOUT => {
+            "use a positive timeout within the limit of the broker, which is 1 h for corelog"
+        }
         code if code.is_retriable() => "retry later",
         _ => return None,
     })

@@ -4,10 +4,24 @@ use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DeleteGroupsRequest, DeleteShareGroupOffsetsRequest, DeleteShareOffsetsTopic,
     DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, DescribedShareGroup,
-    FindCoordinatorRequest, FindCoordinatorResponse, Request, ShareGroupDescribeRequest,
+    FindCoordinatorRequest, FindCoordinatorResponse, OffsetFetchRequest, Request,
+    ShareGroupDescribeRequest,
 };
 
 use super::{BrokerConnection, Client, ClientError, Runtime};
+
+/// What a coordinator is responsible for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CoordinatorKey<'a> {
+    Group(&'a str),
+    Transaction(&'a str),
+}
+
+impl<'a> From<&'a str> for CoordinatorKey<'a> {
+    fn from(group: &'a str) -> Self {
+        Self::Group(group)
+    }
+}
 
 /// The progress of a share group in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,33 +202,75 @@ impl<R: Runtime> Client<R> {
         .await
     }
 
-    pub(super) async fn connect_to_coordinator(
+    /// Returns the topic, the partition and the committed offset of each partition that a group has
+    /// committed. Waits up to the leader timeout for transactions that have pending offsets (KIP-447).
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`], with `UNSTABLE_OFFSET_COMMIT` if a transaction stays open, or a
+    /// connection error.
+    pub async fn stable_offsets(
         &mut self,
         group: &str,
+    ) -> Result<Vec<(String, i32, i64)>, ClientError> {
+        let request = OffsetFetchRequest {
+            group_id: group.into(),
+            topics: None,
+            require_stable: true,
+            ..OffsetFetchRequest::default()
+        };
+        let check =
+            |code| ClientError::check(|| format!("fetching offsets of group {group}"), code);
+        self.call_coordinator(group, &request, |response| {
+            check(response.error_code)?;
+            let mut offsets = Vec::new();
+            for topic in &response.topics {
+                for it in &topic.partitions {
+                    check(it.error_code)?;
+                    offsets.push((
+                        topic.name.to_string(),
+                        it.partition_index,
+                        it.committed_offset,
+                    ));
+                }
+            }
+            Ok(offsets)
+        })
+        .await
+    }
+
+    pub(super) async fn connect_to_coordinator(
+        &mut self,
+        key: CoordinatorKey<'_>,
     ) -> Result<BrokerConnection<R>, ClientError> {
+        let (key_type, kind, name) = match key {
+            CoordinatorKey::Group(group) => (0, "group", group),
+            CoordinatorKey::Transaction(id) => (1, "transactional id", id),
+        };
         let request = FindCoordinatorRequest {
-            key: group.into(),
+            key: name.into(),
+            key_type,
             ..FindCoordinatorRequest::default()
         };
-        let found = self.call(&request).await?;
+        let found = self.call_with_failover(&request).await?;
         ClientError::check(
-            || format!("finding the coordinator of group {group}"),
+            || format!("finding the coordinator of {kind} {name}"),
             found.error_code,
         )?;
         self.connect_address(&coordinator_address(&found)).await
     }
 
     /// Repeats a request while the connection or `read` fails with a retriable error.
-    async fn call_coordinator<Q: Request, T>(
+    pub(super) async fn call_coordinator<'k, Q: Request, T>(
         &mut self,
-        group: &str,
+        key: impl Into<CoordinatorKey<'k>>,
         request: &Q,
         read: impl Fn(Q::Response) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         let (mut retry, timeout_ms) = (self.new_retry_state(), self.settings.request_timeout_ms);
+        let key = key.into();
         loop {
             let response = async {
-                self.connect_to_coordinator(group)
+                self.connect_to_coordinator(key)
                     .await?
                     .call(request, timeout_ms)
                     .await

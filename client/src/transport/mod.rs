@@ -26,6 +26,7 @@ mod share;
 mod stream;
 #[cfg(feature = "tls")]
 mod tls;
+mod transactions;
 #[cfg(feature = "credentials")]
 mod users;
 
@@ -40,11 +41,15 @@ pub use tls::{CertificateFiles, Tls, TlsSettings};
 pub use users::ScramCredential;
 
 pub(crate) use connection::open;
-pub use consumer::Consumer;
+pub use consumer::{Consumer, GroupOffsets};
 pub use error::ClientError;
 pub use groups::SharePosition;
 pub use payloads::{PayloadReader, Payloads};
-pub use producer::{Delivery, Producer, ProducerDriver};
+pub use producer::{
+    Delivery, Producer, ProducerDriver, Transaction, TransactionError, TransactionSettings,
+    TransactionalProducer,
+};
 pub(crate) use runtime::Sealed;
 pub use runtime::{Exclusive, Runtime};
 pub use share::{ShareConsumer, Worker, WorkerEvent};
+pub use transactions::{OpenTransaction, TransactionDescription, TransactionListing};

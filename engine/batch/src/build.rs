@@ -166,7 +166,7 @@ fn compress_error(codec: Codec, body_bytes: usize) -> impl Fn(ErrorKind) -> Buil
 }
 
 /// Writes `header` and the CRC into the space left at the start of `batch`.
-fn with_header(mut batch: Vec<u8>, mut header: BatchHeader) -> BytesMut {
+pub(crate) fn with_header(mut batch: Vec<u8>, mut header: BatchHeader) -> BytesMut {
     batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
     header.crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
     batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());

@@ -25,3 +25,20 @@ impl Stream {
         match *self {}
     }
 }
+
+/// Uninhabited, because [`Encoder::new`] always fails.
+pub(crate) enum Encoder {}
+
+impl Encoder {
+    pub fn new(_: Codec, _: usize, _: bool, _: Vec<u8>) -> io::Result<Self> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn write(&mut self, _: &[u8]) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub fn finish(self) -> io::Result<Vec<u8>> {
+        match self {}
+    }
+}

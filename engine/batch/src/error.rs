@@ -193,6 +193,8 @@ pub enum RecordError {
         /// The lowest and the highest valid offset delta.
         valid: (i32, i32),
     },
+    /// A record for a compacted topic has no key.
+    NullKey,
     /// A producer set a header that only a broker may set.
     ReservedHeader,
     /// A record with an upload id has a value, the id is malformed, or the batch has too many uploads.
@@ -388,6 +390,7 @@ impl fmt::Display for RecordError {
             Self::Length(length) => write!(f, "length {length} is out of range"),
             Self::HeaderCount(count) => write!(f, "header count {count} is out of range"),
             Self::HeaderKey => f.write_str("header key is null"),
+            Self::NullKey => f.write_str("a compacted topic requires a key on every record"),
             Self::ReservedHeader => f.write_str(
                 "only a broker may set corelog.object, corelog.dlq.* and the delivery headers; remove them",
             ),

@@ -34,6 +34,7 @@ mod build;
 mod checksum;
 #[cfg_attr(not(feature = "compression"), path = "codecs_disabled.rs")]
 mod codecs;
+pub mod compaction;
 mod error;
 mod header;
 pub mod headers;
@@ -43,6 +44,7 @@ pub mod payload;
 mod records;
 mod split;
 mod stamp;
+pub mod transaction;
 mod varint;
 mod verify;
 mod deep_validation;
@@ -64,6 +66,6 @@ pub use records::{
     records, scan_records,
 };
 pub use split::{Batches, batches};
-pub use stamp::{stamp, stamp_log_append_time};
+pub use stamp::{stamp, stamp_log_append_time, stamp_transactional};
 pub use varint::RECORD_BYTES_MIN;
 pub use verify::{BatchLimits, verify_producer_batch, verify_stored_batch};

@@ -302,6 +302,20 @@ pub struct Records {
     cursor: Cursor,
 }
 
+/// A record, the encoding of all records before it, and its own encoding.
+pub(crate) type EncodedRecord<'a> = (RecordRef<'a>, &'a [u8], &'a [u8]);
+
+impl Records {
+    pub(crate) fn next_encoded(&mut self) -> Option<Result<EncodedRecord<'_>, BatchError>> {
+        let (earlier, rest) = self.body.split_at_checked(self.position)?;
+        let mut reader = Reader::new(rest);
+        let record = self.cursor.next(&mut reader)?;
+        let encoded = &rest[..rest.len() - reader.remaining()];
+        self.position += encoded.len();
+        Some(record.map(|record| (record, earlier, encoded)))
+    }
+}
+
 impl Iterator for Records {
     type Item = Result<Record, BatchError>;
 

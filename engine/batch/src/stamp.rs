@@ -1,7 +1,8 @@
 //! Sets the broker-assigned header fields of an accepted batch.
 
+use crate::error::BatchError;
 use crate::header::{
-    ATTRIBUTES_AT, Attributes, CRC_AT, CRC_COVERS_FROM, HEADER_BYTES, LEADER_EPOCH_AT,
+    ATTRIBUTES_AT, Attributes, BatchHeader, CRC_AT, CRC_COVERS_FROM, HEADER_BYTES, LEADER_EPOCH_AT,
     MAX_TIMESTAMP_AT,
 };
 
@@ -34,4 +35,28 @@ pub fn stamp_log_append_time(batch: &mut [u8], timestamp_ms: i64) {
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&timestamp_ms.to_be_bytes());
     let crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
     batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
+}
+
+/// Makes a batch part of a producer's transaction, and recomputes the CRC. `batch` must be exactly one batch.
+///
+/// # Errors
+///
+/// If the header is invalid.
+pub fn stamp_transactional(
+    batch: &mut [u8],
+    (producer_id, producer_epoch): (i64, i16),
+    base_sequence: i32,
+) -> Result<(), BatchError> {
+    let header = BatchHeader::parse(batch)?;
+    let header = BatchHeader {
+        attributes: header.attributes.with_transactional(true),
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        ..header
+    };
+    batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
+    let crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
+    batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
+    Ok(())
 }

@@ -58,8 +58,12 @@ pub struct Counters {
     pub peer_messages_rejected: u64,
     /// I/O completions without a matching operation.
     pub stray_completions: u64,
+    /// The counters of compaction.
+    pub compaction: crate::partition::compaction::CompactionCounters,
     /// The counters of tiered storage, large payloads and the scrubber.
     pub store: crate::store::StoreCounters,
+    /// The counters of transactions.
+    pub transactions: crate::transaction::TransactionCounters,
     /// Time from accepting a client's publish to acknowledging it.
     pub publish_latencies: LatencyHistogram,
     /// Time from the start of a fetch, or its last wakeup, to its response.
@@ -97,7 +101,9 @@ impl Default for Counters {
             appends_dropped: 0,
             peer_messages_rejected: 0,
             stray_completions: 0,
+            compaction: Default::default(),
             store: Default::default(),
+            transactions: Default::default(),
             publish_latencies: LatencyHistogram::default(),
             fetch_latencies: LatencyHistogram::default(),
             rejections: [0; Rejection::ALL.len()],

@@ -33,6 +33,8 @@ pub struct CoreSettings {
     pub share: ShareSettings,
     /// The settings of tiered storage, large payloads and the scrubber.
     pub store: crate::store::StoreSettings,
+    /// The limits of compaction.
+    pub compaction: crate::partition::compaction::CompactionSettings,
     /// Producer state expires this long after the last publish, in milliseconds of log time.
     pub producer_expiry_ms: u64,
     /// Limits on producer state.
@@ -56,6 +58,7 @@ impl CoreSettings {
             group: group::Settings::default(),
             share: ShareSettings::default(),
             store: Default::default(),
+            compaction: Default::default(),
             producer_expiry_ms: 7 * 24 * 3_600_000,
             producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),

@@ -75,7 +75,7 @@ pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operat
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
-    ensure_objects_topic, ensure_offsets_topic,
+    ensure_objects_topic, ensure_offsets_topic, ensure_transactions_topic,
 };
 
 use self::admin::{PendingCommands, not_controller};

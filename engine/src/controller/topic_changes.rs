@@ -149,6 +149,14 @@ fn changed_settings(
             remote.log.delete.on.disable=true, or keep them readable with remote.log.copy.disable=true";
         return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     }
+    let has_remote_records = |it: &Partition| it.remote.as_ref().is_some_and(|it| it.has_records());
+    if settings.is_compacted()
+        && (topic.settings.is_tiered() || topic.partitions.iter().any(has_remote_records))
+    {
+        let detail = "cleanup.policy cannot include compact while the topic may have remote segments; \
+            disable remote.storage.enable first, and retry once they are deleted";
+        return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+    }
     if !settings.explicit.contains(Setting::Durability) {
         let derived = durability(&settings, replication_factor(topic))?;
         // New replicas may still be catching up. Raise the durability only once each partition has

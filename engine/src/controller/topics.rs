@@ -296,7 +296,31 @@ pub fn ensure_objects_topic(
     let shape = (
         crate::metadata::OBJECTS_TOPIC,
         crate::objects::CATALOG_PARTITIONS,
-        CATALOG_SEGMENT_BYTES,
+        STATE_LOG_SEGMENT_BYTES,
+    );
+    create_internal_topic(shape, image, defaults, random_id)
+}
+
+/// Returns the record that creates the topic of the transaction coordinators, unless it exists.
+///
+/// # Errors
+/// If a broker does not support transactions, or too few brokers are available.
+pub fn ensure_transactions_topic(
+    image: &Image,
+    defaults: &TopicDefaults,
+    random_id: RandomId<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    if image.transactions_topic().is_some() {
+        return Ok(Vec::new());
+    }
+    let supported = image.require_feature_level(crate::metadata::FeatureLevel::TRANSACTIONS);
+    supported
+        .map_err(|it| DetailedRejection::new(Rejection::UnsupportedVersion, it.to_string()))?;
+    let partitions = crate::transaction::COORDINATOR_PARTITIONS;
+    let shape = (
+        crate::metadata::TRANSACTIONS_TOPIC,
+        partitions,
+        STATE_LOG_SEGMENT_BYTES,
     );
     create_internal_topic(shape, image, defaults, random_id)
 }
@@ -336,8 +360,8 @@ fn create_internal_topic(
 
 /// Segments of the offsets topic are small, because a loading coordinator reads them in full.
 const OFFSETS_SEGMENT_BYTES: u64 = 64 << 20;
-/// Compaction of the catalog frees only whole segments.
-const CATALOG_SEGMENT_BYTES: u64 = 8 << 20;
+/// Truncating a state log frees only whole segments.
+const STATE_LOG_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The requested replica placement: automatic from counts, or explicit.
 pub(super) enum Placement {
@@ -438,8 +462,12 @@ pub(super) fn check_segment_settings(
     const BYTES_MIN: u64 = 1 << 20;
     const AGE_MS_MIN: u64 = 600_000;
     let age_ms = |it: &TopicSettings| {
-        it.segment_ms
+        it.roll_ms()
             .saturating_sub(it.integer(Setting::SegmentJitterMs) as u64)
+    };
+    let age_name = match settings.roll_ms() < settings.segment_ms {
+        true => "max.compaction.lag.ms minus segment.jitter.ms",
+        false => "segment.ms minus segment.jitter.ms",
     };
     for (name, value, min) in [
         (
@@ -447,11 +475,7 @@ pub(super) fn check_segment_settings(
             settings.segment_bytes,
             BYTES_MIN.min(defaults.segment_bytes),
         ),
-        (
-            "segment.ms minus segment.jitter.ms",
-            age_ms(settings),
-            AGE_MS_MIN.min(age_ms(defaults)),
-        ),
+        (age_name, age_ms(settings), AGE_MS_MIN.min(age_ms(defaults))),
     ] {
         if value < min && tenant != DEFAULT_TENANT {
             let detail =

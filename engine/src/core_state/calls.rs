@@ -75,10 +75,13 @@ impl Calls {
         self.pending.retain(|_, call| call.log != log);
     }
 
-    /// The calls that have timed out, or were sent to a former leader, which may never respond.
+    /// The calls that have timed out, or were sent to a former leader, which may never respond. At shutdown, all calls.
     pub fn overdue(&self, cx: &Context) -> Vec<CallId> {
-        let is_overdue =
-            |call: &Call| call.deadline <= cx.now || epoch_of(call.target, cx) != call.target_epoch;
+        let is_overdue = |call: &Call| {
+            call.deadline <= cx.now
+                || cx.env.is_stopping
+                || epoch_of(call.target, cx) != call.target_epoch
+        };
         self.pending
             .iter()
             .filter(|(_, call)| is_overdue(call))
@@ -106,6 +109,7 @@ pub(super) fn replay_read(replica: &Replica, offset: Offset, now: Monotonic) -> 
         bytes_max: SCAN_READ_BYTES,
         wait_until: now.plus_ms(REPLAY_WAIT_MS),
         client_zone: None,
+        isolation: Default::default(),
     }))
 }
 

@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 
 use super::cache::Cache;
-use super::catalogs::Catalogs;
+use super::cleaner::Cleaner;
 use super::coordinators::Coordinators;
 use super::fetch::{Fetches, Sources};
 use super::lookups::Lookups;
@@ -16,14 +16,16 @@ use super::pins::{Appenders, Pins};
 use super::producers::ProducerAdmission;
 use super::scrubber::Scrubber;
 use super::shares::Shares;
+use super::state_logs::StateLogs;
+use super::verification::Verifications;
 use crate::context::{Context, Environment};
-use crate::effect::Event;
+use crate::effect::{CallId, Event};
 use crate::ids::PartitionId;
 use crate::log::LogProgress;
 use crate::metadata::Applied;
 use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
 use crate::rejection::Rejection;
-use crate::request::{Request, RequestId, Response};
+use crate::request::{Request, RequestId, RequestResult, Response};
 use crate::tier::Tier;
 use crate::time::Monotonic;
 
@@ -41,10 +43,12 @@ pub(super) struct Subsystems {
     pub cache: Cache,
     pub coordinators: Coordinators,
     pub shares: Shares,
-    pub catalogs: Catalogs,
+    pub state_logs: StateLogs,
     pins: Pins,
+    verifications: Verifications,
     tier: Tier,
     scrubber: Scrubber,
+    cleaner: Cleaner,
     fetches: Fetches,
     lookups: Lookups,
     next_timeout_check: Monotonic,
@@ -59,10 +63,12 @@ impl Subsystems {
             cache: Cache::default(),
             coordinators: Coordinators::default(),
             shares: Shares::new(&env.settings),
-            catalogs: Catalogs::default(),
+            state_logs: StateLogs::default(),
             pins: Pins::new(&env.settings),
+            verifications: Verifications::new(&env.settings),
             tier: Tier::new(&env.settings),
             scrubber: Scrubber::default(),
+            cleaner: Cleaner::default(),
             fetches: Fetches::new(&env.settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
@@ -73,10 +79,9 @@ impl Subsystems {
     pub fn on_event(&mut self, event: Event, cx: &mut Context) {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         match event {
-            Event::Request { id, request } => {
-                if let Some(response) = self.on_request(id, request, cx).transpose() {
-                    cx.reply(id, response);
-                }
+            Event::Request { id, request } => self.admit(id, request, cx),
+            Event::Response { id, result } if self.verifications.owns_call(id) => {
+                self.on_verified(id, result, cx)
             }
             Event::CompleteEarly(id) => {
                 self.coordinators.cancel(id, cx);
@@ -91,8 +96,8 @@ impl Subsystems {
                     cx,
                 );
             }
-            Event::Response { id, result } if self.catalogs.owns_call(id) => {
-                self.catalogs.on_response(id, result, partitions, cx)
+            Event::Response { id, result } if self.state_logs.owns_call(id) => {
+                self.state_logs.on_response(id, result, partitions, cx)
             }
             Event::Response { id, result } => {
                 let producers = &mut self.producers;
@@ -107,8 +112,8 @@ impl Subsystems {
                 );
                 self.shares.on_response(id, result, cx);
             }
-            Event::Store { id, result } if self.catalogs.owns_store(id) => {
-                self.catalogs.on_store(id, result, partitions, cx)
+            Event::Store { id, result } if self.state_logs.owns_store(id) => {
+                self.state_logs.on_store(id, result, partitions, cx)
             }
             Event::Store { id, result } => {
                 for id in tier.on_store(id, result, partitions, cx) {
@@ -162,7 +167,7 @@ impl Subsystems {
                 );
                 self.coordinators.stop(cx);
                 self.shares.stop(cx);
-                self.catalogs.stop(cx);
+                self.state_logs.stop(cx);
                 self.lookups.stop(cx);
                 let producers = &mut self.producers;
                 self.pins.maintain(
@@ -173,9 +178,60 @@ impl Subsystems {
                     cx,
                 );
                 partitions.stop(cx);
+                self.expire_verifications(cx);
             }
             // Handled by `Environment::update`.
             Event::Metadata(_) | Event::ControllerResponded(_) => {}
+        }
+    }
+
+    /// Serves a request, unless it is a transactional write that must wait for its coordinator.
+    fn admit(&mut self, id: RequestId, request: Request, cx: &mut Context) {
+        match self
+            .verifications
+            .admit(id, request, &mut self.partitions, cx)
+        {
+            Ok(None) => {}
+            Ok(Some(request)) => self.serve(id, request, cx),
+            Err((request, rejection)) => self.reject(id, &request, rejection, cx),
+        }
+    }
+
+    fn serve(&mut self, id: RequestId, request: Request, cx: &mut Context) {
+        if let Some(response) = self.on_request(id, request, cx).transpose() {
+            cx.reply(id, response);
+        }
+    }
+
+    fn reject(&mut self, id: RequestId, request: &Request, rejection: Rejection, cx: &mut Context) {
+        if let Request::Publish(publish) = request
+            && let Some(start) = publish.batches.start()
+        {
+            self.producers
+                .on_rejected(publish.partition, start, rejection, cx.now);
+        }
+        cx.reply(id, Err(rejection));
+    }
+
+    fn on_verified(&mut self, call: CallId, result: RequestResult, cx: &mut Context) {
+        let Some((result, mut held)) =
+            self.verifications
+                .on_response(call, result, &self.partitions)
+        else {
+            return;
+        };
+        match (held.pop_front(), result) {
+            (Some((id, request)), Ok(())) => self.serve(id, request, cx),
+            (Some((id, request)), Err(rejection)) => self.reject(id, &request, rejection, cx),
+            (None, _) => {}
+        }
+        held.into_iter()
+            .for_each(|(id, request)| self.admit(id, request, cx));
+    }
+
+    fn expire_verifications(&mut self, cx: &mut Context) {
+        for call in self.verifications.overdue(cx) {
+            self.on_verified(call, Err(Rejection::RequestTimedOut), cx);
         }
     }
 
@@ -207,9 +263,12 @@ impl Subsystems {
                 self.fetches.start(id, fetch, sources, cx)?;
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, tier, cx),
-            Request::Object(log, action) => {
-                self.catalogs.handle(id, (log, *action), partitions, cx)?
+            Request::Object(log, _) | Request::Transaction(log, _) => {
+                self.state_logs.handle(id, (log, request), partitions, cx)?
             }
+            Request::Marker(partition, marker) => partitions
+                .resolve(partition, env)?
+                .write_marker(id, marker, cx)?,
             Request::ReferenceBounds(partition) => {
                 let bounds = self.pins.bounds(partition, partitions, cx)?;
                 return Ok(Some(Response::ReferenceBounds(bounds)));
@@ -272,7 +331,9 @@ impl Subsystems {
         );
         self.coordinators.tick(partitions, cx);
         self.shares.tick(partitions, cx);
+        self.state_logs.tick(partitions, cx);
         self.scrubber.advance(partitions, cx);
+        self.cleaner.advance(partitions, cx);
         if tier.next_deadline().is_some_and(|it| it <= cx.now) {
             tier.advance(partitions, cx);
         }
@@ -287,11 +348,13 @@ impl Subsystems {
             self.deliver_events(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
+            self.expire_verifications(cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
+            self.producers.trim_markers(&mut self.partitions);
             let (producers, partitions) = (&mut self.producers, &mut self.partitions);
             self.tier.maintain(partitions, cx);
-            self.catalogs.maintain(partitions, cx);
+            self.state_logs.maintain(partitions, cx);
             self.pins.maintain(
                 &mut Appenders {
                     producers,
@@ -367,9 +430,10 @@ impl Subsystems {
             cache,
             coordinators,
             shares,
-            catalogs,
+            state_logs,
             tier,
             scrubber,
+            cleaner,
             fetches,
             lookups,
             ..
@@ -394,7 +458,7 @@ impl Subsystems {
             }
             PartitionEvent::StateLogAppend(outcome) => {
                 shares.on_appended(id, outcome, partitions, cx);
-                catalogs.on_appended(id, outcome, partitions, cx);
+                state_logs.on_appended(id, outcome, partitions, cx);
             }
             PartitionEvent::Read(read, result) => {
                 if fetches.owns_read(id, read) {
@@ -415,6 +479,8 @@ impl Subsystems {
                     tier.on_read(id, result.ok(), partitions, cx);
                 } else if scrubber.owns_read(id, read) {
                     scrubber.on_read(result, cx);
+                } else if cleaner.owns_read(id, read) {
+                    cleaner.on_read(result, partitions, cx);
                 } else if coordinators.owns_read(id, read) {
                     coordinators.on_read(id, result, partitions, cx);
                 } else {
@@ -428,13 +494,19 @@ impl Subsystems {
             PartitionEvent::LeaderReady => {
                 coordinators.load(id, partitions, cx);
                 shares.load(id, partitions, cx.env);
-                catalogs.load(id, partitions, cx);
+                state_logs.load(id, partitions, cx);
                 tier.invalidate();
             }
+            PartitionEvent::CompactionDue => {
+                cleaner.enqueue(id, cx);
+                cleaner.advance(partitions, cx);
+            }
+            PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
+            PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),
             PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),
             PartitionEvent::SteppedDown => {
                 shares.unload(id, Rejection::NotLeader, cx);
-                catalogs.unload(id, Rejection::NotLeader, cx);
+                state_logs.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 fetches.retry_parked(
                     id,
@@ -448,7 +520,7 @@ impl Subsystems {
             }
             PartitionEvent::LogFailed => {
                 shares.unload(id, Rejection::StorageError, cx);
-                catalogs.unload(id, Rejection::StorageError, cx);
+                state_logs.unload(id, Rejection::StorageError, cx);
                 coordinators.resign(id, cx);
                 fetches.wake(
                     id,
@@ -462,7 +534,7 @@ impl Subsystems {
             }
             PartitionEvent::Closed => {
                 shares.unload(id, Rejection::NotLeader, cx);
-                catalogs.unload(id, Rejection::NotLeader, cx);
+                state_logs.unload(id, Rejection::NotLeader, cx);
                 coordinators.unload(id, cx);
                 producers.on_closed(id);
                 cache.on_closed(id, cx.memory);
@@ -478,6 +550,7 @@ impl Subsystems {
                 lookups.on_closed(id, partitions, tier, cx);
                 tier.on_closed(id);
                 scrubber.on_closed(id);
+                cleaner.on_closed(id, cx);
             }
         }
     }
@@ -489,8 +562,10 @@ impl Subsystems {
             self.fetches.next_deadline(),
             self.coordinators.next_deadline(),
             self.shares.next_deadline(),
+            self.state_logs.next_deadline(),
             self.tier.next_deadline(),
             self.scrubber.next_deadline(),
+            self.cleaner.next_deadline(),
         ];
         let deadlines = deadlines.into_iter().flatten();
         deadlines.fold(self.next_maintenance, Monotonic::min)

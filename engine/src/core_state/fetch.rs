@@ -26,6 +26,7 @@ use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, RequestId, Response};
 use crate::tier::{Miss, Tier};
 use crate::time::Monotonic;
+use crate::transaction::Isolation;
 
 /// How long a fetch without data may wait for the remote tier, even beyond its own deadline, in milliseconds.
 const REMOTE_WAIT_MS: u64 = 5_000;
@@ -157,19 +158,26 @@ impl Fetches {
             Err(rejection) => return Some(Err(replica.store.fetch_error(rejection))),
         }
         let bytes_max = requested.bytes_max.min(state.spare_bytes);
-        let high_watermark = replica.high_watermark();
-        if offset >= high_watermark || bytes_max == 0 {
+        let end = replica.store.readable_end(state.fetch.isolation);
+        if offset >= end || bytes_max == 0 {
             return Some(Ok(replica.store.fetched(BatchChunks::new())));
         }
         if offset < replica.log().start() {
             let remote = &mut sources.tier.cache;
             return Some(
-                match remote.read(partition, (offset, high_watermark), bytes_max, cx) {
-                    Ok(chunks) => {
+                match remote.read(
+                    partition,
+                    (offset, end),
+                    bytes_max,
+                    state.fetch.isolation,
+                    cx,
+                ) {
+                    Ok((chunks, aborted)) => {
                         cx.counters.store.remote_bytes_out += total_bytes(&chunks) as u64;
                         state.claim(total_bytes(&chunks));
                         state.is_loading = true;
-                        Ok(replica.store.fetched(chunks))
+                        let fetched = replica.store.fetched(chunks);
+                        Ok(Fetched { aborted, ..fetched })
                     }
                     Err(Miss::Loading)
                         if cx.now < state.remote_deadline.max(state.fetch.wait_until) =>
@@ -184,10 +192,10 @@ impl Fetches {
                 },
             );
         }
-        if let Some(chunks) = replica.read_tail(offset, bytes_max, high_watermark) {
+        if let Some(chunks) = replica.read_tail(offset, bytes_max, end) {
             cx.counters.cache_hits += 1;
             state.claim(total_bytes(&chunks));
-            return Some(Ok(replica.store.fetched(chunks)));
+            return state.local_result(index, replica, chunks);
         }
         let bytes_max = bytes_max.min(DISK_READ_BYTES_MAX);
         let readahead = &mut sources.cache.readahead;
@@ -196,7 +204,7 @@ impl Fetches {
         };
         let chunks = self.attach_read(state, index, bytes_max, read, cx)?;
         readahead.start(replica, &chunks, bytes_max, cx);
-        Some(Ok(replica.store.fetched(chunks)))
+        state.local_result(index, replica, chunks)
     }
 
     fn serve_from_disk(
@@ -227,7 +235,7 @@ impl Fetches {
         }
         let status = store.read_committed(requested.offset, bytes_max, cx);
         let chunks = self.attach_read(state, index, bytes_max, (status, reserved_bytes), cx)?;
-        Some(Ok(store.fetched(chunks)))
+        state.local_result(index, partitions.expect_open(requested.partition), chunks)
     }
 
     /// Assigns a read and its reservation to a slot. Returns the batches if the read is complete.
@@ -290,7 +298,7 @@ impl Fetches {
                     let readahead = &mut sources.cache.readahead;
                     readahead.start(replica, &chunks, reserved_bytes, cx);
                 }
-                Some(Ok(replica.store.fetched(chunks)))
+                state.local_result(index, replica, chunks)
             }
             // Repeat the read if the response has space for the batch or contains no earlier one
             // (KIP-74).
@@ -446,6 +454,17 @@ impl PendingFetch {
         self.fetch.partitions.iter().map(|it| it.partition)
     }
 
+    /// The result for batches from the local log.
+    fn local_result(&self, index: usize, replica: &Replica, chunks: BatchChunks) -> Slot {
+        let mut fetched = replica.store.fetched(chunks);
+        if self.fetch.isolation == Isolation::ReadCommitted {
+            replica
+                .store
+                .isolate(self.fetch.partitions[index].offset, &mut fetched);
+        }
+        Some(Ok(fetched))
+    }
+
     fn claim(&mut self, bytes: usize) {
         self.spare_bytes = self.spare_bytes.saturating_sub(bytes);
     }
@@ -489,7 +508,11 @@ impl PendingFetch {
         }
         let index = self.partitions().position(|id| id == replica.partition());
         let offset = self.fetch.partitions[index.expect("parked on the wrong partition")].offset;
-        let Some(chunks) = replica.read_tail(offset, bytes_min, replica.high_watermark()) else {
+        let Some(chunks) = replica.read_tail(
+            offset,
+            bytes_min,
+            replica.store.readable_end(self.fetch.isolation),
+        ) else {
             return true;
         };
         self.available_bytes = self.available_bytes.saturating_add(total_bytes(&chunks));

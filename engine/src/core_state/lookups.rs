@@ -86,6 +86,7 @@ impl Lookups {
         ) {
             replica.check_high_watermark()?;
         }
+        let end = replica.store.readable_end(request.isolation);
         let query = match request.query {
             OffsetQuery::Earliest => {
                 return Ok(Some(offset_at(replica.store.log_start(), replica)));
@@ -106,6 +107,9 @@ impl Lookups {
                     leader_epoch: remote.and_then(|it| it.end_epoch),
                 }));
             }
+            OffsetQuery::Latest if end < replica.high_watermark() => {
+                return Ok(Some(offset_at(end, replica)));
+            }
             OffsetQuery::Latest => return Ok(Some(latest_offset(replica))),
             OffsetQuery::MaxTimestamp => TimeQuery::Largest,
             OffsetQuery::AtOrAfterMs(time_ms) => {
@@ -113,9 +117,8 @@ impl Lookups {
             }
         };
         // Followers may have committed records that the local disk is still writing.
-        let high_watermark = replica.high_watermark();
-        let up_to = high_watermark.min(replica.log().durable_end());
-        let is_partial = up_to < high_watermark;
+        let up_to = end.min(replica.log().durable_end());
+        let is_partial = up_to < end;
         // The largest timestamp may be among the skipped records, and any match among deleted ones.
         if (is_partial && query == TimeQuery::Largest) || replica.follow_remote_start(cx) {
             return Err(Rejection::OffsetNotAvailable);

@@ -11,20 +11,22 @@
 //! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
 //! | [`shares`] | The delivery state of the retry logs that this core leads. |
-//! | [`catalogs`] | The partitions of the object catalog that this core leads. |
+//! | [`state_logs`] | The object catalogs and transaction coordinators that this core leads. |
+//! | [`verification`] | Transactional writes that wait for their coordinator. |
 //! | [`pins`] | Publishes that wait for the pins of their payloads. |
 //! | [`crate::tier`] | Uploads, sweeps and the cache of remote reads. |
+//! | [`cleaner`] | The compaction pass in progress, and the partitions that wait for one. |
 //! | [`scrubber`] | The position of the background check of closed segments. |
 //!
 //! Invariants:
 //! 1. Every request gets exactly one response (`Effect::Reply`), including canceled fetches.
 //! 2. Steps never run concurrently and never block.
 //! 3. The tail cache and in-flight reads stay within the core's memory budget. Only a few timestamp
-//!    lookups, of at most one batch each, are outside the budget.
+//!    lookups, of at most one batch each, the cleaner and repairs are outside the budget.
 
 mod cache;
 mod calls;
-mod catalogs;
+mod cleaner;
 mod coordinators;
 mod dispatch;
 mod fetch;
@@ -34,6 +36,8 @@ mod producers;
 mod readahead;
 mod scrubber;
 mod shares;
+mod state_logs;
+mod verification;
 mod writer;
 #[cfg(test)]
 mod tests;
@@ -257,7 +261,12 @@ impl CoreState {
 
     /// The size of sessions and payloads in the catalog partitions that this core leads, in bytes. A tenant may repeat.
     pub fn object_usage(&self) -> impl Iterator<Item = (crate::ids::TenantId, u64)> {
-        self.subsystems.catalogs.usage()
+        self.subsystems.state_logs.usage()
+    }
+
+    /// The tenant and the age in milliseconds of each incomplete transaction that this core coordinates.
+    pub fn open_transactions(&self) -> impl Iterator<Item = (crate::ids::TenantId, u64)> {
+        self.subsystems.state_logs.open_transactions(self.env.now)
     }
 
     /// The core's counters.

@@ -15,7 +15,8 @@ use crate::effect::{CallId, Effect};
 use crate::fairness::{Share, SharedLimit};
 use crate::ids::{Offset, PartitionId, ProducerId, TenantId};
 use crate::objects::{
-    ObjectAction, ObjectId, PinObject, ReferenceBounds, SettlePin, Ticket, catalog_of,
+    CompactionBounds, ObjectAction, ObjectId, PinObject, ReferenceBounds, SettlePin, Ticket,
+    catalog_of,
 };
 use crate::partition::Partitions;
 use crate::partition::protocol::mutations::{Rule, holds};
@@ -217,6 +218,8 @@ impl Pins {
         let leader = partitions.readable_leader(partition, None, cx.env)?;
         leader.check_high_watermark()?;
         let oldest = self.held.get(&partition).and_then(VecDeque::front);
+        let topic = cx.env.image.topic(partition.topic);
+        let is_compacted = topic.is_some_and(|it| it.settings.is_compacted());
         Ok(ReferenceBounds {
             oldest_ticket: Ticket {
                 epoch: leader.epoch(),
@@ -224,6 +227,10 @@ impl Pins {
             },
             start: leader.replicated_start(),
             end: leader.log().end(),
+            compaction: is_compacted.then(|| CompactionBounds {
+                horizon: leader.compaction_horizon(),
+                reach: leader.compaction_reach(),
+            }),
         })
     }
 }

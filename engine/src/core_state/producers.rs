@@ -86,6 +86,14 @@ impl ProducerAdmission {
             if is_new {
                 self.admit_new_producer(start.producer.id, replica, replica_count, cx)?;
             }
+            replica.check_transaction(publish)?;
+            if publish.serial.is_some()
+                && !self
+                    .budget
+                    .admits_transaction(replica.producers(), replica_count)
+            {
+                return Err(Rejection::TooManyTransactions);
+            }
         }
         Ok(replica)
     }
@@ -147,6 +155,20 @@ impl ProducerAdmission {
             let table = partitions.expect_open(id).store.producers_mut();
             cx.counters.producers_evicted += u64::from(table.evict_idle(idle_before_ms));
             self.budget.track(id, table);
+        }
+    }
+
+    /// Markers cannot be rejected, and a producer can get one without a publish. Drops such markers while memory is short.
+    pub fn trim_markers(&mut self, partitions: &mut Partitions) {
+        let count = partitions.iter().len();
+        let oversized = partitions
+            .iter()
+            .filter(|it| !self.budget.admits_transaction(it.producers(), count));
+        for id in alloc::vec::Vec::from_iter(oversized.map(Replica::partition)) {
+            let replica = partitions.expect_open(id);
+            let committed = replica.high_watermark();
+            replica.store.producers_mut().forget_markers(committed);
+            self.track(replica);
         }
     }
 

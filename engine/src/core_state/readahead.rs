@@ -2,7 +2,7 @@
 //!
 //! A consumer that reads from disk usually requests the following range next. Reading that range
 //! while the response is in transit overlaps disk and network I/O. Only committed records are read,
-//! so entries never become stale.
+//! so only compaction makes an entry stale.
 //!
 //! Invariants:
 //! 1. An entry's bytes are reserved in the core's budget from the start of the read until it is
@@ -124,6 +124,11 @@ impl Readahead {
         self.evict_if(cx.memory, |_, entry| {
             entry.is_ready() && cx.now >= entry.created_at.plus_ms(READAHEAD_TTL_MS)
         });
+    }
+
+    /// Drops the completed entries of a log whose segments were replaced. A read in flight returns the new batches.
+    pub fn on_rewritten(&mut self, partition: PartitionId, memory: &mut Memory) {
+        self.evict_if(memory, |key, entry| key.0 == partition && entry.is_ready());
     }
 
     /// Drops all entries of a closed replica, which no longer reports completed reads.

@@ -64,7 +64,7 @@ impl Scrubber {
             self.pacer
                 .charge(VISIT_BYTES, settings.scrub_bytes_per_s, cx.now);
             // A log repairs one segment at a time, and would ignore another corrupt one.
-            if partitions.get(id).is_some_and(|it| it.log().is_repairing()) {
+            if partitions.get(id).is_some_and(|it| it.is_repairing()) {
                 return self.pacer.charge(1, 1, cx.now);
             }
             if self.read(id, offset, partitions, cx).is_none() {

@@ -1,4 +1,4 @@
-//! Appends to a retry log or to the object catalog, and withholds outputs until the transitions before them are committed.
+//! Appends to a retry log or to a state log, and withholds outputs until the transitions before them are committed.
 //!
 //! Invariants:
 //! 1. Batches are appended in order, at the offsets that their state machine expects.

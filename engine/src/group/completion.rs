@@ -26,25 +26,31 @@ impl Group {
         match append.change {
             Change::Offsets {
                 id,
-                offsets,
+                changes,
                 results,
                 emptied,
             } => {
-                if result.is_ok() {
-                    for (partition, stored) in offsets {
-                        self.put_offset(partition, stored);
-                    }
-                }
+                self.complete_offset_changes(changes, result.is_ok());
                 if let Some(generation) = emptied {
                     self.complete_record_empty(generation, result.is_ok(), ctx);
                 }
                 ctx.reply(id, result.map(|()| GroupResponse::Committed(results)));
             }
+            Change::Transaction {
+                id,
+                changes,
+                response,
+            } => {
+                self.complete_offset_changes(changes, result.is_ok());
+                ctx.reply(id, result.map(|()| response));
+            }
             Change::OffsetsRemoved {
                 id,
                 partitions,
+                changes,
                 results,
             } => {
+                self.complete_offset_changes(changes, result.is_ok());
                 if result.is_ok() {
                     for partition in partitions {
                         self.remove_offset(partition);
@@ -68,6 +74,7 @@ impl Group {
             Change::GenerationsReserved(up_to) => self.complete_reservation(up_to, result, ctx),
             Change::Deletion(id) => self.deletion_failed(id, result, ctx),
             Change::TopicPurged(_)
+            | Change::Barrier(_)
             | Change::SnapshotBegin
             | Change::SnapshotPart
             | Change::SnapshotEnd => {}

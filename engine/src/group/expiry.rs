@@ -15,6 +15,7 @@ use super::rebalance::Phase;
 use super::record::Key;
 use super::settings::{REMOVALS_PER_APPEND_MAX, RETRY_MS};
 use super::state::Group;
+use super::transactions::OffsetChanges;
 use crate::ids::PartitionId;
 use crate::time::{Monotonic, Now};
 
@@ -117,6 +118,7 @@ impl Group {
         if self.phase != Phase::Empty
             || self.incremental.as_ref().is_some_and(|it| !it.may_expire())
             || self.is_busy()
+            || self.pending_offsets.is_unstable(None)
             || !self.pending_members.is_empty()
             || ctx.clock.grace_remaining_ms(ctx) > 0
         {
@@ -138,6 +140,7 @@ impl Group {
             let change = Change::OffsetsRemoved {
                 id: None,
                 partitions: expired,
+                changes: OffsetChanges::default(),
                 results: Vec::new(),
             };
             let _retried_later = self.append(records, None, change, ctx);

@@ -1,6 +1,7 @@
 //! The consumer group coordinator for one partition of the internal offsets topic. It implements
 //! Kafka's classic group protocol (join, sync, heartbeat, leave) and stores committed offsets. The
-//! `incremental` module adds consumer groups (KIP-848) and the membership of share groups (KIP-932).
+//! `incremental` module adds consumer groups (KIP-848) and the membership of share groups (KIP-932),
+//! and the `transactions` module the offsets of transactions.
 //!
 //! For an offset commit, [`Coordinator::handle`] validates the member id, instance id, generation
 //! and each offset, and requests an append with one record per offset. Once the append is
@@ -41,6 +42,7 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -49,7 +51,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
-pub use incremental::GroupMetadata;
+pub use incremental::{GroupMetadata, Pattern};
 pub use load::GroupLoad;
 pub use protocol::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
@@ -60,7 +62,8 @@ use self::id::GroupId;
 use self::pending::{Change, Context, PendingAppend, PendingOperations};
 use self::record::Key;
 use self::replay::ModifiedKeys;
-use self::settings::{NAME_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
+pub(crate) use self::settings::NAME_BYTES_MAX;
+use self::settings::{RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotSchedule;
 use self::state::Group;
 use crate::ids::{Offset, TenantId, TopicId};
@@ -190,6 +193,9 @@ impl Coordinator {
         }
         if !self.groups.contains_key(&name) {
             let response = match self.missing_group_response(&request.action) {
+                Some(Ok(GroupResponse::TransactionEnded)) => {
+                    return transactions::acknowledge_marker(id, &mut self.context(now, out));
+                }
                 Some(response) => response,
                 None if self.is_full() => Err(Rejection::Overloaded),
                 None => {
@@ -233,6 +239,11 @@ impl Coordinator {
         match append.change {
             Change::SnapshotBegin | Change::SnapshotPart | Change::SnapshotEnd => {
                 self.advance_snapshot(offset, append.bytes, now, out);
+            }
+            Change::Barrier(id) => {
+                self.count_committed(append.bytes, result);
+                let response = result.map(|()| GroupResponse::TransactionEnded);
+                self.context(now, out).reply(id, response);
             }
             Change::TopicPurged(topic) => {
                 self.complete_topic_purge(topic, result, now);
@@ -345,10 +356,13 @@ impl Coordinator {
         }
     }
 
-    /// The topics with committed offsets in any group. Used after loading to find deleted topics
+    /// The topics with committed or pending offsets in any group. Used after loading to find deleted topics
     /// for [`Coordinator::purge_topic`].
     pub fn topics(&self) -> BTreeSet<TopicId> {
-        let partitions = self.groups.values().flat_map(|group| group.offsets.keys());
+        let partitions = self.groups.values().flat_map(|group| {
+            let pending = group.pending_offsets.stored.keys().map(|key| &key.0);
+            group.offsets.keys().chain(pending)
+        });
         partitions.map(|partition| partition.topic).collect()
     }
 
@@ -410,6 +424,10 @@ impl Coordinator {
             Status::Resigned => return Err(Rejection::NotCoordinator),
             Status::Serving => {}
         }
+        // A transaction cannot end without its marker, and the limit on appends bounds those that wait.
+        if matches!(request.action, GroupAction::EndTransaction(_)) {
+            return Ok(());
+        }
         let is_listing = matches!(request.action, GroupAction::List | GroupAction::ListAll);
         if !is_listing && (request.group.is_empty() || request.group.len() > NAME_BYTES_MAX) {
             return Err(Rejection::InvalidGroupId);
@@ -461,12 +479,16 @@ impl Coordinator {
                 return None;
             }
             GroupAction::Commit(commit) if commit.fence.is_none() => return None,
+            GroupAction::CommitInTransaction(it) if it.commit.fence.is_none() => return None,
+            GroupAction::EndTransaction(_) => Ok(GroupResponse::TransactionEnded),
             GroupAction::Join(_)
             | GroupAction::JoinIncrementally(_)
             | GroupAction::MemberHeartbeat(_)
             | GroupAction::Sync(_)
             | GroupAction::Heartbeat(_) => Err(Rejection::UnknownMember),
-            GroupAction::Commit(_) => Err(Rejection::IllegalGeneration(None)),
+            GroupAction::Commit(_) | GroupAction::CommitInTransaction(_) => {
+                Err(Rejection::IllegalGeneration(None))
+            }
             GroupAction::Leave(leaving) => {
                 Ok(GroupResponse::Left(vec![
                     Err(Rejection::UnknownMember);
@@ -530,6 +552,8 @@ impl Coordinator {
             GroupAction::ClaimShareGroup | GroupAction::MemberHeartbeat(_) => {
                 ctx.reject(id, Rejection::WrongGroupType)
             }
+            GroupAction::CommitInTransaction(it) => group.commit_in_transaction(id, *it, ctx),
+            GroupAction::EndTransaction(marker) => group.end_transaction(id, marker, ctx),
             GroupAction::Delete => group.delete(Some(id), ctx),
             GroupAction::DeleteOffsets(partitions) => {
                 group.delete_offsets(id, None, partitions, ctx);
@@ -558,8 +582,9 @@ impl Coordinator {
             self.with_group(name, now, out, |group, ctx| {
                 group.complete_append(append, result, ctx)
             });
-        } else if let Change::Offsets { id, .. } | Change::OffsetsRemoved { id: Some(id), .. } =
-            append.change
+        } else if let Change::Offsets { id, .. }
+        | Change::Transaction { id, .. }
+        | Change::OffsetsRemoved { id: Some(id), .. } = append.change
         {
             // The append failed, and the failure was reported after a later deletion of the group.
             self.context(now, out).reject(

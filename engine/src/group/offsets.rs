@@ -63,13 +63,13 @@ impl Group {
     }
 
     /// The remaining capacity for offsets, as `(count, bytes)`.
-    fn remaining_offset_capacity(&self, ctx: &Context<'_>) -> (usize, usize) {
+    pub(super) fn remaining_offset_capacity(&self, ctx: &Context<'_>) -> (usize, usize) {
         let count = ctx.settings.offsets_max.saturating_sub(self.offsets.len());
         let used = ctx.other_bytes + self.bytes;
         (count, ctx.settings.bytes_max.saturating_sub(used))
     }
 
-    fn check_offset(
+    pub(super) fn check_offset(
         &self,
         entry: &OffsetToCommit,
         capacity: &mut (usize, usize),
@@ -121,13 +121,13 @@ impl Group {
             records.push(self.record(value.clone()));
             (recorded, emptied) = (Some(value), Some(self.generation));
         }
-        for (partition, stored) in &offsets {
-            let key = Key::Offset(self.id.clone(), *partition);
-            records.push(key.with_value(stored.encode()));
-        }
+        let partitions = offsets.iter().map(|it| it.0);
+        let mut changes = self.pending_offsets.superseded_by(partitions);
+        changes.committed = offsets;
+        records.extend(changes.records(&self.id));
         let change = Change::Offsets {
             id,
-            offsets,
+            changes,
             results,
             emptied,
         };
@@ -140,6 +140,10 @@ impl Group {
     pub(super) fn fetch_offsets(&self, request: &OffsetFetch) -> Result<GroupResponse, Rejection> {
         if let Some(fence) = &request.fence {
             self.check_fence(fence)?;
+        }
+        let partitions = request.partitions.as_deref();
+        if request.requires_stable && self.pending_offsets.is_unstable(partitions) {
+            return Err(Rejection::UnstableOffsetCommit);
         }
         let offsets = match &request.partitions {
             None => self.offsets.iter().map(to_committed_offset).collect(),
@@ -179,9 +183,13 @@ impl Group {
             .iter()
             .map(|partition| (*partition, Ok(())))
             .collect();
+        let changes = self
+            .pending_offsets
+            .superseded_by(partitions.iter().copied());
         let records = partitions
             .iter()
             .map(|partition| Key::Offset(self.id.clone(), *partition).without_value())
+            .chain(changes.records(&self.id))
             .collect::<Vec<_>>();
         if records.is_empty() {
             return ctx.reply(id, Ok(GroupResponse::OffsetsDeleted(results)));
@@ -189,6 +197,7 @@ impl Group {
         let change = Change::OffsetsRemoved {
             id: Some(id),
             partitions,
+            changes,
             results,
         };
         if let Err(rejection) = self.append(records, None, change, ctx) {
@@ -199,6 +208,7 @@ impl Group {
     /// Whether the group has offsets of a topic.
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {
         self.offsets.range(topic_range(topic)).next().is_some()
+            || self.pending_keys_of(topic).next().is_some()
     }
 
     /// Drops the offsets of a topic.
@@ -209,6 +219,9 @@ impl Group {
             .collect::<Vec<_>>()
         {
             self.remove_offset(partition);
+        }
+        for key in Vec::from_iter(self.pending_keys_of(topic)) {
+            self.remove_pending_offset(key);
         }
     }
 
@@ -247,7 +260,7 @@ fn topic_range(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
     partition(0)..=partition(u32::MAX)
 }
 
-fn to_stored_offset(entry: OffsetToCommit, ctx: &Context<'_>) -> StoredOffset {
+pub(super) fn to_stored_offset(entry: OffsetToCommit, ctx: &Context<'_>) -> StoredOffset {
     StoredOffset {
         offset: entry.offset,
         leader_epoch: entry.leader_epoch,

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::expiry::ExpiryClock;
 use super::id::GroupId;
-use super::record::StoredOffset;
+use super::transactions::OffsetChanges;
 use super::{AppendToken, GroupEffect, GroupEffects, GroupRecord, Settings};
 use crate::fairness::{Share, SharedLimit};
 use crate::ids::{Generation, PartitionId, TenantId, TopicId};
@@ -28,11 +28,19 @@ pub(super) enum Change {
     /// Stores offsets. The per-partition results were determined during validation.
     Offsets {
         id: RequestId,
-        offsets: Vec<(PartitionId, StoredOffset)>,
+        changes: OffsetChanges,
         results: Vec<(PartitionId, Result<(), Rejection>)>,
         /// Set if the append also records that the group became empty in this generation.
         emptied: Option<Generation>,
     },
+    /// Stores the pending offsets of a transaction, or ends it.
+    Transaction {
+        id: RequestId,
+        changes: OffsetChanges,
+        response: GroupResponse,
+    },
+    /// Acknowledges a marker that changes nothing.
+    Barrier(RequestId),
     /// Installs the leader's assignment for a generation.
     Assignment {
         generation: Generation,
@@ -52,6 +60,7 @@ pub(super) enum Change {
     OffsetsRemoved {
         id: Option<RequestId>,
         partitions: Vec<PartitionId>,
+        changes: OffsetChanges,
         results: Vec<(PartitionId, Result<(), Rejection>)>,
     },
     /// Removes the topic's offsets from every group.
@@ -179,9 +188,18 @@ impl PendingOperations {
 
     /// Whether an offset commit is in flight.
     pub(super) fn has_commits(&self) -> bool {
-        self.appends
-            .values()
-            .any(|append| matches!(append.change, Change::Offsets { .. }))
+        let mut changes = self.appends.values().map(|append| &append.change);
+        changes.any(|it| matches!(it, Change::Offsets { .. } | Change::Transaction { .. }))
+    }
+
+    /// The changes of an in-flight append to offsets.
+    pub(super) fn offset_changes(&self, token: AppendToken) -> Option<&OffsetChanges> {
+        match &self.appends.get(&token)?.change {
+            Change::Offsets { changes, .. }
+            | Change::OffsetsRemoved { changes, .. }
+            | Change::Transaction { changes, .. } => Some(changes),
+            _ => None,
+        }
     }
 }
 

@@ -12,6 +12,8 @@
 //! | 3 | group | the highest reserved generation |
 //! | 4 | topic | null: deletes the topic's offsets in every group |
 //! | 5, 6 | | null: marks the beginning and end of a snapshot |
+//! | 7 | group, partition, producer id | a pending offset; null deletes it |
+//! | 8 | | null: changes nothing |
 //!
 //! The high bit of the kind is set for records copied into a snapshot. The next bit is set if the
 //! group is preceded by the id of its tenant, which is omitted for the tenant `default`.
@@ -22,8 +24,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::id::GroupId;
+use super::transactions::PendingKey;
 use super::{GroupRecord, ReplayError};
-use crate::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TenantId, TopicId};
+use crate::ids::{
+    Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerId, TenantId, TopicId,
+    TransactionSerial,
+};
 
 const KEY_MAGIC: u8 = 0xC7;
 const VALUE_MAGIC: u8 = 0xC8;
@@ -50,6 +56,8 @@ pub(super) enum Key {
     Topic(TopicId),
     SnapshotBegin,
     SnapshotEnd,
+    Pending(GroupId, PendingKey),
+    Barrier,
 }
 
 /// The value of a group record.
@@ -86,6 +94,15 @@ pub(super) struct StoredOffset {
     pub commit_time_ms: u64,
 }
 
+/// An offset of an open transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct PendingOffset {
+    pub serial: TransactionSerial,
+    /// Orders the requests that wrote the group's pending offsets.
+    pub order: u64,
+    pub offset: StoredOffset,
+}
+
 impl Key {
     /// Encodes the key. `in_snapshot` marks a record copied into a snapshot.
     pub(super) fn encode(&self, in_snapshot: bool) -> Bytes {
@@ -97,6 +114,8 @@ impl Key {
             Self::Topic(_) => 4,
             Self::SnapshotBegin => 5,
             Self::SnapshotEnd => 6,
+            Self::Pending(..) => 7,
+            Self::Barrier => 8,
         };
         out.extend_from_slice(&[
             KEY_MAGIC,
@@ -111,11 +130,15 @@ impl Key {
             Self::Group(group) | Self::Generation(group) => put_group(&mut out, group),
             Self::Offset(group, partition) => {
                 put_group(&mut out, group);
-                out.extend_from_slice(partition.topic.bytes());
-                put_varint(&mut out, u64::from(partition.partition.get()));
+                put_partition(&mut out, *partition);
+            }
+            Self::Pending(group, (partition, producer)) => {
+                put_group(&mut out, group);
+                put_partition(&mut out, *partition);
+                put_varint(&mut out, producer.get());
             }
             Self::Topic(topic) => out.extend_from_slice(topic.bytes()),
-            Self::SnapshotBegin | Self::SnapshotEnd => {}
+            Self::SnapshotBegin | Self::SnapshotEnd | Self::Barrier => {}
         }
         Bytes::from(out)
     }
@@ -126,17 +149,18 @@ impl Key {
         let kind = reader.byte()?;
         let key = match kind & !SNAPSHOT_FLAG {
             kind if kind & !TENANT_FLAG == 1 => Self::Group(reader.group(kind)?),
-            kind if kind & !TENANT_FLAG == 2 => Self::Offset(
-                reader.group(kind)?,
-                PartitionId {
-                    topic: reader.topic()?,
-                    partition: PartitionIndex(reader.varint_u32()?),
-                },
-            ),
+            kind if kind & !TENANT_FLAG == 2 => {
+                Self::Offset(reader.group(kind)?, reader.partition()?)
+            }
             kind if kind & !TENANT_FLAG == 3 => Self::Generation(reader.group(kind)?),
             4 => Self::Topic(reader.topic()?),
             5 => Self::SnapshotBegin,
             6 => Self::SnapshotEnd,
+            kind if kind & !TENANT_FLAG == 7 => Self::Pending(
+                reader.group(kind)?,
+                (reader.partition()?, ProducerId(reader.varint()?)),
+            ),
+            8 => Self::Barrier,
             _ => return Err(reader.malformed()),
         };
         reader.expect_end()?;
@@ -250,7 +274,10 @@ impl RecordedMember {
 
 impl StoredOffset {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = value_header();
+        self.encode_after(value_header())
+    }
+
+    fn encode_after(&self, mut out: Vec<u8>) -> Bytes {
         put_varint(&mut out, self.offset.get());
         let epoch = self
             .leader_epoch
@@ -262,7 +289,10 @@ impl StoredOffset {
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, ReplayError> {
-        let mut reader = Reader::open(bytes, VALUE_MAGIC, "offset record")?;
+        Self::decode_rest(Reader::open(bytes, VALUE_MAGIC, "offset record")?)
+    }
+
+    fn decode_rest(mut reader: Reader<'_>) -> Result<Self, ReplayError> {
         let offset = Offset(reader.varint()?);
         let leader_epoch = match reader.varint()?.checked_sub(1) {
             None => None,
@@ -281,6 +311,28 @@ impl StoredOffset {
             leader_epoch,
             metadata,
             commit_time_ms,
+        })
+    }
+}
+
+impl PendingOffset {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = value_header();
+        put_varint(&mut out, self.serial.get());
+        put_varint(&mut out, self.order);
+        self.offset.encode_after(out)
+    }
+
+    pub(super) fn decode(bytes: &Bytes) -> Result<Self, ReplayError> {
+        let mut reader = Reader::open(bytes, VALUE_MAGIC, "pending offset record")?;
+        let (serial, order) = (TransactionSerial(reader.varint()?), reader.varint()?);
+        if order > i64::MAX as u64 {
+            return Err(reader.malformed());
+        }
+        Ok(Self {
+            serial,
+            order,
+            offset: StoredOffset::decode_rest(reader)?,
         })
     }
 }
@@ -326,6 +378,11 @@ fn put_group(key: &mut Vec<u8>, group: &GroupId) {
         put_varint(key, u64::from(group.tenant.get()));
     }
     put_bytes(key, group.name.as_bytes());
+}
+
+fn put_partition(out: &mut Vec<u8>, partition: PartitionId) {
+    out.extend_from_slice(partition.topic.bytes());
+    put_varint(out, u64::from(partition.partition.get()));
 }
 
 fn put_optional_string(out: &mut Vec<u8>, text: Option<&str>) {
@@ -459,6 +516,13 @@ impl<'a> Reader<'a> {
             *byte = self.byte()?;
         }
         Ok(TopicId(id))
+    }
+
+    fn partition(&mut self) -> Result<PartitionId, ReplayError> {
+        Ok(PartitionId {
+            topic: self.topic()?,
+            partition: PartitionIndex(self.varint_u32()?),
+        })
     }
 
     fn expect_end(&self) -> Result<(), ReplayError> {

@@ -6,7 +6,9 @@ use core::fmt;
 use bytes::Bytes;
 
 use super::id::GroupId;
-use super::record::{INCREMENTAL_HEADER, Key, RecordedGroup, StoredOffset, decode_generation};
+use super::record::{
+    INCREMENTAL_HEADER, Key, PendingOffset, RecordedGroup, StoredOffset, decode_generation,
+};
 use super::snapshot::SnapshotSchedule;
 use super::state::Group;
 use crate::ids::TopicId;
@@ -85,10 +87,10 @@ impl ModifiedKeys {
     fn should_apply(&self, key: &Key) -> bool {
         let is_deleted = match key {
             Key::Group(group) | Key::Generation(group) => self.groups.contains(group),
-            Key::Offset(group, partition) => {
+            Key::Offset(group, partition) | Key::Pending(group, (partition, _)) => {
                 self.groups.contains(group) || self.topics.contains(&partition.topic)
             }
-            Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd => false,
+            Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd | Key::Barrier => false,
         };
         self.in_snapshot && !is_deleted && !self.keys.contains(key)
     }
@@ -118,20 +120,27 @@ pub(super) fn apply(
         _ => modified.insert(&key, value.is_none()),
     }
     let name = match &key {
-        Key::Group(name) | Key::Generation(name) | Key::Offset(name, _) => name,
+        Key::Group(name) | Key::Generation(name) | Key::Offset(name, _) | Key::Pending(name, _) => {
+            name
+        }
         Key::Topic(topic) => {
             groups
                 .values_mut()
                 .for_each(|group| group.purge_topic(*topic));
             return Ok(());
         }
-        Key::SnapshotBegin | Key::SnapshotEnd => return Ok(()),
+        Key::SnapshotBegin | Key::SnapshotEnd | Key::Barrier => return Ok(()),
     };
     let Some(value) = value else {
         match &key {
             Key::Offset(_, partition) => {
                 if let Some(group) = groups.get_mut(name) {
                     group.remove_offset(*partition);
+                }
+            }
+            Key::Pending(_, key) => {
+                if let Some(group) = groups.get_mut(name) {
+                    group.remove_pending_offset(*key);
                 }
             }
             _ => drop(groups.remove(name)),
@@ -157,7 +166,8 @@ pub(super) fn apply(
             group.max_used_generation = group.max_used_generation.max(reserved);
         }
         Key::Offset(_, partition) => group.put_offset(partition, StoredOffset::decode(value)?),
-        Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd => {}
+        Key::Pending(_, key) => group.put_pending_offset(key, PendingOffset::decode(value)?),
+        Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd | Key::Barrier => {}
     }
     Ok(())
 }

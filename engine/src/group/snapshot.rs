@@ -26,6 +26,7 @@ use super::pending::{Change, Context};
 use super::record::{Key, encode_generation};
 use super::settings::RETRY_MS;
 use super::state::Group;
+use super::transactions::PendingKey;
 use super::{GroupEffect, GroupRecord, Settings};
 use crate::ids::{Generation, Offset, PartitionId};
 use crate::rejection::Rejection;
@@ -52,10 +53,17 @@ enum Progress {
 enum Cursor {
     /// At the group record of the first group within this bound.
     Group(Bound<GroupId>),
-    /// At the offsets of this group that follow this partition.
-    Offsets(GroupId, PartitionId),
+    /// At the offsets of this group that follow this one.
+    Offsets(GroupId, OffsetKey),
     /// All state has been written.
     End,
+}
+
+/// A group's committed offsets are written before its pending ones.
+#[derive(Clone, Copy, Debug)]
+enum OffsetKey {
+    Committed(PartitionId),
+    Pending(PendingKey),
 }
 
 /// Schedules snapshots and tracks the one in progress.
@@ -206,9 +214,7 @@ fn next_part(
         Cursor::Group(from) => from,
         Cursor::Offsets(id, after) => {
             let group = groups.get(&id);
-            if let Some(last) =
-                group.and_then(|group| part.add_offsets(group, Bound::Excluded(after)))
-            {
+            if let Some(last) = group.and_then(|group| part.add_offsets(group, Some(after))) {
                 return (part.records, Cursor::Offsets(id, last));
             }
             Bound::Excluded(id)
@@ -223,7 +229,7 @@ fn next_part(
         if !fits {
             return (part.records, Cursor::Group(Bound::Included(id.clone())));
         }
-        if let Some(last) = part.add_offsets(group, Bound::Unbounded) {
+        if let Some(last) = part.add_offsets(group, None) {
             return (part.records, Cursor::Offsets(id.clone(), last));
         }
         next = Bound::Excluded(id.clone());
@@ -263,16 +269,32 @@ impl Part {
         true
     }
 
-    /// Adds a group's offsets. If they do not all fit, returns the last partition added.
-    fn add_offsets(&mut self, group: &Group, from: Bound<PartitionId>) -> Option<PartitionId> {
+    /// Adds a group's offsets that follow `after`. If they do not all fit, returns the last one added.
+    fn add_offsets(&mut self, group: &Group, after: Option<OffsetKey>) -> Option<OffsetKey> {
+        let (committed_from, pending_from) = match after {
+            None => (Some(Bound::Unbounded), Bound::Unbounded),
+            Some(OffsetKey::Committed(it)) => (Some(Bound::Excluded(it)), Bound::Unbounded),
+            Some(OffsetKey::Pending(it)) => (None, Bound::Excluded(it)),
+        };
+        let committed = committed_from
+            .into_iter()
+            .flat_map(|from| group.offsets.range((from, Bound::Unbounded)))
+            .map(|(key, it)| (OffsetKey::Committed(*key), it.encode()));
+        let pending = &group.pending_offsets.stored;
+        let pending = pending
+            .range((pending_from, Bound::Unbounded))
+            .map(|(key, it)| (OffsetKey::Pending(*key), it.encode()));
         let mut last = None;
-        for (partition, stored) in group.offsets.range((from, Bound::Unbounded)) {
+        for (position, value) in committed.chain(pending) {
             if last.is_some() && self.bytes >= self.bytes_max {
                 return last;
             }
-            let key = Key::Offset(group.id.clone(), *partition);
-            self.push(key.snapshot_record(stored.encode()));
-            last = Some(*partition);
+            let key = match position {
+                OffsetKey::Committed(partition) => Key::Offset(group.id.clone(), partition),
+                OffsetKey::Pending(key) => Key::Pending(group.id.clone(), key),
+            };
+            self.push(key.snapshot_record(value));
+            last = Some(position);
         }
         None
     }

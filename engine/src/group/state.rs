@@ -21,6 +21,7 @@ use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::settings::NAME_BYTES_MAX;
+use super::transactions::PendingOffsets;
 use super::{AppendToken, GroupRecord};
 use crate::ids::{Generation, PartitionId};
 use crate::rejection::Rejection;
@@ -75,6 +76,7 @@ pub(super) struct Group {
     /// deadlines.
     pub pending_members: BTreeMap<String, Monotonic>,
     pub offsets: BTreeMap<PartitionId, StoredOffset>,
+    pub pending_offsets: PendingOffsets,
     /// When the group became empty, if it ever had members.
     pub empty_since_ms: Option<u64>,
     pub recorded: Option<Bytes>,
@@ -225,6 +227,7 @@ impl Group {
             instances: BTreeMap::new(),
             pending_members: BTreeMap::new(),
             offsets: BTreeMap::new(),
+            pending_offsets: PendingOffsets::default(),
             empty_since_ms: None,
             recorded: None,
             empty_unrecorded: false,
@@ -274,6 +277,7 @@ impl Group {
     pub(super) fn is_removable(&self) -> bool {
         self.phase == Phase::Empty
             && self.offsets.is_empty()
+            && self.pending_offsets.stored.is_empty()
             && self.pending_members.is_empty()
             && !self.is_busy()
             && !self.has_persisted_metadata()
@@ -291,6 +295,9 @@ impl Group {
     ) -> Result<AppendToken, Rejection> {
         let with_record = recorded.is_some();
         let token = ctx.append(Some(&self.id), records, recorded, change)?;
+        if let Some(changes) = ctx.outstanding.offset_changes(token) {
+            self.begin_offset_changes(changes);
+        }
         self.appends_in_flight += 1;
         self.records_in_flight += usize::from(with_record);
         Ok(token)
@@ -496,6 +503,10 @@ impl Group {
             .map(|(id, member)| member.bytes(id))
             .sum();
         let offsets: usize = self.offsets.values().map(offset_bytes).sum();
+        let in_transactions = self.pending_offsets.stored.values();
+        let in_transactions: usize = in_transactions
+            .map(|it| super::transactions::pending_bytes(&self.id, &it.offset))
+            .sum();
         let recorded = self.recorded.as_ref().map_or(0, Bytes::len);
         let pending: usize = self
             .pending_members
@@ -506,6 +517,7 @@ impl Group {
             + self.id.name.len()
             + members
             + offsets
+            + in_transactions
             + recorded
             + pending
             + self.incremental.as_ref().map_or(0, |it| it.bytes())

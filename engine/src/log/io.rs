@@ -99,6 +99,7 @@ impl LogIo {
             DiskRequest::Sync { file } => ("sync", Some(file.file)),
             DiskRequest::Truncate { file, .. } => ("truncate", Some(file.file)),
             DiskRequest::Replace { file, .. } => ("replace", Some(file.file)),
+            DiskRequest::Rename { file, .. } => ("rename", Some(file.file)),
             DiskRequest::List { .. } => ("list", None),
             DiskRequest::Remove { .. } => ("remove files from", None),
             DiskRequest::RemoveDirectory { .. } => ("remove", None),

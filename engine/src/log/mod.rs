@@ -23,8 +23,8 @@
 //! - `ObsoleteFiles`: the files to remove.
 //!
 //! The operations borrow the store: `Recovery`, `Writer`, `Reader`, `Sealer`, `Checkpointer`,
-//! `Repairer`, `Truncation`, `Reset`, `Removal` and `retention`. A new operation needs a `Task` for
-//! its requests, and a place in `facade/dispatch.rs`, which routes completions and orders the work.
+//! `Repairer`, `Rewriter`, `Truncation`, `Reset`, `Removal` and `retention`. A new operation needs a
+//! `Task` for its requests, and a place in `facade/dispatch.rs`, which routes completions and orders the work.
 //!
 //! Invariants:
 //! 1. Each offset is assigned once. Only a truncation or reset lowers the log end, and it is
@@ -36,7 +36,8 @@
 //!    epoch. Any bytes after it are durably removed before the next append.
 //! 5. The checkpoint offset is durable, and all segments before the checkpoint's segment are closed
 //!    and sealed.
-//! 6. After a durable write fails, the log issues no more writes.
+//! 6. After a durable write fails, the log issues no more writes. A staged file is exempt until it
+//!    is committed.
 //! 7. A segment is not removed while a read or lookup uses it.
 
 // The public interface.
@@ -55,6 +56,7 @@ mod placeholder;
 mod repair;
 mod reset;
 mod retention;
+mod rewrite;
 mod sealer;
 mod truncation;
 mod writer;
@@ -89,3 +91,7 @@ pub use progress::{
 };
 pub use retention::RetentionLimits;
 pub use settings::LogSettings;
+
+pub(crate) use facade::ClosedSegment;
+pub(crate) use rewrite::{MERGED_OFFSETS_MAX, RewriteStatus};
+pub(crate) use state::Compacted;

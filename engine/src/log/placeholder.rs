@@ -7,8 +7,7 @@ use alloc::vec;
 
 use bytes::Bytes;
 use corelog_batch::{
-    Attributes, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, LENGTH_PREFIX_BYTES, NO_LEADER_EPOCH,
-    NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
+    CRC_COVERS_FROM, HEADER_BYTES, LENGTH_PREFIX_BYTES, NO_LEADER_EPOCH, compaction,
 };
 
 use super::batch_check::{BatchCheck, check_header};
@@ -56,20 +55,10 @@ pub(super) fn placeholder(from: Cursor, to: Cursor, epoch: Option<LeaderEpoch>) 
     if !(HEADER_BYTES..=BATCH_BYTES_MAX).contains(&bytes) {
         return None;
     }
-    let mut header = BatchHeader {
-        base_offset: from.offset.to_wire(),
-        length: (bytes - LENGTH_PREFIX_BYTES) as i32,
-        leader_epoch: epoch.map_or(NO_LEADER_EPOCH, LeaderEpoch::to_wire),
-        crc: 0,
-        attributes: Attributes::default(),
-        last_offset_delta: i32::try_from(offsets.checked_sub(1)?).ok()?,
-        base_timestamp_ms: NO_TIMESTAMP,
-        max_timestamp_ms: NO_TIMESTAMP,
-        producer_id: NO_PRODUCER_ID,
-        producer_epoch: NO_PRODUCER_EPOCH,
-        base_sequence: NO_SEQUENCE,
-        record_count: 0,
-    };
+    let last_offset_delta = i32::try_from(offsets.checked_sub(1)?).ok()?;
+    let epoch = epoch.map_or(NO_LEADER_EPOCH, LeaderEpoch::to_wire);
+    let mut header = compaction::placeholder(from.offset.to_wire(), last_offset_delta, epoch);
+    header.length = (bytes - LENGTH_PREFIX_BYTES) as i32;
     let mut batch = vec![0; bytes];
     batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
     header.crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);

@@ -208,6 +208,10 @@ pub enum LogProgress {
     RepairNeeded(Offset),
     /// All batches in the segment with this base offset are valid.
     Repaired(Offset),
+    /// A rewrite of segments may accept more batches, or has ended.
+    RewriteAdvanced,
+    /// Segments below this offset were replaced. Their batches that were read earlier may be obsolete.
+    Rewritten(Offset),
     /// A timestamp lookup completed.
     Found(ReadId, Result<Option<FoundRecord>, LogError>),
     /// Preallocation or a reset ran out of disk space. The log remains usable, but publishes should

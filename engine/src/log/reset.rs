@@ -17,7 +17,7 @@ use super::checkpoint::Checkpointer;
 use super::cursor::Cursor;
 use super::seal::encode_producers;
 use super::segment::Segment;
-use super::segment_set::SegmentSet;
+use super::segment_set::{SegmentSet, Swap};
 use super::state::Checkpoint;
 use super::state_file::StateFile;
 use super::store::Store;
@@ -96,7 +96,8 @@ impl Reset {
         store: &mut Store,
         queue: &mut DiskQueue<'_>,
     ) -> TruncationStatus {
-        if !store.state.allows_changes() || store.io.any(Task::blocks_truncation) {
+        let is_busy = store.io.any(Task::blocks_truncation) || store.segments.swap != Swap::None;
+        if !store.state.allows_changes() || is_busy {
             return TruncationStatus::Pending;
         }
         let base = self.start.offset;

@@ -107,8 +107,10 @@ pub(super) fn read_seal(base: Offset, io: &mut LogIo, queue: &mut DiskQueue<'_>)
 pub(super) fn on_seal_read(base: Offset, result: LogResult<Reply>, now: Now, store: &mut Store) {
     let file = result.ok().map(Reply::into_chunk);
     let latest_ms = store.segments.last_append_ms().max(now.wall.0);
-    // This read does not pin its segment.
-    if let Some(segment) = store.segments.get_mut(base) {
+    // This read does not pin its segment, which may have been removed or rewritten.
+    if let Some(segment) = store.segments.get_mut(base)
+        && segment.last_append_ms().is_none()
+    {
         segment.on_seal_read(file.and_then(|file| Seal::decode(&file.bytes)), latest_ms);
     }
 }

@@ -3,6 +3,7 @@
 //! A closed segment is a plain Kafka log segment. The checkpoint does not pass a segment until its
 //! seal is durable, so after a crash recovery rescans the segment and closes it again.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use crate::ids::Offset;
 /// Closes one segment at a time, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Sealer {
-    pending: Option<PendingClose>,
+    pending: Option<Box<PendingClose>>,
 }
 
 /// A close in progress, with the files that remain to be written in reverse order.
@@ -32,6 +33,11 @@ struct PendingClose {
 impl Sealer {
     pub fn is_idle(&self) -> bool {
         self.pending.is_none()
+    }
+
+    /// The segment whose files are being written.
+    pub fn segment(&self) -> Option<Offset> {
+        self.pending.as_ref().map(|pending| pending.base)
     }
 
     /// The segment that cannot be closed until its index or checksum is known.
@@ -73,7 +79,7 @@ impl Sealer {
                 (LogFile::TimeIndex(base), times),
                 (LogFile::OffsetIndex(base), offsets),
             ];
-            self.pending = Some(PendingClose { base, remaining });
+            self.pending = Some(Box::new(PendingClose { base, remaining }));
             io.truncate(queue, Task::Close, base, length_bytes);
         }
     }

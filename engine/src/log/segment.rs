@@ -71,6 +71,13 @@ impl Segment {
         segment
     }
 
+    /// A closed segment with this seal.
+    pub fn sealed(seal: Seal) -> Self {
+        let mut segment = Self::on_disk(seal.base, seal.length_bytes);
+        segment.on_seal_read(Some(seal), seal.last_append_ms);
+        segment
+    }
+
     /// All files of the segment at `base`, in removal order. The data file is first, so an
     /// interrupted removal leaves only orphaned auxiliary files.
     pub fn files(base: Offset) -> Vec<LogFile> {

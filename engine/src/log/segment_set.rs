@@ -24,8 +24,25 @@ use crate::ids::Offset;
 /// Maximum number of cached indexes of closed segments, per log.
 const CLOSED_INDEXES_MAX: usize = 2;
 
+/// The progress of a rewrite from its commit point. Truncations and resets wait until it ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Swap {
+    #[default]
+    None,
+    Pending,
+    /// Reads of the segments from the first offset to the second must not start.
+    Blocking(Offset, Offset),
+}
+
+impl Swap {
+    pub fn blocks(self, base: Offset) -> bool {
+        matches!(self, Self::Blocking(first, end) if (first..end).contains(&base))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct SegmentSet {
+    pub swap: Swap,
     segments: VecDeque<Segment>,
     appenders: VecDeque<SegmentAppender>,
     /// The log end while no segment is open.
@@ -212,6 +229,20 @@ impl SegmentSet {
         assert!(self.is_closed(base), "segment {base} is still written");
         self.segments.pop_front();
         Segment::files(base)
+    }
+
+    /// Replaces the closed segments from the base offset of `segment` to `end`.
+    pub fn replace(&mut self, segment: Segment, end: Offset) {
+        let base = segment.base();
+        self.segments
+            .retain(|it| it.base() <= base || it.base() >= end);
+        assert!(self.is_closed(base), "segment {base} is still written");
+        assert_eq!(
+            self.after(base),
+            Some(end),
+            "invariant 1: gap after a rewritten segment"
+        );
+        self[base] = segment;
     }
 
     /// Removes the segments after `base`. Returns their files, newest first, so that an interrupted

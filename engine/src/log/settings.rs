@@ -20,6 +20,8 @@ pub struct LogSettings {
     /// Closed segments are deleted while the log is larger than this (`retention.bytes`). `None`
     /// means no limit.
     pub retention_bytes: Option<u64>,
+    /// Whether `cleanup.policy` includes `compact`.
+    pub compacts: bool,
     /// A checkpoint is due after this many appended bytes.
     pub checkpoint_bytes: u64,
     /// Maximum number of concurrent durable writes per log. At least one.
@@ -46,6 +48,7 @@ impl Default for LogSettings {
             segment_jitter_ms: 0,
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
+            compacts: false,
             checkpoint_bytes: CHECKPOINT_INTERVAL_BYTES,
             writes_in_flight_max: 4,
             write_bytes_max: WRITE_BYTES_MAX,

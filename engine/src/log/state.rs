@@ -11,6 +11,7 @@
 //! 3. In the history, epochs strictly increase and first offsets never decrease. It holds at most
 //!    [`HISTORY_ENTRIES_MAX`] entries, and the oldest are evicted first.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -40,11 +41,18 @@ const INDEX_DELTA_MAX: u64 = u32::MAX as u64;
 
 const FORMAT: Format = Format {
     magic: *b"corelogS",
-    version: 3,
+    version: 4,
     name: "log state",
 };
+/// The format of a log that was never compacted, which builds without compaction can read.
+const UNCOMPACTED_FORMAT: Format = Format {
+    version: 3,
+    ..FORMAT
+};
+/// Maximum length of [`Compacted::tombstones`].
+const TOMBSTONE_TIMES_MAX: usize = 8;
 const ENTRY_BYTES: usize = 12;
-const FIXED_BYTES_MAX: usize = 256;
+const FIXED_BYTES_MAX: usize = 512;
 const _: () = assert!(
     FRAME_HEADER_BYTES + FIXED_BYTES_MAX + HISTORY_ENTRIES_MAX * ENTRY_BYTES <= SLOT_BYTES,
     "a full history must fit into a slot"
@@ -90,6 +98,67 @@ impl Checkpoint {
     }
 }
 
+/// The progress of compaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Compacted {
+    /// Below this offset, no record is aborted or superseded by another one below it.
+    pub clean_offset: Offset,
+    /// The clean offset that a started compaction will reach. Records that others below it supersede may already be gone.
+    pub goal: Offset,
+    /// Set if a batch could not be rewritten. It may have records that others from this offset supersede.
+    pub incomplete_from: Option<Offset>,
+    /// The clean offsets of the passes that found tombstones or transaction markers, and the times in milliseconds
+    /// at which the horizon reached them, or [`Self::UNTIMED`]. An entry is removed with the tombstones below it.
+    pub tombstones: Vec<(Offset, u64)>,
+}
+
+impl Compacted {
+    pub const UNTIMED: u64 = u64::MAX;
+
+    /// Records that the clean offset has passed tombstones. If the list is full, the newest earlier ones are kept longer.
+    pub fn add_tombstones(&mut self) {
+        self.tombstones.truncate(TOMBSTONE_TIMES_MAX - 1);
+        self.tombstones.push((self.clean_offset, Self::UNTIMED));
+    }
+
+    pub(super) fn truncate(&mut self, end: Offset) {
+        self.clean_offset = self.clean_offset.min(end);
+        self.goal = self.goal.min(end);
+        for (offset, _) in &mut self.tombstones {
+            *offset = end.min(*offset);
+        }
+    }
+
+    fn encode(&self, body: &mut Vec<u8>) {
+        body.put_u64(self.clean_offset.get());
+        body.put_u64(self.goal.get());
+        body.put_u64(self.incomplete_from.map_or(u64::MAX, Offset::get));
+        body.put_u32(self.tombstones.len() as u32);
+        for (offset, time_ms) in &self.tombstones {
+            body.put_u64(offset.get());
+            body.put_u64(*time_ms);
+        }
+    }
+
+    fn decode(body: &mut Fields<'_>) -> Result<Self, String> {
+        let (clean_offset, mut tombstones) = (body.offset("clean offset")?, Vec::new());
+        let goal = body.offset("compaction goal")?;
+        let incomplete_from = Some(Offset(body.u64("incomplete offset", u64::MAX)?))
+            .filter(|it| it.get() != u64::MAX);
+        let count = body.u32("tombstone time count")? as usize;
+        for _ in 0..at_most("tombstone time count", count, TOMBSTONE_TIMES_MAX)? {
+            let offset = body.u64("tombstone offset", clean_offset.get())?;
+            tombstones.push((Offset(offset), body.u64("tombstone time", u64::MAX)?));
+        }
+        Ok(Self {
+            clean_offset,
+            goal,
+            incomplete_from,
+            tombstones,
+        })
+    }
+}
+
 /// The contents of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DurableState {
@@ -114,6 +183,8 @@ pub(super) struct DurableState {
     /// and the checkpoint's producer snapshot are valid. Since version 2.
     pub resetting: bool,
     pub history: Vec<EpochStart>,
+    /// Set once the log may contain a batch that compaction has changed. Only in version 4.
+    pub compacted: Option<Box<Compacted>>,
 }
 
 impl DurableState {
@@ -132,6 +203,7 @@ impl DurableState {
             truncate_to: None,
             resetting: false,
             history: Vec::new(),
+            compacted: None,
         }
     }
 
@@ -141,6 +213,12 @@ impl DurableState {
             offset: self.start,
             epoch: self.start_epoch,
         }
+    }
+
+    pub fn clean_offset(&self) -> Offset {
+        self.compacted
+            .as_ref()
+            .map_or(Offset::ZERO, |it| it.clean_offset)
     }
 
     /// Whether a truncation or reset is in progress.
@@ -271,6 +349,10 @@ impl DurableState {
             body.put_u32(entry.epoch.get());
             body.put_u64(entry.first_offset.get());
         }
+        let Some(compacted) = &self.compacted else {
+            return frame::encode(&UNCOMPACTED_FORMAT, &body);
+        };
+        compacted.encode(&mut body);
         frame::encode(&FORMAT, &body)
     }
 
@@ -316,6 +398,7 @@ impl DurableState {
             },
             resetting: version >= 2 && body.flag("reset flag")?,
             history: Vec::new(),
+            compacted: None,
         };
         let count = body.u32("epoch count")? as usize;
         for _ in 0..at_most("epoch count", count, HISTORY_ENTRIES_MAX)? {
@@ -323,6 +406,9 @@ impl DurableState {
                 epoch: body.epoch("epoch")?,
                 first_offset: body.offset("epoch start offset")?,
             });
+        }
+        if version >= 4 {
+            state.compacted = Some(Box::new(Compacted::decode(&mut body)?));
         }
         at_most("number of trailing bytes", body.0.len(), 0)?;
         state.validate()?;

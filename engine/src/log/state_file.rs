@@ -11,11 +11,13 @@
 //! 6. A follower adds an epoch entry only once all earlier records are durable. Every entry is
 //!    durable before any later record is written.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 
 use super::io::LogIo;
 use super::segment_set::SegmentSet;
-use super::state::{Checkpoint, DurableState, SLOT_BYTES, STATE_FILE_BYTES};
+use super::state::{Checkpoint, Compacted, DurableState, SLOT_BYTES, STATE_FILE_BYTES};
 use super::status::Status;
 use super::task::Task;
 use super::{DiskQueue, LogProgress};
@@ -32,6 +34,7 @@ pub(super) struct StateSummary {
     pub newest_epoch: Option<EpochStart>,
     pub start: LogStart,
     pub checkpoint_segment: Offset,
+    pub clean_offset: Offset,
 }
 
 impl StateSummary {
@@ -42,6 +45,7 @@ impl StateSummary {
             newest_epoch: state.history.last().copied(),
             start: state.log_start_offset(),
             checkpoint_segment: state.checkpoint.segment,
+            clean_offset: state.clean_offset(),
         }
     }
 }
@@ -64,7 +68,7 @@ pub(super) struct StateFile {
     barrier: u64,
     /// The last version that removed the newest epoch entry.
     epoch_removal_version: u64,
-    in_flight: Option<InFlightWrite>,
+    in_flight: Option<Box<InFlightWrite>>,
     durable: StateSummary,
     reported_promise: LeaderEpoch,
     reported_start: Offset,
@@ -310,12 +314,27 @@ impl StateFile {
         self.update(|state| (state.checkpoint, state.clean) = (checkpoint, clean))
     }
 
+    /// Prepares for the first batch that differs from its original. Log files are not modified until this is durable.
+    pub fn mark_compacted(&mut self) {
+        if self.state.compacted.is_none() {
+            self.set_compacted(Compacted::default());
+            self.barrier();
+        }
+    }
+
+    pub fn set_compacted(&mut self, compacted: Compacted) {
+        self.update(|state| state.compacted = Some(compacted.into()));
+    }
+
     /// Records the intent to truncate the log to `end`, and returns the new version.
     pub fn begin_truncation(&mut self, end: Offset) -> u64 {
         let checkpoint = self.state.checkpoint.offset;
         assert!(checkpoint <= end, "truncation below the checkpoint");
         self.update(|state| {
             state.truncate_to = Some(end);
+            if let Some(compacted) = &mut state.compacted {
+                compacted.truncate(end);
+            }
             if holds(Rule::EntriesTruncatedWithLog) {
                 state.truncate_history(end);
             }
@@ -380,10 +399,10 @@ impl StateFile {
         self.state.durable_end = durable_end;
         self.sequence += 1;
         self.slot = 1 - self.slot;
-        self.in_flight = Some(InFlightWrite {
+        self.in_flight = Some(Box::new(InFlightWrite {
             version: self.version,
             summary: StateSummary::from_state(&self.state),
-        });
+        }));
         let position = (self.slot * SLOT_BYTES) as u64;
         let parts = alloc::vec![Bytes::from(self.state.encode(self.sequence))];
         io.write(queue, task, LogFile::State, position, parts);

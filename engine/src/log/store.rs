@@ -6,6 +6,7 @@ use super::segment_set::SegmentSet;
 use super::state_file::StateFile;
 use super::status::Status;
 use super::{DiskQueue, LogSettings};
+use crate::ids::Offset;
 
 /// The base layer of a log. Each field enforces its own invariants, and none depends on the
 /// operations (reads, checkpoints, truncation and so on) that borrow the store.
@@ -24,6 +25,12 @@ impl Store {
     pub fn flush_state(&mut self, queue: &mut DiskQueue<'_>) {
         let durable_end = self.segments.durable_end();
         self.state.flush(durable_end, &mut self.io, queue);
+    }
+
+    /// The offset below which all segments are closed, and no recovery scans them.
+    pub fn rewritable_end(&self) -> Offset {
+        let durable = self.state.durable().checkpoint_segment;
+        durable.min(self.state.latest().checkpoint.segment)
     }
 
     /// Starts a new segment at the log end.

@@ -30,6 +30,8 @@ pub(super) enum Task {
     LoadIndex,
     /// Read batches for a caller.
     Read(ReadId),
+    /// Read batches for compaction or a repair.
+    BackgroundRead(ReadId),
     /// Read batches for a timestamp lookup.
     Lookup(ReadId),
     /// Yield between the steps of a timestamp lookup.
@@ -38,6 +40,12 @@ pub(super) enum Task {
     RepairRead,
     /// Overwrite a corrupt batch, or restore the file length afterward.
     RepairWrite,
+    /// Write or remove a staged segment.
+    Rewrite,
+    /// Put a committed staged segment in place.
+    Swap,
+    /// Yield between the steps of a compaction pass.
+    RewriteYield,
     /// Remove or shorten files for a truncation or reset.
     Truncate,
     /// Write the producer snapshot of a reset.
@@ -58,6 +66,7 @@ impl Task {
             | Self::Read(_)
             | Self::Lookup(_)
             | Self::Truncate
+            | Self::Swap
             | Self::ResetSnapshot => false,
             _ => true,
         }
@@ -70,6 +79,8 @@ impl Task {
             Self::RepairRead
                 | Self::LoadIndex
                 | Self::Read(_)
+                | Self::BackgroundRead(_)
+                | Self::RewriteYield
                 | Self::Lookup(_)
                 | Self::LookupYield(_)
         )

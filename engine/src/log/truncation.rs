@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use super::checkpoint::Checkpointer;
 use super::cursor::Cursor;
 use super::reader::Reader;
+use super::segment_set::Swap;
 use super::store::Store;
 use super::task::Task;
 use super::{DiskQueue, LogProgress};
@@ -45,6 +46,8 @@ pub(super) struct Truncation {
 
 #[derive(Debug)]
 enum Step {
+    /// Waiting for the swap of a rewrite, which moves the batch that contains this offset.
+    Deferred(Offset),
     /// Reading the segment to find the position of the batch.
     Locating,
     /// Waiting for in-flight I/O.
@@ -60,7 +63,9 @@ enum Step {
 impl Truncation {
     /// Starts removing the batch that contains `to`, and all later batches.
     pub fn start(to: Offset, reader: &mut Reader, store: &mut Store) -> Self {
-        let step = if to < store.segments.durable_end() {
+        let step = if store.segments.swap != Swap::None {
+            Step::Deferred(to)
+        } else if to < store.segments.durable_end() {
             reader.locate(to, store);
             Step::Locating
         } else {
@@ -89,12 +94,16 @@ impl Truncation {
         store: &mut Store,
         queue: &mut DiskQueue<'_>,
     ) -> TruncationStatus {
-        if store.io.any(Task::blocks_truncation) {
+        if store.io.any(Task::blocks_truncation) || store.segments.swap != Swap::None {
             return TruncationStatus::Pending;
         }
         let active = store.segments.active().expect("log has no active segment");
         let (end, has_file) = (active.end(), active.is_created());
         match self.step {
+            Step::Deferred(to) => {
+                self.step = Self::start(to, reader, store).step;
+                return self.advance(reader, checkpointer, store, queue);
+            }
             Step::Draining(to) => {
                 let obsolete = store.segments.truncate(to);
                 if store.state.latest().checkpoint.offset > to.offset {

@@ -82,6 +82,9 @@ impl Writer {
             bytes.len(),
             "replicated batch has the wrong length"
         );
+        if header.record_count <= header.last_offset_delta {
+            store.state.mark_compacted();
+        }
         self.stage(header, bytes, now, store);
     }
 

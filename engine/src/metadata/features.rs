@@ -31,6 +31,9 @@ impl FeatureLevel {
     pub const DELIVERY: Self = Self(3);
     /// Tiered storage and large payloads.
     pub const OBJECTS: Self = Self(4);
+
+    /// Transactions and compaction.
+    pub const TRANSACTIONS: Self = Self(5);
 }
 
 impl Default for FeatureLevel {
@@ -60,7 +63,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::OBJECTS,
+        max: FeatureLevel::TRANSACTIONS,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
@@ -103,6 +106,11 @@ impl MetadataRecord {
                 if created.internal && created.name == super::OBJECTS_TOPIC =>
             {
                 FeatureLevel::OBJECTS
+            }
+            Self::TopicCreated(created)
+                if created.internal && created.name == super::TRANSACTIONS_TOPIC =>
+            {
+                FeatureLevel::TRANSACTIONS
             }
             Self::TopicCreated(created) if created.tenant_id.is_some() => {
                 FeatureLevel::TENANTS.max(created.settings.min_feature_level())

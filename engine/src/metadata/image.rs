@@ -396,6 +396,7 @@ impl Image {
         self.topics.len()
             - usize::from(self.offsets_topic().is_some())
             - usize::from(self.objects_topic().is_some())
+            - usize::from(self.transactions_topic().is_some())
             - self.retry_topics().count()
     }
 
@@ -492,6 +493,12 @@ impl Image {
     /// The catalog of large payloads, if it has been created.
     pub fn objects_topic(&self) -> Option<&Topic> {
         self.topic_named(DEFAULT_TENANT, super::OBJECTS_TOPIC)
+            .filter(|it| it.internal)
+    }
+
+    /// The topic of the transaction coordinators, if it has been created.
+    pub fn transactions_topic(&self) -> Option<&Topic> {
+        self.topic_named(DEFAULT_TENANT, super::TRANSACTIONS_TOPIC)
             .filter(|it| it.internal)
     }
 

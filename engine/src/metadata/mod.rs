@@ -66,6 +66,9 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// The internal topic that stores the state of large payloads ([`crate::objects`]).
 pub const OBJECTS_TOPIC: &str = "__corelog_objects";
 
+/// The internal topic that stores transactional ids ([`crate::transaction`]). The name is the same as in Kafka.
+pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+
 /// Maximum length of a string in a metadata record, in bytes. Applies to hosts, zones and tenants.
 /// Topic names have a separate limit.
 pub const STRING_BYTES_MAX: usize = 1_024;

@@ -20,14 +20,15 @@ use siphasher::sip128::SipHasher24;
 
 use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{
-    Applied, ApplyError, DetailedRejection, GroupConfig, GroupConfigChange, GroupSetting, Image,
-    PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated, Topic, TopicSettings,
-    TopicTag,
+    Applied, ApplyError, DetailedRejection, FeatureLevel, GroupConfig, GroupConfigChange,
+    GroupSetting, Image, PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated,
+    Topic, TopicSettings, TopicTag,
 };
 use crate::ids::{LogId, TenantId, TopicId};
 use crate::rejection::Rejection;
 use crate::share::{RetryPolicy, Subscription};
 use crate::tenant::Quota;
+use crate::transaction::Isolation;
 
 /// Maximum subscriptions to one topic.
 pub const TOPIC_SUBSCRIPTIONS_MAX: usize = 256;
@@ -153,6 +154,8 @@ impl Image {
             &[GroupSetting::DeadLettersPerMinuteMax],
             Setting::DeadLettersPerMinuteMax,
         );
+        let reads_committed = config.value(GroupSetting::IsolationLevel) == Some("read_committed")
+            && self.feature_level() >= FeatureLevel::TRANSACTIONS;
         Some(RetryPolicy {
             contract: source.settings.contract(),
             attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
@@ -170,6 +173,10 @@ impl Image {
                 None => self.default_dead_letter_topic(source, &subscription.group),
             },
             creates_dead_letter_topic: config.dead_letter_topic().is_none(),
+            isolation: match reads_committed {
+                true => Isolation::ReadCommitted,
+                false => Isolation::ReadUncommitted,
+            },
         })
     }
 
@@ -250,6 +257,15 @@ impl Image {
                 new.name()
             );
             return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+        }
+        if settings.is_compacted() && !source.settings.is_compacted() {
+            let mut subscriptions = self.retry_topics_in(&source.tenant).filter_map(|it| {
+                let policy = self.retry_policy(it.id)?;
+                (it.subscription.as_deref()).filter(|_| policy.dead_letter_topic == source.name)
+            });
+            if let Some(subscription) = subscriptions.next() {
+                return Err(compacted_dead_letters(&subscription.group, source));
+            }
         }
         self.check_retry_logs(&source.tenant, count * added)
     }
@@ -368,6 +384,13 @@ impl Image {
         {
             return Err(dead_letter_loop(&change.group, topic));
         }
+        if let Some(topic) = config
+            .dead_letter_topic()
+            .and_then(|it| self.topic_named(&tenant.name, it))
+            && topic.settings.is_compacted()
+        {
+            return Err(compacted_dead_letters(&change.group, topic));
+        }
         if current.values().is_empty() && !config.values().is_empty() {
             let count = self.group_configs.get(&tenant.id).map_or(0, BTreeMap::len);
             check_count(
@@ -420,6 +443,15 @@ fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedReje
 fn dead_letter_loop(group: &str, topic: &Topic) -> DetailedRejection {
     let detail = format!(
         "group {group} cannot both consume topic {} and use it as corelog.dead_letter.topic; choose another topic",
+        topic.name
+    );
+    DetailedRejection::new(Rejection::InvalidConfig, detail)
+}
+
+fn compacted_dead_letters(group: &str, topic: &Topic) -> DetailedRejection {
+    let detail = format!(
+        "topic {} cannot both be compacted and store the dead letters of group {group}, because compaction would \
+         remove some of them; choose another corelog.dead_letter.topic or cleanup.policy",
         topic.name
     );
     DetailedRejection::new(Rejection::InvalidConfig, detail)

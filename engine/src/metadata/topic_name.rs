@@ -36,7 +36,12 @@ pub fn check_topic_name(name: &str) -> Result<(), DetailedRejection> {
 
 /// Whether the name is reserved for an internal topic.
 pub fn is_reserved(name: &str) -> bool {
-    name == OFFSETS_TOPIC || name == super::OBJECTS_TOPIC
+    [
+        OFFSETS_TOPIC,
+        super::OBJECTS_TOPIC,
+        super::TRANSACTIONS_TOPIC,
+    ]
+    .contains(&name)
 }
 
 /// The name with `.` replaced by `_`, or `None` if it contains neither.

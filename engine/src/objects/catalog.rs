@@ -1,7 +1,4 @@
 //! The state machine of one partition of the catalog.
-//!
-//! A transition takes effect in memory immediately. The caller appends [`Catalog::next_batch`], and withholds every
-//! effect until the log is committed up to that point.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -19,13 +16,13 @@ use super::{
     ObjectState, OpenUpload, PAYLOAD_BYTES_MAX, PayloadRef, PinObject, Session, SettlePin, Ticket,
     issuing_epoch, new_id, payload_path,
 };
-use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId, TopicId};
-use crate::metadata::Image;
+use crate::ids::{LeaderEpoch, Offset, TenantId, TopicId};
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::request::{Request, RequestId, RequestResult};
+use crate::request::{Request, RequestId, RequestResult, Response};
+use crate::state_log::{StateContext, StateEffect, StateMachine};
 use crate::store::{
-    PATHS_MAX, StoreCounters, StoreError, StoreRequest, StoreResponse, StoreResult, StoreSettings,
+    PATHS_MAX, StoreError, StoreRequest, StoreResponse, StoreResult, StoreSettings,
 };
 use crate::time::Now;
 
@@ -34,47 +31,7 @@ const CONFIRMATIONS_MAX: usize = 256;
 /// Maximum number of partitions to which clients can publish one upload.
 const UPLOAD_PINS_MAX: usize = 64;
 
-/// An output of a [`Catalog`]. A number is the token with which the result is returned.
-#[derive(Debug)]
-pub(crate) enum CatalogEffect {
-    Reply(RequestId, Result<ObjectResponse, Rejection>),
-    /// The response to a successful [`FindObject`], which need not wait for a commit.
-    Found(RequestId),
-    Call(u64, PartitionId, Box<Request>),
-    Store(u64, StoreRequest),
-    AdvanceLogStart(Offset),
-}
-
-/// The inputs and outputs of one call.
-pub(crate) struct CatalogContext<'a> {
-    pub log: PartitionId,
-    pub epoch: LeaderEpoch,
-    pub log_start: Offset,
-    /// The offset of the next entry.
-    pub log_end: Offset,
-    pub now: Now,
-    pub image: &'a Image,
-    pub settings: &'a StoreSettings,
-    pub counters: &'a mut StoreCounters,
-    pub effects: &'a mut Vec<CatalogEffect>,
-    pub last_token: &'a mut u64,
-}
-
-impl CatalogContext<'_> {
-    pub(super) fn call(&mut self, target: PartitionId, request: Request) -> u64 {
-        *self.last_token += 1;
-        let effect = CatalogEffect::Call(*self.last_token, target, Box::new(request));
-        self.effects.push(effect);
-        *self.last_token
-    }
-
-    pub(super) fn store(&mut self, request: StoreRequest) -> u64 {
-        *self.last_token += 1;
-        self.effects
-            .push(CatalogEffect::Store(*self.last_token, request));
-        *self.last_token
-    }
-
+impl StateContext<'_> {
     /// The error is retriable, because the sender's metadata may be ahead of this core's.
     fn tenant_of(&self, topic: TopicId) -> Result<TenantId, Rejection> {
         let topic = self.image.topic(topic);
@@ -99,34 +56,38 @@ impl Catalog {
             confirmations: BTreeMap::new(),
         }
     }
+}
 
-    /// Applies the next batch of the log. The error is the reason why it is invalid.
-    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+impl StateMachine for Catalog {
+    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
         self.table.replay(header, batch)
     }
 
-    /// The next batch of transitions to append.
-    pub fn next_batch(&mut self, now: Now) -> Option<Bytes> {
+    fn next_batch(&mut self, now: Now) -> Option<Bytes> {
         self.table.next_batch(now.wall.0)
     }
 
-    /// The size of each tenant's sessions and payloads, in bytes.
-    pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
-        self.table.bytes_by_tenant()
+    fn object_usage(&self) -> Vec<(TenantId, u64)> {
+        self.table.bytes_by_tenant().collect()
     }
 
-    /// Returns the requests that have no response yet.
-    pub fn close(self) -> impl Iterator<Item = RequestId> {
-        self.confirmations.into_values().map(|(id, _)| id)
+    fn close(&mut self) -> Vec<RequestId> {
+        self.confirmations.values().map(|(id, _)| *id).collect()
     }
 
-    pub fn handle(&mut self, id: RequestId, action: ObjectAction, cx: &mut CatalogContext) {
+    fn handle(&mut self, id: RequestId, request: Request, cx: &mut StateContext) {
+        let Request::Object(_, action) = request else {
+            return cx.reply(id, Err(Rejection::InvalidRequest));
+        };
         let done = |()| ObjectResponse::Done;
-        let response = match action {
+        let response = match *action {
             ObjectAction::Open(open) => self.open(open, cx).map(ObjectResponse::Opened),
             ObjectAction::Finish(finish) => self.finish(&finish, cx).map(done),
             ObjectAction::Find(find) => match self.find(&find, cx) {
-                Ok(()) => return cx.effects.push(CatalogEffect::Found(id)),
+                Ok(()) => {
+                    let found = StateEffect::Reply(id, Ok(Response::Object(ObjectResponse::Done)));
+                    return cx.effects.push(StateEffect::Immediate(Box::new(found)));
+                }
                 Err(rejection) => Err(rejection),
             },
             ObjectAction::Adopt(adopt) => self.adopt(&adopt, cx).map(done),
@@ -152,10 +113,10 @@ impl Catalog {
                 _ => self.pin(&pin, cx).map(done),
             },
         };
-        cx.effects.push(CatalogEffect::Reply(id, response));
+        cx.reply(id, response.map(Response::Object));
     }
 
-    pub fn on_store(&mut self, token: u64, result: StoreResult, cx: &mut CatalogContext) {
+    fn on_store(&mut self, token: u64, result: StoreResult, cx: &mut StateContext) {
         let Some((id, pin)) = self.confirmations.remove(&token) else {
             return self.collector.on_store(token, result, &mut self.table, cx);
         };
@@ -166,20 +127,21 @@ impl Catalog {
             Err(StoreError::Unavailable) => Err(Rejection::ObjectStoreUnavailable),
         };
         let response = result.map(|()| ObjectResponse::Done);
-        cx.effects.push(CatalogEffect::Reply(id, response));
+        cx.reply(id, response.map(Response::Object));
     }
 
-    pub fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut CatalogContext) {
+    fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext) {
         self.collector
             .on_response(token, result, &mut self.table, cx);
     }
 
-    /// Collects garbage and compacts the log. Called once a second.
-    pub fn maintain(&mut self, cx: &mut CatalogContext) {
+    fn maintain(&mut self, cx: &mut StateContext) {
         self.collector.maintain(&mut self.table, cx);
     }
+}
 
-    fn open(&mut self, open: OpenUpload, cx: &mut CatalogContext) -> Result<Session, Rejection> {
+impl Catalog {
+    fn open(&mut self, open: OpenUpload, cx: &mut StateContext) -> Result<Session, Rejection> {
         let (tenant, id) = (
             cx.tenant_of(open.topic)?,
             new_id(cx.log, cx.epoch, open.nonce),
@@ -206,7 +168,7 @@ impl Catalog {
                 return Err(Rejection::UploadExpired);
             }
         } else if self.table.has_capacity(tenant) {
-            cx.counters.sessions_opened += 1;
+            cx.counters.store.sessions_opened += 1;
         } else {
             return Err(Rejection::TooManyObjects);
         }
@@ -228,7 +190,7 @@ impl Catalog {
         &self,
         id: ObjectId,
         topic: TopicId,
-        cx: &CatalogContext,
+        cx: &StateContext,
     ) -> Result<Option<&Object>, Rejection> {
         let (tenant, object) = (cx.tenant_of(topic)?, self.table.get(id));
         // This leader may have been deposed. A forged id must not delay its sender for long, so the
@@ -245,7 +207,7 @@ impl Catalog {
         &self,
         id: ObjectId,
         topic: TopicId,
-        cx: &CatalogContext,
+        cx: &StateContext,
     ) -> Result<&Object, Rejection> {
         let object = self.object(id, topic, cx)?.filter(|it| it.topic == topic);
         let object = object.ok_or(Rejection::UnknownUpload)?;
@@ -257,7 +219,7 @@ impl Catalog {
         }
     }
 
-    fn finish(&mut self, finish: &FinishUpload, cx: &CatalogContext) -> Result<(), Rejection> {
+    fn finish(&mut self, finish: &FinishUpload, cx: &StateContext) -> Result<(), Rejection> {
         let reference = &finish.reference;
         let mut object = self.session(reference.id, finish.topic, cx)?.clone();
         if object.sha256.is_none() && reference.size <= object.size {
@@ -270,7 +232,7 @@ impl Catalog {
         Ok(())
     }
 
-    fn find(&self, find: &FindObject, cx: &CatalogContext) -> Result<(), Rejection> {
+    fn find(&self, find: &FindObject, cx: &StateContext) -> Result<(), Rejection> {
         let is_found = |object: &Object| {
             let mut pins = object.pins.iter();
             !object.is_deleted()
@@ -301,11 +263,7 @@ impl Catalog {
 
     /// Returns the object to pin. A copy of a reference that is already dangling needs no pin, and rejecting it would
     /// block all later dead letters.
-    fn check_pin(
-        &self,
-        pin: &PinObject,
-        cx: &CatalogContext,
-    ) -> Result<Option<&Object>, Rejection> {
+    fn check_pin(&self, pin: &PinObject, cx: &StateContext) -> Result<Option<&Object>, Rejection> {
         let (id, topic) = (pin.reference.id, pin.partition.topic);
         if pin.is_copy {
             let object = self.object(id, topic, cx)?;
@@ -322,7 +280,7 @@ impl Catalog {
         Ok(Some(object))
     }
 
-    fn pin(&mut self, request: &PinObject, cx: &CatalogContext) -> Result<(), Rejection> {
+    fn pin(&mut self, request: &PinObject, cx: &StateContext) -> Result<(), Rejection> {
         let Some(mut object) = self.check_pin(request, cx)?.cloned() else {
             return Ok(());
         };
@@ -349,7 +307,7 @@ impl Catalog {
         Ok(())
     }
 
-    fn adopt(&mut self, adopt: &AdoptObject, cx: &CatalogContext) -> Result<(), Rejection> {
+    fn adopt(&mut self, adopt: &AdoptObject, cx: &StateContext) -> Result<(), Rejection> {
         let (reference, partition) = (&adopt.reference, adopt.partition);
         // The collector would take the tenant for deleted.
         cx.image

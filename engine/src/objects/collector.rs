@@ -1,20 +1,21 @@
 //! Garbage collection for one partition of the catalog.
 //!
 //! A *pass* visits a bounded number of objects per second, and compares their pins with the bounds that the partitions
-//! have reported. The objects that no log refers to are then *checked* with the retry logs. A *sweep* lists the store
-//! and deletes the objects that have no entry.
+//! have reported, or in a compacted topic with the results of `probes`. The objects that no log refers to are then
+//! *checked* with the retry logs. A *sweep* lists the store and deletes the objects that have no entry.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::catalog::{CatalogContext, CatalogEffect};
+use super::probes::Probes;
 use super::table::{Object, Pin, Table};
 use super::{ObjectId, ObjectState, ReferenceBounds, issuing_epoch, payload_path, payload_prefix};
 use crate::ids::{Offset, PartitionId};
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
 use crate::share::{ShareAction, ShareResponse};
+use crate::state_log::{StateContext, StateEffect};
 use crate::store::{PATHS_MAX, StoreRequest, StoreResponse, StoreResult};
 use crate::time::Monotonic;
 
@@ -36,6 +37,7 @@ pub(super) struct Collector {
     bounds: BTreeMap<PartitionId, (Option<ReferenceBounds>, bool)>,
     unpolled: BTreeSet<PartitionId>,
     polls: BTreeMap<u64, PartitionId>,
+    probes: Probes,
     check: Check,
     deletion: Option<(u64, Vec<ObjectId>)>,
     sweep: Sweep,
@@ -63,15 +65,16 @@ struct Sweep {
 }
 
 impl Collector {
-    pub fn maintain(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+    pub fn maintain(&mut self, table: &mut Table, cx: &mut StateContext) {
         if self.check.objects.is_empty() && self.deletion.is_none() {
             self.advance_pass(table, cx);
         }
         self.send_calls(table, cx);
+        self.probes.maintain(cx);
         self.sweep.advance(cx);
     }
 
-    fn advance_pass(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+    fn advance_pass(&mut self, table: &mut Table, cx: &mut StateContext) {
         let (now, settings) = (cx.now.monotonic, cx.settings);
         if self.cursor.is_none() {
             if now < self.next_pass {
@@ -79,6 +82,7 @@ impl Collector {
             }
             self.next_pass = now.plus_ms((settings.grace_ms / 4).min(PASS_INTERVAL_MS_MAX));
             self.bounds.retain(|_, it| core::mem::take(&mut it.1));
+            self.probes.start_pass();
             let live = table.len() as u64;
             let obsolete = (cx.log_end.0.saturating_sub(cx.log_start.0)).saturating_sub(live);
             let is_due = obsolete >= settings.compaction_entries.max(live);
@@ -101,7 +105,7 @@ impl Collector {
         if table.after(self.cursor).next().is_none() {
             self.cursor = None;
             let start = self.compacting_from.take();
-            cx.effects.extend(start.map(CatalogEffect::AdvanceLogStart));
+            cx.effects.extend(start.map(StateEffect::AdvanceLogStart));
         }
         if !deleted.is_empty() {
             let (ids, paths) = deleted.into_iter().unzip();
@@ -109,7 +113,7 @@ impl Collector {
         }
     }
 
-    fn visit(&mut self, id: ObjectId, table: &mut Table, cx: &mut CatalogContext) {
+    fn visit(&mut self, id: ObjectId, table: &mut Table, cx: &mut StateContext) {
         let is_abandoned = |it: &Object| cx.image.registry().tenant(it.tenant).is_none();
         let Some(object) = table
             .get(id)
@@ -120,7 +124,7 @@ impl Collector {
         let (now_ms, grace_ms) = (cx.now.wall.0, cx.settings.grace_ms);
         match object.state {
             ObjectState::Open if now_ms >= object.expires_at_ms => {
-                cx.counters.sessions_expired += 1;
+                cx.counters.store.sessions_expired += 1;
                 table.update(id, |it| it.state = ObjectState::Deleting);
             }
             ObjectState::Expired if now_ms >= object.expires_at_ms.saturating_add(grace_ms) => {
@@ -153,7 +157,9 @@ impl Collector {
                     // Offsets of an earlier epoch may have been assigned again after an accepted loss.
                     let bounds = self.bounds_of(pin.partition);
                     let bounds = bounds.filter(|it| it.oldest_ticket.epoch >= pin.ticket.epoch);
-                    is_released &= bounds.is_some_and(|it| is_deleted(pin, &it));
+                    is_released &= bounds.is_some_and(|it| {
+                        is_deleted(pin, &it) || self.probes.is_removed(id, pin, &it)
+                    });
                     // Truncated offsets must not remain in the pin: a retry log that waits for new messages there
                     // would appear to hold the object.
                     if let Some(bounds) = bounds.filter(|it| is_deleted(pin, it))
@@ -190,7 +196,7 @@ impl Collector {
         *bounds
     }
 
-    fn send_calls(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+    fn send_calls(&mut self, table: &mut Table, cx: &mut StateContext) {
         while self.polls.len() < CALLS_MAX
             && let Some(partition) = self.unpolled.pop_first()
         {
@@ -207,7 +213,7 @@ impl Collector {
         token: u64,
         result: RequestResult,
         table: &mut Table,
-        cx: &mut CatalogContext,
+        cx: &mut StateContext,
     ) {
         if let Some(partition) = self.polls.remove(&token) {
             if let (Ok(Response::ReferenceBounds(new)), Some((bounds, _))) =
@@ -215,6 +221,8 @@ impl Collector {
             {
                 *bounds = Some(new);
             }
+        } else if self.probes.owns(token) {
+            self.probes.on_response(result, cx);
         } else {
             self.check.on_response(token, result);
         }
@@ -226,7 +234,7 @@ impl Collector {
         token: u64,
         result: StoreResult,
         table: &mut Table,
-        cx: &mut CatalogContext,
+        cx: &mut StateContext,
     ) {
         let Some((_, ids)) = self.deletion.take_if(|it| it.0 == token) else {
             return self.sweep.on_store(token, result, table, cx);
@@ -236,7 +244,7 @@ impl Collector {
             let Some(object) = table.get(id) else {
                 continue;
             };
-            cx.counters.payloads_deleted += u64::from(!object.pins.is_empty());
+            cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
             let last_upload_ms = object.expires_at_ms.saturating_add(cx.settings.grace_ms);
             if cx.now.wall.0 < last_upload_ms {
                 table.update(id, |it| {
@@ -260,13 +268,13 @@ fn is_deleted(pin: &Pin, bounds: &ReferenceBounds) -> bool {
 }
 
 /// Whether an unsafe recovery of the catalog may have removed entries of the object.
-pub(super) fn may_have_lost_pins(id: ObjectId, cx: &CatalogContext) -> bool {
+pub(super) fn may_have_lost_pins(id: ObjectId, cx: &StateContext) -> bool {
     let loss_epoch = cx.image.partition(cx.log).and_then(|it| it.loss_epoch);
     issuing_epoch(id, cx.log) < loss_epoch
 }
 
 impl Check {
-    fn add(&mut self, id: ObjectId, object: &Object, cx: &CatalogContext) {
+    fn add(&mut self, id: ObjectId, object: &Object, cx: &StateContext) {
         for pin in object.pins.iter().filter(|_| holds(Rule::RetryLogAsked)) {
             let offsets = pin.offsets.unwrap_or_default();
             for retry in cx.image.retry_topics_on(pin.partition.topic) {
@@ -298,7 +306,7 @@ impl Check {
         }
     }
 
-    fn advance(&mut self, table: &mut Table, cx: &mut CatalogContext) {
+    fn advance(&mut self, table: &mut Table, cx: &mut StateContext) {
         while self.calls.len() < CALLS_MAX
             && let Some((log, questions)) = self.unsent.pop_first()
         {
@@ -324,7 +332,7 @@ impl Check {
 }
 
 impl Sweep {
-    fn advance(&mut self, cx: &mut CatalogContext) {
+    fn advance(&mut self, cx: &mut StateContext) {
         let (now, settings) = (cx.now.monotonic, cx.settings);
         // The first sweep is early, so that frequent restarts do not prevent it.
         let first = now.plus_ms(settings.grace_ms.min(settings.sweep_interval_ms));
@@ -337,13 +345,7 @@ impl Sweep {
         }
     }
 
-    fn on_store(
-        &mut self,
-        token: u64,
-        result: StoreResult,
-        table: &Table,
-        cx: &mut CatalogContext,
-    ) {
+    fn on_store(&mut self, token: u64, result: StoreResult, table: &Table, cx: &mut StateContext) {
         let now = cx.now.monotonic;
         if self.request.take_if(|it| *it == token).is_none() {
             return;
@@ -368,7 +370,7 @@ impl Sweep {
         };
         paths.retain(|it| (it.rsplit('/').next().and_then(ObjectId::parse)).is_some_and(is_orphan));
         if !paths.is_empty() && holds(Rule::OrphansSwept) {
-            cx.counters.orphans_deleted += paths.len() as u64;
+            cx.counters.store.orphans_deleted += paths.len() as u64;
             self.request = Some(cx.store(StoreRequest::Delete { paths }));
         }
     }

@@ -7,13 +7,14 @@
 //! Invariants:
 //! 1. A client's reference is appended only if its object exists, has that size and digest, and belongs to the topic.
 //! 2. A reference is appended only after its pin is committed, and only in the leader epoch that the pin names.
-//! 3. An object is deleted only after no replica can serve a pinned offset and no retry log holds one, both before and
+//! 3. An object is deleted only after no replica can serve a reference to it and no retry log holds one, both before and
 //!    after the grace period. The decision is committed first, and no pin is accepted after it.
 //! 4. Every other object is deleted eventually, unless the catalog has lost committed entries since it was created.
 
 mod catalog;
 mod collector;
 mod operation;
+mod probes;
 mod table;
 
 use alloc::format;
@@ -21,10 +22,11 @@ use alloc::string::String;
 
 pub use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef};
 
-pub(crate) use self::catalog::{Catalog, CatalogContext, CatalogEffect};
+pub(crate) use self::catalog::Catalog;
 pub use self::operation::{
-    AdoptObject, FindObject, FinishUpload, ListObjects, ObjectAction, ObjectInfo, ObjectResponse,
-    ObjectState, OpenUpload, PinObject, ReferenceBounds, Session, SettlePin, Ticket,
+    AdoptObject, CompactionBounds, FindObject, FinishUpload, ListObjects, ObjectAction, ObjectInfo,
+    ObjectResponse, ObjectState, OpenUpload, PinObject, ReferenceBounds, Session, SettlePin,
+    Ticket,
 };
 use crate::ids::{LeaderEpoch, PartitionId, PartitionIndex, TenantId};
 use crate::metadata::Image;

@@ -250,6 +250,20 @@ pub struct ReferenceBounds {
     /// The log end offset.
     #[n(2)]
     pub end: Offset,
+    /// `None` unless the topic is compacted.
+    #[n(3)]
+    pub compaction: Option<CompactionBounds>,
+}
+
+/// The progress of compaction in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CompactionBounds {
+    /// Every replica has compacted its log up to this offset.
+    #[n(0)]
+    pub horizon: Offset,
+    /// A record that is missing from the leader's log is missing from every log that is compacted up to this offset.
+    #[n(1)]
+    pub reach: Offset,
 }
 
 macro_rules! object_operations {

@@ -9,16 +9,14 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, record_refs};
+use corelog_batch::BatchHeader;
 use minicbor::{Decode, Encode};
 
 use super::{ObjectId, ObjectState, PayloadRef, Ticket, object_id};
 use crate::encoding::{decode, encode};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
-
-/// The size at which a batch of entries is closed, in bytes.
-const BATCH_BYTES: usize = 256 << 10;
+use crate::state_log::{next_batch, values};
 
 /// A session or a payload.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -187,28 +185,17 @@ impl Table {
 
     /// Encodes the next batch of changes, if there are any.
     pub fn next_batch(&mut self, now_ms: u64) -> Option<Bytes> {
-        self.unwritten.first()?;
-        let mut builder = BatchBuilder::new(BatchOptions {
-            batch_bytes_max: usize::MAX,
-            ..BatchOptions::default()
-        });
-        while builder.bytes() < BATCH_BYTES
-            && let Some(id) = self.unwritten.pop_first()
-        {
+        next_batch(now_ms, || {
+            let id = self.unwritten.pop_first()?;
             let object = self.get(id).cloned();
-            let value = encode(&Entry { id, object }, 0);
-            let timestamp_ms = i64::try_from(now_ms).unwrap_or(0);
-            let appended = builder.append(timestamp_ms, None, Some(&value), &[]);
-            assert!(appended.is_ok(), "a catalog entry was rejected");
-        }
-        Some(builder.build().ok()?.freeze())
+            Some(encode(&Entry { id, object }, 0))
+        })
     }
 
     /// Applies a batch of the log.
     pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
-        for record in record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default()) {
-            let value = record.map_err(|error| error.to_string())?.value;
-            let entry = decode::<Entry>(value.unwrap_or_default());
+        for value in values(header, batch) {
+            let entry = decode::<Entry>(value?);
             let Entry { id, object } = entry.map_err(|error| error.to_string())?;
             self.apply(id, object);
         }

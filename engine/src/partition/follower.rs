@@ -78,6 +78,12 @@ impl FollowerState {
         self.epoch
     }
 
+    /// The leader, once it has made contact, and the offset below which the log matches the leader's.
+    pub(super) fn leader_match(&self) -> Option<(LogId, Offset)> {
+        self.last_message
+            .map(|(leader, _)| (leader, self.match_offset))
+    }
+
     pub(super) fn has_leader_contact_since(&self, earliest: Monotonic) -> bool {
         self.last_message.is_some() && self.last_message_at >= earliest
     }

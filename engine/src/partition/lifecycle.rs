@@ -6,6 +6,7 @@ use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered
 use crate::rejection::Rejection;
 use alloc::string::ToString;
 
+use super::compaction::send_copy;
 use super::peer_reads::PeerRead;
 use super::repair::send_repair;
 use super::sender::Sender;
@@ -23,14 +24,24 @@ impl Replica {
             }
             // A repair needs another replica.
             LogProgress::CorruptSegment(segment) if !self.is_unreplicated() => {
-                let disk = cx.disk(self.store.partition);
-                self.store.log.start_repair(segment, disk);
+                if self.store.log.is_compacted() {
+                    self.start_segment_repair(segment, cx);
+                } else if !self.is_repairing() {
+                    let disk = cx.disk(self.store.partition);
+                    self.store.log.start_repair(segment, disk);
+                }
+            }
+            LogProgress::RewriteAdvanced => self.store.notify(PartitionEvent::RewriteAdvanced, cx),
+            LogProgress::Rewritten(end) => {
+                self.store.evict_tail(end, cx.memory);
+                self.store.notify(PartitionEvent::Rewritten, cx);
             }
             LogProgress::Repaired(_) => self.store.notify(PartitionEvent::Repaired, cx),
             // Other replicas may still commit the pending records.
             LogProgress::Stopped => self.reject_pending(Rejection::NotLeader, cx),
             LogProgress::Initialized => self.reporter.propose_log_initialized(&self.store, cx),
             LogProgress::Truncated(end) => {
+                self.compaction.truncate(end);
                 // `end` is below the requested offset if that was inside a batch.
                 if self.store.log.end() == end {
                     self.store.truncate_memory_state(end, cx.memory);
@@ -44,6 +55,7 @@ impl Replica {
             }
             LogProgress::Reset(start) => {
                 self.store.on_reset(start);
+                self.compaction.truncate(start);
                 if let Some(follower) = self.role.follower_mut() {
                     follower.on_reset(start);
                 }
@@ -154,12 +166,14 @@ impl Replica {
         }
         let (end, log_time_ms) = (self.store.log.end(), self.store.log.last_append_ms());
         let start = self.store.log.start();
+        self.store.prune_transactions();
         let producers = self.store.producers_mut();
         let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
         producers.tick(end, cx.now, settings.producers.horizon_ms);
         let before_ms = expired_before_ms.min(idle_before_ms);
         cx.counters.producers_evicted +=
             producers.expire(before_ms) + producers.expire_outboxes(before_ms, start);
+        self.maintain_compaction(cx);
         self.store.checkpoint_if_due(cx);
         self.reporter.propose_log_initialized(&self.store, cx);
     }
@@ -184,6 +198,9 @@ impl Replica {
 
     /// Handles a completed read, or forwards it if another subsystem started it.
     fn on_read(&mut self, read: ReadId, result: Result<BatchChunks, LogError>, cx: &mut Context) {
+        if let Some(repair) = self.segment_repair.as_mut().filter(|it| it.owns_read(read)) {
+            return repair.on_read(result);
+        }
         let Some(purpose) = self.peer_reads.finish(read, cx) else {
             return self.store.notify(PartitionEvent::Read(read, result), cx);
         };
@@ -202,6 +219,7 @@ impl Replica {
                 }
             }
             // On failure nothing is sent, and the requester tries another peer.
+            PeerRead::Copy { to } => send_copy(store, to, &result.unwrap_or_default(), cx),
             PeerRead::Repair { to } => send_repair(store, to, &result.unwrap_or_default(), cx),
         }
     }

@@ -7,6 +7,7 @@
 //! - `LeaderState` and `FollowerState`: replication in one epoch, as decided by [`protocol`].
 //! - `Publishes` and `Deletions`: requests that wait for other replicas.
 //! - `Reporter`, `Repair` and `PeerReads`: outstanding reports, repair requests and disk reads.
+//! - `Compaction` and `SegmentRepair`: the progress of all replicas' compaction, and the repair of a compacted log.
 //!
 //! Only this module can borrow the log mutably. A replica cannot access other
 //! replicas or subsystems, and announces the changes that concern them as a `PartitionEvent`.
@@ -20,6 +21,7 @@
 //! 3. A replica only sends messages in its newest promised epoch.
 //! 4. The partition of an open replica is in the metadata image.
 
+pub mod compaction;
 mod delete_records;
 mod election;
 mod epochs;
@@ -42,6 +44,7 @@ mod store;
 mod table;
 mod tail_cache;
 mod tiering;
+mod transactions;
 
 use alloc::boxed::Box;
 
@@ -55,6 +58,7 @@ use crate::producer::{ProducerTable, SnapshotFormat};
 use crate::rejection::Rejection;
 use crate::request::PartitionDescription;
 use crate::time::Monotonic;
+use compaction::{Compaction, SegmentRepair};
 use delete_records::Deletions;
 use election::{LeadershipEpochs, TargetRole};
 use follower::FollowerState;
@@ -95,6 +99,8 @@ pub struct Replica {
     peer_reads: PeerReads,
     reporter: Reporter,
     repair: Repair,
+    segment_repair: Option<Box<SegmentRepair>>,
+    compaction: Compaction,
     /// The epoch of the ongoing election, which the replica has promised or is about to promise.
     election_epoch: Option<LeaderEpoch>,
     leadership_epochs: LeadershipEpochs,
@@ -116,8 +122,9 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
         settings.local_retention()
     };
     LogSettings {
+        compacts: settings.is_compacted() && !internal,
         segment_bytes_max: settings.segment_bytes,
-        segment_ms: settings.segment_ms,
+        segment_ms: settings.roll_ms(),
         segment_jitter_ms: settings.integer(Setting::SegmentJitterMs) as u64,
         retention_ms: retention.ms,
         retention_bytes: retention.bytes,
@@ -182,6 +189,8 @@ impl Replica {
             peer_reads: PeerReads::default(),
             reporter: Reporter::default(),
             repair: Repair::default(),
+            segment_repair: None,
+            compaction: Compaction::default(),
             last_read_at: None,
             is_role_stale: !is_unreplicated,
             wake_at: None,
@@ -259,6 +268,8 @@ impl Replica {
             log_end_offset: self.store.log.end(),
             log_bytes: self.store.log.bytes(),
             remote: self.store.describe_remote(),
+            compaction: self.describe_compaction(),
+            last_stable_offset: self.store.unstable_from(),
         }
     }
 

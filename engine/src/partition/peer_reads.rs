@@ -24,6 +24,7 @@ const PUBLISH_ACTIVITY_WINDOW_MS: u64 = 1_000;
 pub(super) enum PeerRead {
     CatchUp { to: LogId, epoch: LeaderEpoch },
     Repair { to: LogId },
+    Copy { to: LogId },
 }
 
 /// Limits the peer reads of one core.

@@ -115,6 +115,10 @@ impl Publishes {
         self.pending = pending;
     }
 
+    pub fn durability(&self) -> Durability {
+        self.durability
+    }
+
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }

@@ -78,4 +78,7 @@ queries! {
     /// All tracked producers, ordered by id (KIP-664).
     DescribeProducers = 0 => Vec<ActiveProducer>, Read,
         |leader| leader.producers().active().collect();
+    /// The transactions that have no marker yet, ordered by producer id (KIP-664).
+    DescribeOpenTransactions = 1 => Vec<crate::transaction::OpenTransaction>, Read,
+        |leader| leader.producers().transactions().open().collect();
 }

@@ -91,6 +91,8 @@ impl Store {
             batches,
             diverging: None,
             preferred_replica: None,
+            last_stable_offset: self.unstable_from(),
+            aborted: Vec::new(),
         }
     }
 

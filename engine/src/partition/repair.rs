@@ -6,10 +6,12 @@
 //! 4. The log overwrites the corrupt batch in place.
 //!
 //! Until then, reads of the batch fail with a retriable error. The replica keeps its vote and its
-//! leadership.
+//! leadership. A compacted log rewrites the segment instead (`compaction/repair.rs`).
 
 use bytes::Bytes;
 
+use super::Replica;
+use super::compaction::send_copy;
 use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::PeerBody;
 use super::store::Store;
@@ -33,29 +35,42 @@ impl Repair {
     pub fn requested_at(&self) -> Option<Monotonic> {
         self.request.map(|(_, sent_at, _)| sent_at)
     }
+}
 
+impl Replica {
     /// Requests a corrupt, committed batch from the next peer, if an attempt is due.
-    pub fn request_batch(&mut self, store: &mut Store, cx: &mut Context) {
+    pub(super) fn request_repair(&mut self, cx: &mut Context) {
+        let (store, request) = (&mut self.store, &mut self.repair.request);
         let retry_ms = cx.env.settings.replication.report_retry_ms;
-        let corrupt = store.log.batch_to_repair();
+        let copy = self
+            .segment_repair
+            .as_ref()
+            .and_then(|it| it.awaited_offset());
+        let corrupt = copy.or(store.log.batch_to_repair());
         let corrupt = corrupt.filter(|offset| *offset < store.high_watermark());
-        self.request
-            .take_if(|(offset, ..)| Some(*offset) != corrupt);
-        let (offset, retries) = match (corrupt, self.request) {
+        request.take_if(|(offset, ..)| Some(*offset) != corrupt);
+        let (offset, retries) = match (corrupt, *request) {
             (None, _) => return,
             (_, Some((_, sent_at, _))) if cx.now < sent_at.plus_ms(retry_ms) => return,
             (_, Some((offset, _, retries))) => (offset, retries + 1),
             (Some(offset), None) => (offset, 0),
         };
         if offset < store.log.start() || retries > REPAIR_RETRIES_MAX {
-            self.request = None;
-            return store.log.abort_repair();
+            *request = None;
+            return match copy {
+                Some(_) => self.abort_segment_repair(cx),
+                None => store.log.abort_repair(),
+            };
         }
-        self.request = Some((offset, cx.now, retries));
+        *request = Some((offset, cx.now, retries));
         let replicas = store.metadata(cx.env).replicas.iter();
         let peers = replicas.filter(|it| it.log_id != store.log.log_id() && !it.marked_lost);
         if let Some(peer) = peers.cycle().nth(retries as usize) {
-            store.send(peer.log_id, PeerBody::RepairRequest { offset }, cx);
+            let body = match copy {
+                Some(_) => PeerBody::CopyRequest { offset },
+                None => PeerBody::RepairRequest { offset },
+            };
+            store.send(peer.log_id, body, cx);
         }
     }
 }
@@ -83,8 +98,31 @@ pub fn serve_repair_request(
     }
 }
 
+/// Like [`serve_repair_request`], for a replica that rewrites a segment.
+pub fn serve_copy_request(
+    store: &mut Store,
+    reads: &mut PeerReads,
+    to: LogId,
+    offset: Offset,
+    cx: &mut Context,
+) {
+    if store.can_read_committed(offset) && cx.peer_reads.admits(cx.env) {
+        let (up_to, bytes) = (
+            store.high_watermark(),
+            cx.env.settings.replication.append_bytes,
+        );
+        match store.read(offset..up_to, bytes, cx) {
+            ReadStatus::Ready(chunks) => send_copy(store, to, &chunks, cx),
+            ReadStatus::Pending(read) => reads.track(store, read, PeerRead::Copy { to }, cx),
+        }
+    }
+}
+
 pub fn send_repair(store: &Store, to: LogId, chunks: &BatchChunks, cx: &mut Context) {
-    if let Some(chunk) = chunks.first()
+    if store.log.is_compacted() {
+        // The batch may have another size. An empty copy makes the peer rewrite its segment.
+        send_copy(store, to, &BatchChunks::new(), cx);
+    } else if let Some(chunk) = chunks.first()
         && let Some(Ok((_, batch))) = corelog_batch::batches(chunk.clone()).next()
     {
         store.send(to, PeerBody::RepairResponse { batch }, cx);

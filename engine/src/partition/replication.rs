@@ -13,7 +13,7 @@ use super::follower::FollowerState;
 use super::protocol::mutations::{Rule, holds};
 use super::protocol::validation::{LeaderMessage, MalformedMessage};
 use super::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
-use super::repair::{apply_repair, serve_repair_request};
+use super::repair::{apply_repair, serve_copy_request, serve_repair_request};
 use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId};
@@ -144,7 +144,8 @@ impl Replica {
         }
         self.reserve_queued_appends(cx);
         self.reporter.propose_log_initialized(&self.store, cx);
-        self.repair.request_batch(&mut self.store, cx);
+        self.advance_segment_repair(cx);
+        self.request_repair(cx);
         self.report_to_controller(cx);
         self.arm_timer(cx);
     }
@@ -175,6 +176,14 @@ impl Replica {
                 serve_repair_request(&mut self.store, &mut self.peer_reads, from, offset, cx)
             }
             PeerBody::RepairResponse { batch } => apply_repair(&mut self.store, batch, cx),
+            PeerBody::CopyRequest { offset } => {
+                serve_copy_request(&mut self.store, &mut self.peer_reads, from, offset, cx)
+            }
+            PeerBody::CopyResponse {
+                clean_offset,
+                batches,
+            } => self.on_copy(clean_offset, batches, cx),
+            PeerBody::Compaction(progress) => self.on_compaction_progress(from, progress),
             PeerBody::Diverge(response) => {
                 if let Some(leader) = self.role.leader_of(response.epoch) {
                     leader.on_diverge(&self.store, from, &response, cx.now);

@@ -37,6 +37,12 @@ pub(crate) enum PartitionEvent {
     LogFailed,
     /// A corrupt segment was repaired.
     Repaired,
+    /// The log should be compacted.
+    CompactionDue,
+    /// A compaction pass may be able to continue.
+    RewriteAdvanced,
+    /// Segments were replaced, so cached batches may be obsolete.
+    Rewritten,
     /// The replica was closed. Its in-flight reads will not complete.
     Closed,
 }

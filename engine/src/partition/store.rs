@@ -24,6 +24,7 @@ use crate::log::{DiskQueue, Log, LogPhase, LogProgress, Recovered};
 use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
 use crate::time::Monotonic;
+use crate::transaction::TransactionTable;
 
 /// The highest offset below which this log was known to be committed, and the epoch in which that
 /// was learned.
@@ -64,6 +65,8 @@ pub(crate) struct Store {
     producers: ProducerTable,
     /// Batches that recovery scans above the producer snapshot, before that snapshot is available.
     scanned_producers: ProducerTable,
+    /// The transactions of the snapshot and the scanned batches, once recovery has found a transactional batch.
+    scanned_transactions: Option<Box<TransactionTable>>,
     /// The producer table to install when the pending log reset completes.
     reset_producers: Option<ProducerTable>,
     tail: TailCache,
@@ -95,6 +98,7 @@ impl Store {
             epoch,
             producers: ProducerTable::default(),
             scanned_producers: ProducerTable::default(),
+            scanned_transactions: None,
             reset_producers: None,
             tail: TailCache::default(),
             is_initialized,
@@ -292,6 +296,10 @@ impl Store {
         for batch in batches.batches() {
             self.producers
                 .record(&batch.header, first, self.epoch, append_time_ms);
+            let bytes = &batches.bytes()[batch.start..batch.end];
+            self.producers
+                .transactions_mut()
+                .record(&batch.header, bytes, first);
             first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
         }
         let appended = self.log.append(batches, self.epoch, now, queue);
@@ -336,6 +344,9 @@ impl Store {
         for batch in batches {
             self.producers
                 .replay(&batch.header, batch.first, batch.epoch, append_time_ms);
+            self.producers
+                .transactions_mut()
+                .record(&batch.header, &batch.bytes, batch.first);
             tail_bytes += batch.bytes.len();
             self.tail
                 .push(batch.first, batch.end, batch.bytes.clone(), cx.memory);
@@ -470,8 +481,24 @@ impl Store {
         // The append time of a scanned batch is unknown. Overestimate it so that the producer does
         // not expire early.
         let last_append_ms = self.log.last_append_ms().max(now.wall.0);
-        let mut on_scanned = |header: &BatchHeader| {
+        let (snapshot, transactions) = (
+            self.log.recovering_snapshot(),
+            &mut self.scanned_transactions,
+        );
+        let mut on_scanned = |header: &BatchHeader, batch: &[u8]| {
             if let Some(first) = Offset::from_wire(header.base_offset) {
+                if header.attributes.is_transactional() {
+                    // `finish_recovery` reports a snapshot that cannot be decoded.
+                    let restore = || ProducerTable::restore(snapshot.as_ref()?).ok();
+                    let initial = || {
+                        Box::new(core::mem::take(
+                            restore().unwrap_or_default().transactions_mut(),
+                        ))
+                    };
+                    transactions
+                        .get_or_insert_with(initial)
+                        .record(header, batch, first);
+                }
                 let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(self.epoch);
                 scanned.replay(header, first, epoch, last_append_ms);
             }
@@ -503,6 +530,9 @@ impl Store {
                 .inspect_err(|it| self.log.reject_snapshot(recovered.snapshot_offset, it))?,
         };
         table.merge(core::mem::take(&mut self.scanned_producers));
+        if let Some(transactions) = self.scanned_transactions.take() {
+            *table.transactions_mut() = *transactions;
+        }
         table.truncate(recovered.end);
         self.producers = table;
         Ok(())
@@ -516,11 +546,20 @@ impl Store {
     /// Encodes the producer table for a checkpoint at the log end. An empty table yields no bytes.
     fn producers_snapshot(&mut self) -> Bytes {
         self.producers.mark_checkpointed();
+        self.prune_transactions();
         let form = match self.is_unreplicated {
             true => SnapshotFormat::Unreplicated,
             false => SnapshotFormat::Replicated,
         };
         encode_producers(&self.producers, form)
+    }
+
+    /// Drops the state of transactions that neither a truncation nor a read can need.
+    pub(super) fn prune_transactions(&mut self) {
+        let (start, high_watermark) = (self.log.start(), self.high_watermark());
+        let transactions = self.producers.transactions_mut();
+        transactions.settle(high_watermark);
+        transactions.forget_aborted_below(start);
     }
 
     pub(crate) fn checkpoint_if_due(&mut self, cx: &mut Context) {

@@ -127,6 +127,10 @@ impl Partitions {
         if cx.env.image.topic(id.topic).is_some_and(|it| it.internal) {
             return Err(Rejection::InvalidTopic);
         }
+        let topic = cx.env.image.topic(id.topic);
+        if topic.is_some_and(|it| !it.settings.allows_record_deletion()) {
+            return Err(Rejection::TopicCompacted);
+        }
         if cx.scheduler.pending_deletions() >= DELETIONS_WAITING_MAX {
             return Err(Rejection::Overloaded);
         }

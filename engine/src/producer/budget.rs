@@ -48,8 +48,10 @@ pub struct ProducerBudget {
     horizon_ms: u64,
     capacity: usize,
     used: usize,
-    /// For each non-empty table: its length, and a lower bound of [`ProducerTable::oldest_ms`].
-    tables: BTreeMap<PartitionId, (usize, u64)>,
+    /// For each non-empty table: its size, a lower bound of [`ProducerTable::oldest_ms`], and the size of its transactions.
+    tables: BTreeMap<PartitionId, (usize, u64, usize)>,
+    /// The part of `used` that transactions take.
+    transactions_used: usize,
     by_age: BTreeSet<(u64, PartitionId)>,
     /// The number of entries of each topic that has any.
     by_topic: BTreeMap<TopicId, usize>,
@@ -66,6 +68,7 @@ impl ProducerBudget {
             capacity: (limits.memory_bytes / ENTRY_BYTES).max(1),
             used: 0,
             tables: BTreeMap::new(),
+            transactions_used: 0,
             by_age: BTreeSet::new(),
             by_topic: BTreeMap::new(),
             clock_offsets_ms: [i128::MAX; 2],
@@ -84,19 +87,24 @@ impl ProducerBudget {
             return self.release(partition);
         };
         let known = self.tables.get(&partition);
-        if known.is_some_and(|&(len, bound_ms)| len == table.len() && bound_ms <= oldest_ms) {
+        if known.is_some_and(|&(len, bound_ms, _)| len == table.entries() && bound_ms <= oldest_ms)
+        {
             return;
         }
         self.release(partition);
-        self.tables.insert(partition, (table.len(), oldest_ms));
+        let transactions = table.transactions().entries();
+        self.transactions_used += transactions;
+        self.tables
+            .insert(partition, (table.entries(), oldest_ms, transactions));
         self.by_age.insert((oldest_ms, partition));
-        self.used += table.len();
-        *self.by_topic.entry(partition.topic).or_default() += table.len();
+        self.used += table.entries();
+        *self.by_topic.entry(partition.topic).or_default() += table.entries();
     }
 
     /// Stops accounting for a table.
     pub fn release(&mut self, partition: PartitionId) {
-        if let Some((len, oldest_ms)) = self.tables.remove(&partition) {
+        if let Some((len, oldest_ms, transactions)) = self.tables.remove(&partition) {
+            self.transactions_used -= transactions;
             self.by_age.remove(&(oldest_ms, partition));
             self.used -= len;
             let entries = self.by_topic.entry(partition.topic).or_default();
@@ -135,6 +143,12 @@ impl ProducerBudget {
         self.used < self.capacity
             && table.len() < PRODUCERS_PER_PARTITION_MAX
             && (!self.is_under_pressure() || table.len() < share)
+    }
+
+    /// Whether the transactions of `table` may grow. Those of all tables can take five eighths of the capacity.
+    pub fn admits_transaction(&self, table: &ProducerTable, replicas: usize) -> bool {
+        self.transactions_used < self.capacity / 2
+            || table.transactions().entries() <= self.capacity / replicas.max(1) / 8
     }
 
     /// Whether the tenant that owns `topics` may add a producer (invariant 3).

@@ -30,6 +30,7 @@ use corelog_batch::BatchHeader;
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::PRODUCER_BATCHES;
 use crate::rejection::{Rejection, StaleEpoch};
+use crate::transaction::TransactionTable;
 
 /// Maximum length of the tracked contiguous sequence range: a quarter of the sequence space, which
 /// wraps.
@@ -127,14 +128,18 @@ pub struct ProducerTable {
     recency: eviction::Recency,
     /// Producers added since the last checkpoint.
     added: usize,
+    transactions: TransactionTable,
 }
 
-/// The producer id and epoch of a batch, or `None` if its producer is not idempotent.
+/// The producer id and epoch of a batch, or `None` if it has no sequence: its producer is not
+/// idempotent, or it is a transaction marker.
 ///
 /// Batch validation has already rejected a producer id with a negative epoch or one above
 /// [`ProducerEpoch::MAX`].
 pub fn batch_producer(header: &BatchHeader) -> Option<Producer> {
-    let id = u64::try_from(header.producer_id).ok()?;
+    let id = u64::try_from(header.producer_id)
+        .ok()
+        .filter(|_| !header.attributes.is_control())?;
     let epoch = u16::try_from(header.producer_epoch).ok()?;
     Some(Producer {
         id: ProducerId(id),
@@ -302,6 +307,7 @@ impl ProducerTable {
             state.truncate(end);
             state.older = state.older.filter(|older| older.end_offset <= end);
         }
+        self.transactions.truncate(end);
         self.reindex();
     }
 
@@ -309,7 +315,11 @@ impl ProducerTable {
     /// state from its batches.
     #[must_use]
     pub fn as_of(&self, offset: Offset) -> Self {
-        let mut table = self.clone();
+        let mut table = Self {
+            producers: self.producers.clone(),
+            transactions: self.transactions.as_of(offset),
+            ..Self::default()
+        };
         table.producers.retain(|_, state| {
             state.truncate(offset);
             !state.batches.is_empty()
@@ -370,6 +380,22 @@ impl ProducerTable {
         })
     }
 
+    /// Whether a replica that rebuilds the table from the log needs this batch: it is one of those
+    /// that are tracked, or no later batch of its producer is known to be below `committed`.
+    pub(crate) fn needs_batch(&self, header: &BatchHeader, committed: Offset) -> bool {
+        let Some(state) = batch_producer(header).and_then(|it| self.producers.get(&it.id)) else {
+            return false;
+        };
+        let offset = Offset(header.base_offset.unsigned_abs());
+        let end = Offset(header.next_offset().unsigned_abs());
+        let tracked = || state.batches.iter().map(|it| it.first_offset);
+        let has_successor = tracked().any(|first| (end..committed).contains(&first))
+            || state
+                .older
+                .is_some_and(|it| end < it.end_offset && it.end_offset <= committed);
+        !has_successor || tracked().any(|first| first == offset)
+    }
+
     /// Whether the table contains `producer`.
     pub fn contains(&self, producer: ProducerId) -> bool {
         self.producers.contains_key(&producer)
@@ -380,9 +406,25 @@ impl ProducerTable {
         self.producers.len()
     }
 
-    /// Whether the table has no producers.
+    /// Whether the table has neither producers nor transactions.
     pub fn is_empty(&self) -> bool {
-        self.producers.is_empty()
+        self.producers.is_empty() && self.transactions.is_empty()
+    }
+
+    /// The size of the table with its transactions, in entries of [`ENTRY_BYTES`].
+    fn entries(&self) -> usize {
+        self.len() + self.transactions.entries()
+    }
+
+    /// The transactions. They share the table's snapshot and truncation, but [`Self::record`] and [`Self::merge`] do not
+    /// change them.
+    pub fn transactions(&self) -> &TransactionTable {
+        &self.transactions
+    }
+
+    /// See [`Self::transactions`].
+    pub fn transactions_mut(&mut self) -> &mut TransactionTable {
+        &mut self.transactions
     }
 }
 

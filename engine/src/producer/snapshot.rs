@@ -2,6 +2,7 @@
 //!
 //! Version 2 adds the start of each producer's contiguous sequence range. Version 3 adds the
 //! summary of batches that are no longer tracked, which is needed only if the log can be truncated.
+//! Version 4 appends the transactions in CBOR, and is written only if there are any.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -21,7 +22,7 @@ const PRODUCER_HEADER_BYTES: usize = 8 + 2 + 8 + 1;
 const BATCH_METADATA_BYTES: usize = 4 + 4 + 4 + 8;
 
 /// The highest supported version.
-const VERSION_MAX: u16 = SnapshotFormat::Replicated as u16;
+const VERSION_MAX: u16 = 4;
 
 /// The format of a snapshot. The discriminant is the format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,14 +69,20 @@ impl ProducerTable {
     pub fn snapshot(&self, format: SnapshotFormat) -> Bytes {
         // Only version 3 stores the next sequence of a producer whose tracked batches were all
         // truncated.
+        let has_transactions = !self.transactions.is_empty();
         let mut states = self.producers.values();
-        let format = match states.any(|state| state.batches.is_empty()) {
+        let format = match has_transactions || states.any(|state| state.batches.is_empty()) {
             true => SnapshotFormat::Replicated,
             false => format,
         };
         let mut out = Vec::with_capacity(HEADER_BYTES + self.producers.len() * 64);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&(format as u16).to_be_bytes());
+        let version = if has_transactions {
+            VERSION_MAX
+        } else {
+            format as u16
+        };
+        out.extend_from_slice(&version.to_be_bytes());
         out.extend_from_slice(&(self.producers.len() as u32).to_be_bytes());
         for (id, state) in &self.producers {
             out.extend_from_slice(&id.get().to_be_bytes());
@@ -96,6 +103,9 @@ impl ProducerTable {
                     out.extend_from_slice(&older.end_offset.get().to_be_bytes());
                 }
             }
+        }
+        if has_transactions {
+            out.extend(crate::encoding::encode(&self.transactions, 0));
         }
         Bytes::from(out)
     }
@@ -125,6 +135,12 @@ impl ProducerTable {
         for _ in 0..count {
             let (id, state) = input.producer(version)?;
             table.producers.insert(id, state);
+        }
+        if version == VERSION_MAX {
+            let transactions = crate::encoding::decode(core::mem::take(&mut input.rest));
+            table.transactions = transactions
+                .map_err(|it| input.malformed(format!("invalid transactions: {it}")))?;
+            table.transactions.reindex();
         }
         if !input.rest.is_empty() {
             return Err(input.malformed(format!("{} trailing bytes", input.rest.len())));
@@ -289,8 +305,8 @@ mod tests {
             encoded_snapshot(2)
         );
         assert_eq!(
-            ProducerTable::restore(&encoded_snapshot(4)),
-            Err(SnapshotError::NewerVersion(4))
+            ProducerTable::restore(&encoded_snapshot(5)),
+            Err(SnapshotError::NewerVersion(5))
         );
     }
 }

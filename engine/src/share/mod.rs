@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! 1. Every committed message at or after the group's start is eventually acknowledged,
-//!    dead-lettered, skipped, or expired by retention. The last three are counted.
+//!    dead-lettered, skipped, or expired by retention. The last three are counted. Markers, records that
+//!    compaction removed before they were read, and aborted records under `read_committed` are not messages.
 //! 2. A receipt settles only the delivery for which it was issued. A repeated settlement changes
 //!    nothing, and a stale one is rejected.
 //! 3. A lease or a settlement is reported only after it is committed to the retry log.

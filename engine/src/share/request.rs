@@ -408,7 +408,7 @@ pub struct ShareTotals {
     /// Dead-lettered messages.
     #[n(5)]
     pub dead_lettered: u64,
-    /// Messages given up by a skip or a reset.
+    /// Messages given up by a skip or a reset, or that compaction removed after they were read.
     #[n(6)]
     pub skipped: u64,
     /// Messages that retention deleted before they were finished.

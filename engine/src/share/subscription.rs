@@ -12,6 +12,7 @@ use crate::encoding::bounded;
 use crate::ids::{Offset, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::STRING_BYTES_MAX;
+use crate::transaction::Isolation;
 
 /// Maximum redrives that a subscription keeps, including finished ones.
 pub const REDRIVES_MAX: usize = 16;
@@ -90,6 +91,8 @@ pub struct RetryPolicy {
     pub dead_letter_topic: String,
     /// Whether the broker creates that topic when it is missing. It never creates a configured one.
     pub creates_dead_letter_topic: bool,
+    /// The source records that are delivered (`share.isolation.level`).
+    pub isolation: Isolation,
 }
 
 /// A group's subscription to a topic. It belongs to an internal topic, whose partition `i` is the

@@ -92,6 +92,25 @@ impl GroupAccess {
     }
 }
 
+/// The kind of access that an operation needs to a transactional id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionAccess {
+    /// See the id's coordinator and state.
+    Describe,
+    /// Run transactions, and fence the id's other producers.
+    Write,
+}
+
+impl TransactionAccess {
+    /// The ACL operation that grants the access.
+    pub const fn operation(self) -> AclOperation {
+        match self {
+            Self::Describe => AclOperation::Describe,
+            Self::Write => AclOperation::Write,
+        }
+    }
+}
+
 /// The kind of access that an operation needs to a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TenantAccess {
@@ -107,13 +126,17 @@ pub enum TenantAccess {
     AlterUsers,
 }
 
-/// An operation that requires authorization. Topics and groups are those of the principal's tenant.
+/// An operation that requires authorization. Topics, groups and transactional ids are those of the principal's tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
     /// Access the named topic.
     Topic(TopicAccess, &'a str),
     /// Access the named group.
     Group(GroupAccess, &'a str),
+    /// Access the named transactional id.
+    Transaction(TransactionAccess, &'a str),
+    /// Abort any producer's transaction in a partition.
+    AbortTransaction,
     /// List the tenant's groups without access to each of them.
     ListGroups,
     /// Allocate a producer id or bump its epoch.
@@ -161,6 +184,11 @@ impl<'a> Action<'a> {
             Self::Tenant(TenantAccess::AlterAcls, name) => ("alter_acls", "tenant", name),
             Self::Tenant(TenantAccess::DescribeUsers, name) => ("describe_users", "tenant", name),
             Self::Tenant(TenantAccess::AlterUsers, name) => ("alter_users", "tenant", name),
+            Self::Transaction(TransactionAccess::Describe, id) => {
+                ("describe", "transactional_id", id)
+            }
+            Self::Transaction(TransactionAccess::Write, id) => ("write", "transactional_id", id),
+            Self::AbortTransaction => ("abort_transaction", "cluster", ""),
             Self::ListGroups => ("list_groups", "cluster", ""),
             Self::InitProducer => ("init_producer", "cluster", ""),
             Self::DescribeBrokers => ("describe_brokers", "cluster", ""),

@@ -93,6 +93,7 @@ impl<'a> Authorizer<'a> {
             (true, _) => Ok(()),
             (false, Action::Topic(..)) => Err(Rejection::TopicAuthorizationFailed),
             (false, Action::Group(..)) => Err(Rejection::GroupAuthorizationFailed),
+            (false, Action::Transaction(..)) => Err(Rejection::TransactionalIdAuthorizationFailed),
             (false, _) => Err(Rejection::ClusterAuthorizationFailed(
                 self.required_role(action).map(RequiredRole),
             )),
@@ -152,6 +153,10 @@ impl<'a> Authorizer<'a> {
                     || access == TopicAccess::Create && self.has_on_cluster(AclOperation::Create)
             }
             Action::Group(access, name) => self.has(access.operation(), ResourceType::Group, name),
+            Action::Transaction(access, id) => {
+                self.has(access.operation(), ResourceType::TransactionalId, id)
+            }
+            Action::AbortTransaction => self.has_on_cluster(AclOperation::Alter),
             Action::InitProducer => {
                 self.has_on_cluster(AclOperation::IdempotentWrite)
                     || self

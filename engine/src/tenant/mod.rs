@@ -14,7 +14,7 @@ mod authorizer;
 
 pub use self::acl::{Acl, AclOperation, PatternType, Permission, ResourceType};
 pub use self::acl_filter::{AclFilter, PatternFilter};
-pub use self::action::{Action, GroupAccess, TenantAccess, TopicAccess};
+pub use self::action::{Action, GroupAccess, TenantAccess, TopicAccess, TransactionAccess};
 pub(crate) use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};
 pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};

@@ -145,9 +145,9 @@ impl Cache {
         id: PartitionId,
         segment: &Extent,
         cx: &mut Context,
-    ) -> Result<&[Block], Miss> {
+    ) -> Result<&SegmentIndex, Miss> {
         match self.get((id, segment.name(Kind::Index), 0), None, cx)? {
-            Content::Index(index) => Ok(&index.blocks),
+            Content::Index(index) => Ok(index),
             _ => Err(INCONSISTENT),
         }
     }

@@ -11,6 +11,7 @@
 //! Numbers are padded, so that a listing is ordered by offset. Parts are separate objects, because an interrupted
 //! multipart upload leaves data that no listing shows.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -233,6 +234,29 @@ pub struct SegmentIndex {
     /// Whether the segment has a producer snapshot.
     #[n(2)]
     pub has_producers: bool,
+    /// The aborted batches of each block that has any, by the end offset of the block.
+    #[cbor(n(3), skip_if = "BTreeMap::is_empty")]
+    pub aborted: BTreeMap<Offset, BatchSet>,
+}
+
+/// A set of batches of one block. Bit `i % 8` of byte `i / 8` stands for batch `i`, so the size does not depend on the
+/// number of transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct BatchSet(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>);
+
+impl BatchSet {
+    pub(super) fn insert(&mut self, index: usize) {
+        let length = self.0.len().max(index / 8 + 1);
+        self.0.resize(length, 0);
+        self.0[index / 8] |= 1 << (index % 8);
+    }
+
+    /// Whether the set has the batch with this index in its block.
+    pub fn contains(&self, index: usize) -> bool {
+        let byte = self.0.get(index / 8);
+        byte.is_some_and(|it| it & (1 << (index % 8)) != 0)
+    }
 }
 
 /// Consecutive batches, which are read and verified together.

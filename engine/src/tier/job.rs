@@ -177,7 +177,9 @@ impl Job {
                     let cache_bytes = settings.store.cache_bytes.min(settings.memory_bytes / 4);
                     let block_bytes = settings.store.block_bytes.min(cache_bytes / 16).max(1);
                     match replica.store.read(unread, block_bytes, cx) {
-                        ReadStatus::Ready(chunks) => self.on_read(Some(chunks), pacer, cx),
+                        ReadStatus::Ready(chunks) => {
+                            self.on_read(Some((chunks, &*replica)), pacer, cx)
+                        }
                         ReadStatus::Pending(read) => self.wait = Some(Wait::Read(read)),
                     }
                 }
@@ -239,10 +241,18 @@ impl Job {
     }
 
     /// Completes a read of the local log. A corrupt batch fails the job, and the log repairs it meanwhile.
-    pub fn on_read(&mut self, chunks: Option<BatchChunks>, pacer: &mut Pacer, cx: &mut Context) {
+    pub fn on_read(
+        &mut self,
+        read: Option<(BatchChunks, &Replica)>,
+        pacer: &mut Pacer,
+        cx: &mut Context,
+    ) {
         self.wait = None;
         let bytes = match &mut self.stage {
-            Stage::Upload(upload) => chunks.and_then(|it| upload.add(it)),
+            Stage::Upload(upload) => read.and_then(|(chunks, replica)| {
+                let transactions = replica.store.producers().transactions();
+                upload.add(chunks, |id, offset| transactions.is_aborted(id, offset))
+            }),
             _ => None,
         };
         match bytes {

@@ -7,7 +7,8 @@
 //! sees only the local tier.
 //!
 //! Invariants:
-//! 1. Only committed batches with valid checksums are uploaded.
+//! 1. Only batches below the last stable offset, with valid checksums, are uploaded. The index of a segment marks the
+//!    aborted ones, so a reader needs neither their markers nor the local log.
 //! 2. A manifest is proposed only after every new object that it names has been read back.
 //! 3. The local log start of a tiered partition is at most the end of its remote log.
 //! 4. An object is deleted only if no manifest that is or can become current refers to it. A partition therefore runs

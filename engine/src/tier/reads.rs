@@ -1,5 +1,8 @@
 //! Fetches and timestamp lookups in the remote tier.
 
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 
 use super::cache::{Cache, INCONSISTENT, Miss};
@@ -10,6 +13,7 @@ use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use crate::log::{BatchChunks, FoundRecord, TimeQuery};
 use crate::metadata::RemoteLog;
 use crate::rejection::Rejection;
+use crate::transaction::{AbortedTransaction, Isolation, aborted_in};
 
 /// The number of blocks that are loaded ahead of a fetch.
 const PREFETCH_BLOCKS: usize = 8;
@@ -24,22 +28,34 @@ pub(super) struct Reader<'a, 'c> {
 
 impl Cache {
     /// Reads whole batches, starting with the one that contains `offset`. Only the first may exceed `bytes_max` or end
-    /// above `up_to`.
+    /// above `up_to`. Under `read_committed`, also returns their aborted transactions.
     pub fn read(
         &mut self,
         id: PartitionId,
         (offset, up_to): (Offset, Offset),
         bytes_max: usize,
+        isolation: Isolation,
         cx: &mut Context,
-    ) -> Result<BatchChunks, Miss> {
+    ) -> Result<(BatchChunks, Vec<AbortedTransaction>), Miss> {
         let mut reader = Reader::new(self, id, cx);
-        let mut chunks = BatchChunks::new();
+        let (mut chunks, mut aborted) = (BatchChunks::new(), BTreeSet::new());
         let (mut next, mut spare_bytes) = (offset, bytes_max);
         let mut outcome = Ok(());
         while outcome.is_ok() && spare_bytes > 0 && (next == offset || next < up_to) {
             outcome = reader.block_at(next).and_then(|location| {
                 let block = reader.cache.block(id, &location, reader.cx)?;
                 let (chunk, end) = slice(&block, next..up_to, spare_bytes, chunks.is_empty());
+                let index = reader.cache.index(id, &location.0, reader.cx)?;
+                if let Some(set) = index.aborted.get(&location.1.end)
+                    && isolation == Isolation::ReadCommitted
+                {
+                    let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
+                    let headers = batches.map(|it| it.0).enumerate();
+                    let marked = headers
+                        .take_while(|it| it.1.base_offset < end.to_wire())
+                        .filter(|it| set.contains(it.0) && it.1.next_offset() > next.to_wire());
+                    aborted.extend(marked.filter_map(|it| Offset::from_wire(it.1.base_offset)));
+                }
                 spare_bytes = match end == location.1.end {
                     true => spare_bytes.saturating_sub(chunk.len()),
                     false => 0,
@@ -52,7 +68,11 @@ impl Cache {
         reader.prefetch(next);
         match chunks.is_empty() {
             true => Err(outcome.err().unwrap_or(INCONSISTENT)),
-            false => Ok(chunks),
+            false if aborted.is_empty() => Ok((chunks, Vec::new())),
+            false => {
+                let aborted = aborted_in(&chunks, |_, offset| aborted.contains(&offset));
+                Ok((chunks, aborted))
+            }
         }
     }
 
@@ -130,7 +150,7 @@ impl<'a, 'c> Reader<'a, 'c> {
         timestamp_ms: i64,
     ) -> Result<Option<(Extent, Block)>, Miss> {
         while let Some(segment) = self.next_segment(*from, timestamp_ms)? {
-            let blocks = self.cache.index(self.id, &segment, self.cx)?;
+            let blocks = &self.cache.index(self.id, &segment, self.cx)?.blocks;
             let later = &blocks[blocks.partition_point(|it| it.end <= *from)..];
             let is_match = |it: &&Block| it.end > *from && it.max_timestamp_ms >= timestamp_ms;
             if let Some(block) = later.iter().find(is_match) {
@@ -173,8 +193,8 @@ impl<'a, 'c> Reader<'a, 'c> {
             max = max.max(max_above(self.cache.page(self.id, &page, self.cx)?));
         }
         let location = self.block_at(start)?;
-        let blocks = self.cache.index(self.id, &location.0, self.cx)?.iter();
-        let later = blocks.filter(|it| it.end > location.1.end);
+        let blocks = &self.cache.index(self.id, &location.0, self.cx)?.blocks;
+        let later = blocks.iter().filter(|it| it.end > location.1.end);
         max = max.max(later.map(|it| it.max_timestamp_ms).max());
         if max < Some(location.1.max_timestamp_ms) {
             let block = self.cache.block(self.id, &location, self.cx)?;
@@ -216,7 +236,9 @@ fn records(
 ) -> impl Iterator<Item = Result<FoundRecord, Miss>> {
     let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
     let candidates = batches.filter(move |(header, _)| {
-        header.max_timestamp_ms >= timestamp_ms && header.next_offset() > from.to_wire()
+        header.max_timestamp_ms >= timestamp_ms
+            && header.next_offset() > from.to_wire()
+            && !header.attributes.is_control()
     });
     let records = candidates.flat_map(|(header, batch)| {
         // Without a body, the first record is an error.

@@ -202,7 +202,7 @@ impl Tier {
         cx: &mut Context,
     ) {
         if let Some(job) = self.jobs.get_mut(&id) {
-            job.on_read(chunks, &mut self.pacer, cx);
+            job.on_read(chunks.zip(partitions.get(id)), &mut self.pacer, cx);
         }
         self.advance_job(id, partitions, cx);
     }
@@ -343,7 +343,7 @@ impl Leadership {
             return None;
         }
         let committed = match holds(Rule::CommittedUpload) {
-            true => replica.high_watermark(),
+            true => replica.store.last_stable_offset(),
             false => replica.log().durable_end(),
         };
         let trims = retention(replica, log.end, cx).is_due(log);

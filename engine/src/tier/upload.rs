@@ -5,9 +5,10 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::format::{Block, Extent, Kind, ObjectName, SegmentIndex, encode};
-use crate::ids::{LeaderEpoch, Offset};
+use super::format::{BatchSet, Block, Extent, Kind, ObjectName, SegmentIndex, encode};
+use crate::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::log::BatchChunks;
+use crate::producer::batch_producer;
 
 /// An object to create.
 pub(super) type Write = (ObjectName, Vec<Bytes>);
@@ -43,22 +44,36 @@ impl Upload {
     }
 
     /// Adds the result of a read as one block. Returns its size, or `None` if it has no new batch.
-    pub fn add(&mut self, chunks: BatchChunks) -> Option<usize> {
+    pub fn add(
+        &mut self,
+        chunks: BatchChunks,
+        is_aborted: impl Fn(ProducerId, Offset) -> bool,
+    ) -> Option<usize> {
         let mut block = Block {
             part_base: self.part_base,
             position: self.part_bytes as u32,
             max_timestamp_ms: -1,
             ..Block::default()
         };
-        for batch in chunks.iter().cloned().flat_map(corelog_batch::batches) {
+        let mut aborted: Option<BatchSet> = None;
+        let batches = chunks.iter().cloned().flat_map(corelog_batch::batches);
+        for (index, batch) in batches.enumerate() {
             let (header, _) = batch.ok()?;
+            let first = Offset::from_wire(header.base_offset)?;
             let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or_default();
             if self.end_epoch() != Some(epoch) {
-                let first = Offset::from_wire(header.base_offset)?;
                 self.index.epochs.push((epoch, first));
             }
             block.end = Offset::from_wire(header.next_offset())?;
+            if header.attributes.is_control() || header.record_count == 0 {
+                continue;
+            }
             block.max_timestamp_ms = block.max_timestamp_ms.max(header.max_timestamp_ms);
+            if header.attributes.is_transactional()
+                && batch_producer(&header).is_some_and(|it| is_aborted(it.id, first))
+            {
+                aborted.get_or_insert_default().insert(index);
+            }
         }
         if block.end <= self.next {
             return None;
@@ -72,6 +87,7 @@ impl Upload {
         self.part.extend(chunks);
         self.part_bytes += bytes;
         self.index.blocks.push(block);
+        self.index.aborted.extend(aborted.map(|it| (block.end, it)));
         Some(bytes)
     }
 

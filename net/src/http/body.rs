@@ -42,7 +42,7 @@ pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> 
 /// Defines the JSON form of an engine enum, with conversions in both directions.
 macro_rules! json_enum {
     ($name:ident: $engine:ident { $($variant:ident),* }) => {
-        #[derive(Clone, Copy, Debug, serde::Deserialize, serde::Serialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
         #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = $engine))]
         #[serde(rename_all = "snake_case")]
         #[allow(missing_docs, reason = "the engine documents the variants")]

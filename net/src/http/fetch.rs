@@ -21,9 +21,10 @@ use corelog_engine::ids::{Generation, Offset, PartitionIndex};
 use corelog_engine::limits::FETCH_WAIT_MS_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
+use corelog_engine::transaction::Isolation;
 use serde::{Deserialize, Serialize};
 
-use super::body::{bounded, bounded_option};
+use super::body::{bounded, bounded_option, json_enum};
 use super::limits::{
     FETCH_BYTES_DEFAULT, FETCH_BYTES_MAX, FETCH_MESSAGES_DEFAULT, FETCH_MESSAGES_MAX,
     PARTITIONS_MAX, TOPICS_MAX,
@@ -34,6 +35,14 @@ use super::openapi::schema;
 use super::problem::{ItemProblem, Problem, RetainedRange, all_rejected};
 use super::response::HttpResponse;
 use super::share::validate_lease;
+
+json_enum!(IsolationName: Isolation { ReadUncommitted, ReadCommitted });
+
+impl Default for IsolationName {
+    fn default() -> Self {
+        Isolation::default().into()
+    }
+}
 
 /// The body of a fetch.
 #[derive(Debug, Default, Deserialize)]
@@ -52,6 +61,7 @@ pub struct FetchBody {
     #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, FETCH_WAIT_MS_MAX>))]
     max_wait_ms: Option<u64>,
     from: Option<FetchFrom>,
+    isolation: Option<IsolationName>,
     #[cfg_attr(test, schema(value_type = Option<schema::LeaseDuration>))]
     lease_ms: Option<u64>,
     #[serde(default, deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
@@ -71,7 +81,7 @@ pub enum FetchFrom {
     /// The log start offset.
     #[default]
     Earliest,
-    /// The high watermark.
+    /// The high watermark, or the last stable offset for `read_committed`.
     Latest,
 }
 
@@ -87,6 +97,10 @@ struct Position {
     #[serde(rename = "high_watermark")]
     #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
     _high_watermark: Option<u64>,
+    /// Ignored, like `high_watermark`.
+    #[serde(rename = "last_stable_offset")]
+    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
+    _last_stable_offset: Option<u64>,
 }
 
 /// A validated fetch request.
@@ -98,6 +112,8 @@ pub struct FetchRequest {
     pub positions: BTreeMap<(String, PartitionIndex), Offset>,
     /// The start position for partitions with neither an explicit nor a committed offset.
     pub from: FetchFrom,
+    /// Which records are readable.
+    pub isolation: Isolation,
     /// The caller's identity, if it is a group member.
     pub fence: Option<MemberFence>,
     /// Maximum number of messages to return.
@@ -112,11 +128,12 @@ pub struct FetchRequest {
 
 impl FetchRequest {
     /// Creates a request that reads one message without waiting.
-    pub const fn single_message() -> Self {
+    pub const fn single_message(isolation: Isolation) -> Self {
         Self {
             topics: BTreeSet::new(),
             positions: BTreeMap::new(),
             from: FetchFrom::Earliest,
+            isolation,
             fence: None,
             messages_max: 1,
             bytes_max: 1,
@@ -126,7 +143,7 @@ impl FetchRequest {
     }
 
     /// Creates a reader with this request's limits.
-    pub const fn reader(&self) -> MessageReader {
+    pub fn reader(&self) -> MessageReader {
         MessageReader::new(self.messages_max, self.bytes_max)
     }
 }
@@ -156,6 +173,11 @@ impl FetchBody {
         if self.lease_ms.is_some() && (fence.is_some() || !self.positions.is_empty()) {
             return Err(Problem::invalid(
                 "a fetch with lease_ms takes neither positions nor a member_id",
+            ));
+        }
+        if self.lease_ms.is_some() && self.isolation.is_some() {
+            return Err(Problem::invalid(
+                "a fetch with lease_ms takes no isolation; set share.isolation.level on the group",
             ));
         }
         let mut positions = BTreeMap::new();
@@ -198,6 +220,7 @@ impl FetchBody {
             topics,
             positions,
             from: self.from.unwrap_or_default(),
+            isolation: self.isolation.unwrap_or_default().into(),
             fence,
             messages_max: messages_max as usize,
             bytes_max,
@@ -258,7 +281,7 @@ pub enum FetchStart {
     At(Offset),
     /// The log start offset, which the caller must look up.
     Earliest,
-    /// The high watermark, which the caller must look up.
+    /// The end of the readable records, which the caller must look up.
     Latest,
 }
 
@@ -335,6 +358,8 @@ pub struct FetchedPartition {
     pub log_start_offset: Option<Offset>,
     /// The high watermark, if known.
     pub high_watermark: Option<Offset>,
+    /// The last stable offset, if the read is `read_committed`.
+    pub last_stable_offset: Option<Offset>,
     /// The error that prevented or interrupted the read, with optional detail.
     pub rejection: Option<(Rejection, Option<String>)>,
 }
@@ -348,6 +373,10 @@ struct NextOffsetView<'a> {
     offset: u64,
     #[cfg_attr(test, schema(required))]
     high_watermark: Option<u64>,
+    /// Only for `read_committed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    last_stable_offset: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -406,6 +435,7 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
                 topic: &fetched.topic,
                 partition: fetched.partition.get(),
                 offset: fetched.next_offset?.get(),
+                last_stable_offset: fetched.last_stable_offset.map(Offset::get),
                 high_watermark: fetched.high_watermark.map(Offset::get),
             })
         })

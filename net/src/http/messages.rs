@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! 1. [`MessageReader::read_records`] returns the start offset for the next read. Every earlier
-//!    record was returned, precedes the requested offset, is not selected, or is a control record.
+//!    record was returned, precedes the requested offset, is not selected, or is not visible.
 //! 2. A batch decompresses to at most `BATCH_DECOMPRESSED_BYTES_MAX` bytes. A larger or unreadable
 //!    batch ends the read of its partition and does not affect other partitions.
 
@@ -13,6 +13,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use corelog_batch::headers::OBJECT;
 use corelog_batch::payload::PayloadRef;
+use corelog_batch::transaction::Visibility;
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, Batches, Codec, DecompressStatus, Decompressor,
     Header, Record, RecordHeaders, records,
@@ -105,24 +106,31 @@ pub struct MessageReader {
     bytes: usize,
     bytes_max: usize,
     selection: Option<Vec<LeasedRange>>,
+    visibility: Visibility,
 }
 
 impl MessageReader {
     /// Creates a reader for at most `messages_max` messages whose keys, payloads and headers total
     /// at most `bytes_max` bytes. The first message is accepted even if it is larger.
-    pub const fn new(messages_max: usize, bytes_max: usize) -> Self {
+    pub fn new(messages_max: usize, bytes_max: usize) -> Self {
         Self {
             messages: Vec::new(),
             messages_max,
             bytes: 0,
             bytes_max,
             selection: None,
+            visibility: Visibility::default(),
         }
     }
 
     /// Skips the records outside these ascending ranges from now on.
     pub fn select(&mut self, ranges: Vec<LeasedRange>) {
         self.selection = Some(ranges);
+    }
+
+    /// Sets the aborted transactions of the partition that is read next.
+    pub fn set_visibility(&mut self, visibility: Visibility) {
+        self.visibility = visibility;
     }
 
     /// The messages collected so far.
@@ -146,13 +154,13 @@ impl MessageReader {
         self.messages
     }
 
-    /// Returns the next data batch with records at or after `start_offset`. `batches` must be
+    /// Returns the next visible batch with records at or after `start_offset`. `batches` must be
     /// verified batches from the log. An incomplete final batch is left for the next read.
     ///
     /// # Errors
     /// [`BatchReadError`] if a batch is invalid, which ends the read of this partition.
     pub fn next_batch(
-        &self,
+        &mut self,
         start_offset: Offset,
         batches: &mut Batches,
     ) -> Result<NextBatch, BatchReadError> {
@@ -171,10 +179,11 @@ impl MessageReader {
                 };
                 return Err(read_error_at(start_offset, start_offset, error));
             };
+            let is_visible = self.visibility.is_visible(&header, &bytes);
             if end_offset <= start_offset {
                 continue;
             }
-            if header.attributes.is_control() {
+            if !is_visible || header.record_count == 0 {
                 start_offset = end_offset;
                 continue;
             }

@@ -53,6 +53,7 @@ pub mod reset;
 mod route;
 mod router;
 pub mod topics;
+pub mod transactions;
 pub mod tenants;
 pub mod users;
 pub mod acls;

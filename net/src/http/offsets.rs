@@ -22,20 +22,20 @@ use super::response::HttpResponse;
 #[serde(deny_unknown_fields)]
 pub struct CommitBody {
     #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
-    topic: Option<String>,
+    pub(super) topic: Option<String>,
     #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 1, PARTITIONS_MAX>))]
-    offsets: Vec<OffsetEntry>,
+    pub(super) offsets: Vec<OffsetEntry>,
     #[cfg_attr(test, schema(min_length = 1))]
-    member_id: Option<String>,
-    generation: Option<u32>,
-    instance_id: Option<String>,
+    pub(super) member_id: Option<String>,
+    pub(super) generation: Option<u32>,
+    pub(super) instance_id: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct OffsetEntry {
+pub(super) struct OffsetEntry {
     #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     topic: Option<String>,
     partition: u32,
@@ -46,6 +46,10 @@ struct OffsetEntry {
     #[serde(rename = "high_watermark")]
     #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
     _high_watermark: Option<u64>,
+    /// Ignored, like `high_watermark`.
+    #[serde(rename = "last_stable_offset")]
+    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
+    _last_stable_offset: Option<u64>,
 }
 
 /// A validated commit request.

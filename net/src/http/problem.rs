@@ -27,6 +27,7 @@ pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
     "not_acceptable",
     "not_implemented",
     "not_ready",
+    "outcome_unknown",
     "request_header_fields_too_large",
     "request_timeout",
     "tls_required",
@@ -140,6 +141,12 @@ impl Problem {
     #[must_use]
     pub fn with_retained(self, retained: &[RetainedRange]) -> Self {
         self.with_extension("retained", &retained)
+    }
+
+    /// Tells the client not to repeat the request.
+    pub(super) fn without_retry(mut self) -> Self {
+        self.retry = Retry::Never;
+        self
     }
 
     /// Adds the `allow` header of a 405.

@@ -6,7 +6,8 @@
 //! identifies the message.
 //!
 //! Other errors reject only the affected message: a record larger than `INLINE_BYTES_MAX`, an
-//! unknown partition, or a timestamp too far in the future. With a producer id, a rejected message
+//! unknown partition, a timestamp too far in the future, or no key in a compacted topic.
+//! With a producer id, a rejected message
 //! leaves a sequence gap, so all later messages for that partition in the request are rejected with
 //! `out_of_order_sequence_number`. Otherwise, a producer that is new to the partition could start
 //! after the gap.
@@ -112,6 +113,10 @@ impl<'a> PublishBody<'a> {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct PublishMessage<'a> {
+    /// The topic of a message in a transaction.
+    #[serde(borrow)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub(super) topic: Option<Text<'a>>,
     #[serde(borrow, default)]
     #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(super) message_key: Field<'a>,

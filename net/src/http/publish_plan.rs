@@ -38,6 +38,8 @@ pub struct PublishContext {
     pub batch_bytes_max: usize,
     /// Maximum size of an inline record (key, payload, headers and id), in bytes.
     pub inline_bytes_max: usize,
+    /// Whether every message must have a key, because the topic is compacted.
+    pub requires_keys: bool,
     /// The current time, used for messages without a timestamp.
     pub now: Wall,
     /// Earliest and latest valid `created_at_ms`, inclusive.
@@ -61,6 +63,8 @@ pub struct PublishPlan {
 /// One batch of one partition.
 #[derive(Debug)]
 pub struct PlannedBatch {
+    /// The position of the destination topic among those of the request.
+    pub topic: usize,
     /// The destination partition.
     pub partition: PartitionIndex,
     /// The uncompressed record batch, with no base offset assigned.
@@ -103,16 +107,30 @@ pub fn plan_publish(
     if body.messages.is_empty() {
         return Err(Problem::invalid("messages must not be empty"));
     }
-    let producer = body.producer()?;
+    if body.messages.iter().any(|message| message.topic.is_some()) {
+        return Err(Problem::invalid(
+            "a message has a topic only in a transaction; here the path names the topic",
+        ));
+    }
+    let messages = body.messages.iter().map(|message| (message, 0, context));
+    plan_messages(messages, body.producer()?)
+}
+
+/// Builds the batches for messages, each given with the position and the context of its topic.
+pub(super) fn plan_messages<'m>(
+    messages: impl ExactSizeIterator<Item = (&'m PublishMessage<'m>, usize, &'m PublishContext)>,
+    producer: Option<Producer>,
+) -> Result<PublishPlan, Problem> {
     let mut partitions = BTreeMap::new();
     let mut plan = PublishPlan {
         batches: Vec::new(),
-        messages: Vec::with_capacity(body.messages.len()),
+        messages: Vec::with_capacity(messages.len()),
     };
-    for (index, message) in (0_u32..).zip(&body.messages) {
+    for (index, (message, topic, context)) in (0_u32..).zip(messages) {
         let record = decode_message(message, producer.is_some(), index, context)
             .map_err(|error| Problem::invalid(format!("message {index}: {error}")))?;
-        let writer: &mut PartitionWriter = partitions.entry(record.partition).or_default();
+        let writer: &mut PartitionWriter = partitions.entry((topic, record.partition)).or_default();
+        writer.topic = topic;
         let rejection = match check_record(&record, context) {
             Some(rejection) => {
                 writer.has_gap |= producer.is_some();
@@ -127,7 +145,7 @@ pub fn plan_publish(
             rejection,
         });
     }
-    for (partition, writer) in partitions {
+    for ((_, partition), writer) in partitions {
         writer.finish(partition, &mut plan.batches);
     }
     Ok(plan)
@@ -269,7 +287,7 @@ pub(super) fn decode_field<'f>(
     })
 }
 
-/// Returns a rejection if the record's partition, size, delay or timestamp is invalid.
+/// Returns a rejection if the record's partition, key, size, delay or timestamp is invalid.
 fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<MessageRejection> {
     let rejection = |rejection, detail| Some(MessageRejection { rejection, detail });
     if record.partition >= context.partitions.get() {
@@ -280,6 +298,10 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
                 context.partitions.get() - 1
             ),
         );
+    }
+    if context.requires_keys && record.key.as_deref().is_none() {
+        let detail = "message_key is required, because the topic is compacted";
+        return rejection(Rejection::InvalidRecord, detail.to_owned());
     }
     let content_bytes = record.content_bytes();
     if content_bytes > context.inline_bytes_max {
@@ -319,6 +341,7 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
 /// Builds the batches for one partition.
 #[derive(Default)]
 struct PartitionWriter {
+    topic: usize,
     open: Option<OpenBatch>,
     /// Whether a rejected message has left a gap in the producer's sequence numbers.
     has_gap: bool,
@@ -397,6 +420,7 @@ impl PartitionWriter {
             unreachable!("failed to build a non-empty, uncompressed batch")
         };
         batches.push(PlannedBatch {
+            topic: self.topic,
             partition: PartitionIndex(partition),
             bytes: bytes.freeze(),
             messages: open.messages,

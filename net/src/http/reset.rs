@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FoundOffset, OffsetQuery, PartitionDescription};
+use corelog_engine::transaction::Isolation;
 use serde::{Deserialize, Serialize};
 
 use super::body::bounded_option;
-use super::fetch::validate_offset;
+use super::fetch::{IsolationName, validate_offset};
 use super::limits::PARTITIONS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
@@ -23,6 +24,7 @@ pub struct ResetBody {
     #[cfg_attr(test, schema(value_type = schema::TopicName))]
     topic: String,
     to: ResetTarget,
+    isolation: Option<IsolationName>,
     #[serde(default, deserialize_with = "bounded_option::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::PartitionIndex, 1, PARTITIONS_MAX>))]
     partitions: Option<Vec<u32>>,
@@ -54,6 +56,8 @@ pub struct ResetRequest {
     pub topic: String,
     /// The position to reset to.
     pub target: ResetTarget,
+    /// With `ReadCommitted`, the last stable offset takes the place of the high watermark.
+    pub isolation: Isolation,
     /// The partitions to reset, or `None` for all.
     pub partitions: Option<BTreeSet<PartitionIndex>>,
     /// Whether to report the new offsets without committing them.
@@ -79,6 +83,7 @@ impl ResetBody {
         Ok(ResetRequest {
             topic: self.topic,
             target: self.to,
+            isolation: self.isolation.unwrap_or_default().into(),
             partitions: partitions.map(|all| all.into_iter().map(PartitionIndex).collect()),
             dry_run: self.dry_run,
         })
@@ -209,6 +214,8 @@ mod tests {
             log_end_offset: Offset(high_watermark),
             log_bytes: 0,
             remote: None,
+            compaction: None,
+            last_stable_offset: None,
         }
     }
 

@@ -11,6 +11,7 @@ use super::paused::PausedQuery;
 use super::problem::Problem;
 use super::query::{MessageParameters, Page};
 use super::router::{FromTarget, Target};
+use super::single_message::MessageQuery;
 #[cfg(test)]
 use super::{openapi::document::Operation, *};
 
@@ -58,6 +59,12 @@ const PATCH_BODY: BodySpec = BodySpec {
 /// JSON messages, or the raw payload of one message.
 const PUBLISH_BODY: BodySpec = BodySpec {
     media_types: &[JSON, OCTET_STREAM, TEXT_PLAIN],
+    bytes_max: PUBLISH_BODY_BYTES_MAX,
+};
+
+/// The messages and offsets of a transaction.
+const TRANSACTION_BODY: BodySpec = BodySpec {
+    media_types: &[JSON],
     bytes_max: PUBLISH_BODY_BYTES_MAX,
 };
 
@@ -187,14 +194,45 @@ routes! {
 
     /// Read one message or its raw payload.
     read_message: GET "/v1/topics/{topic}/partitions/{partition}/messages/{offset}"
-    => ReadMessage { topic: String, partition: PartitionIndex, offset: Offset }, NO_BODY,
-    [response::<messages::MessageView>(200).raw_response(OCTET_STREAM).raw_response(TEXT_PLAIN)
-        .no_content().forwarded().errors(&[404, 406, 416, 502])];
+    => ReadMessage { topic: String, partition: PartitionIndex, offset: Offset, query: MessageQuery },
+    NO_BODY,
+    [query::<MessageQuery>().response::<messages::MessageView>(200).raw_response(OCTET_STREAM)
+        .raw_response(TEXT_PLAIN).no_content().forwarded().errors(&[404, 406, 416, 502])];
 
     /// Allocate a producer id or bump its epoch.
     init_producer: POST "/v1/producers" => InitProducer, JSON_BODY,
     [request::<producers::ProducerBody>().optional().response::<producers::ProducerResponse>(200)
         .forwarded().errors(&[409])];
+
+    /// Publish messages and commit offsets atomically.
+    run_transaction: POST "/v1/transactions/{transactional_id}"
+    => RunTransaction { transactional_id: String }, TRANSACTION_BODY,
+    [request::<transactions::TransactionBody>().optional()
+        .response::<transactions::TransactionResult>(200).forwarded().errors(&[404, 409, 410, 507])];
+
+    /// List transactional ids.
+    list_transactions: GET "/v1/transactions" => ListTransactions(Page), NO_BODY,
+    [query::<Page>().response::<transactions::TransactionList>(200).forwarded()];
+
+    /// Describe a transactional id and its last transaction.
+    describe_transaction: GET "/v1/transactions/{transactional_id}"
+    => DescribeTransaction { transactional_id: String }, NO_BODY,
+    [response::<transactions::TransactionDetails>(200).forwarded().errors(&[404])];
+
+    /// Fence the producer of a transactional id and abort its transaction.
+    abort_transaction: DELETE "/v1/transactions/{transactional_id}"
+    => AbortTransaction { transactional_id: String }, NO_BODY,
+    [no_content().forwarded().errors(&[404, 409])];
+
+    /// List the open transactions of a partition.
+    list_open_transactions: GET "/v1/topics/{topic}/partitions/{partition}/transactions"
+    => ListOpenTransactions { topic: String, partition: PartitionIndex }, NO_BODY,
+    [response::<transactions::OpenTransactionList>(200).forwarded().errors(&[404])];
+
+    /// Abort the hanging transaction that starts at an offset.
+    abort_hanging_transaction: DELETE "/v1/topics/{topic}/partitions/{partition}/transactions/{offset}"
+    => AbortHangingTransaction { topic: String, partition: PartitionIndex, offset: Offset }, NO_BODY,
+    [no_content().forwarded().errors(&[404, 409])];
 
     /// List groups.
     list_groups: GET "/v1/groups" => ListGroups(Page), NO_BODY,

@@ -4,12 +4,30 @@
 use bytes::Bytes;
 use corelog_engine::ids::Offset;
 use corelog_engine::rejection::Rejection;
+use serde::Deserialize;
 
-use super::fetch::{FetchedPartition, retained_ranges};
+use super::fetch::{FetchedPartition, IsolationName, retained_ranges};
 use super::head::{OCTET_STREAM, TEXT_PLAIN};
 use super::messages::Message;
 use super::problem::Problem;
 use super::response::HttpResponse;
+use super::router::{FromTarget, Target};
+
+/// The query parameters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct MessageQuery {
+    /// Whether a message of an open or aborted transaction is returned.
+    #[cfg_attr(test, param(inline))]
+    pub isolation: IsolationName,
+}
+
+impl FromTarget for MessageQuery {
+    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
+        super::query::parse(target.take_query())
+    }
+}
 
 /// The requested representation of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +86,8 @@ impl MessageFormat {
 /// or 204 if the payload of a tombstone is requested.
 ///
 /// # Errors
-/// 416 if the offset is outside the readable range; 404 if the offset has no message, as with a
-/// Kafka transaction marker; otherwise the partition's fetch error.
+/// 416 if the offset is outside the readable range; 404 if the offset has no visible message, as
+/// with a transaction marker; otherwise the partition's fetch error.
 pub fn message_response(
     offset: Offset,
     format: MessageFormat,
@@ -99,16 +117,22 @@ fn not_found(offset: Offset, partitions: &[FetchedPartition]) -> Problem {
     let fetched = partitions.first();
     let rejection = fetched.and_then(|fetched| fetched.rejection.clone());
     let high_watermark = fetched.and_then(|fetched| fetched.high_watermark);
+    let stable_end = fetched.and_then(|fetched| fetched.last_stable_offset);
     let problem = match rejection {
         Some((rejection, detail)) => Problem::rejected(rejection)
             .with_detail(detail.or(rejection.detail()).unwrap_or_default()),
         None if high_watermark.is_some_and(|high_watermark| offset >= high_watermark) => {
             Rejection::OffsetOutOfRange(None).into()
         }
+        None if let Some(end) = stable_end.filter(|end| offset >= *end) => {
+            Problem::rejected(Rejection::OffsetOutOfRange(None)).with_detail(format!(
+                "the transaction that starts at offset {end} is still open; retry after it has ended"
+            ))
+        }
         None => Problem::rejected(Rejection::InvalidRequest).with_kind(
             "no_such_message",
             404,
-            "no message exists at this offset",
+            "no message exists at this offset; it may be a transaction marker, aborted or compacted",
         ),
     };
     match retained_ranges(partitions) {
@@ -184,6 +208,7 @@ mod tests {
                 next_offset: None,
                 log_start_offset: Some(Offset(5)),
                 high_watermark: Some(Offset(9)),
+                last_stable_offset: None,
                 rejection: rejection.map(|rejection| (rejection, None)),
             };
             let later_messages = [message(None)];

@@ -212,12 +212,29 @@ struct LogView {
     leader_epoch: u32,
     log_start_offset: u64,
     high_watermark: u64,
+    /// The first offset of the oldest open transaction, or the high watermark.
+    last_stable_offset: u64,
     log_end_offset: u64,
     /// The size of the local log.
     log_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(inline, nullable = false))]
     remote: Option<RemoteView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline, nullable = false))]
+    compaction: Option<CompactionView>,
+}
+
+/// The progress of compaction in a partition that is or was compacted.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct CompactionView {
+    /// Below this offset, the leader has at most one message per key.
+    clean_offset: u64,
+    /// The offset up to which all replicas have compacted. Tombstones are removed only below it.
+    horizon_offset: u64,
+    /// The estimated size of the messages from the clean offset.
+    dirty_bytes: u64,
 }
 
 /// The remote tier of a tiered partition.
@@ -273,8 +290,14 @@ pub fn describe_topic_response(
             leader_epoch: description.leader_epoch.get(),
             log_start_offset: description.log_start_offset.get(),
             high_watermark: description.high_watermark.get(),
+            last_stable_offset: description.stable_end().get(),
             log_end_offset: description.log_end_offset.get(),
             log_bytes: description.log_bytes,
+            compaction: description.compaction.map(|it| CompactionView {
+                clean_offset: it.clean_offset.get(),
+                horizon_offset: it.horizon.get(),
+                dirty_bytes: it.dirty_bytes,
+            }),
             remote: description.remote.map(|remote| RemoteView {
                 local_start_offset: remote.local_start.get(),
                 end_offset: remote.end.get(),
@@ -389,6 +412,8 @@ mod tests {
             log_end_offset: Offset(31),
             log_bytes: 4_000,
             remote: None,
+            compaction: None,
+            last_stable_offset: None,
         };
         let states = [
             (PartitionIndex(0), Ok(description)),

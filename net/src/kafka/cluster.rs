@@ -174,31 +174,20 @@ impl CoordinatorKind {
     }
 }
 
-/// Returns the node that coordinates a group.
+/// Returns the node that leads a coordinator's partition.
 ///
 /// # Errors
-/// [`Rejection::CoordinatorUnavailable`] if the offsets topic does not exist yet or the group's
-/// partition has no leader; [`Rejection::TransactionalIdAuthorizationFailed`] for transactions,
-/// which are not implemented; [`Rejection::InvalidRequest`] for any other key type.
+/// [`Rejection::CoordinatorUnavailable`] if the partition has no leader.
 pub fn find_coordinator(
     placement: Placement<'_>,
     addressing: Addressing,
-    kind: CoordinatorKind,
-    key: &str,
+    partition: PartitionId,
 ) -> Result<Node, Rejection> {
-    match kind {
-        CoordinatorKind::Group => {
-            let partition = placement
-                .group_coordinator(key)
-                .and_then(|id| placement.partition(id));
-            partition
-                .and_then(|partition| placement.active_leader(partition))
-                .and_then(|leader| addressing.node(placement, leader.broker, leader.core))
-                .ok_or(Rejection::CoordinatorUnavailable)
-        }
-        CoordinatorKind::Transaction => Err(Rejection::TransactionalIdAuthorizationFailed),
-        CoordinatorKind::Other => Err(Rejection::InvalidRequest),
-    }
+    placement
+        .partition(partition)
+        .and_then(|partition| placement.active_leader(partition))
+        .and_then(|leader| addressing.node(placement, leader.broker, leader.core))
+        .ok_or(Rejection::CoordinatorUnavailable)
 }
 
 /// Builds the FindCoordinator entry for one key, as used in version 4 and later.

@@ -5,9 +5,10 @@ use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, Fetched};
+use corelog_engine::transaction::Isolation;
 use corelog_wire::{
-    EpochAndEndOffset, ErrorCode, FetchPartitionData, FetchRequest, FetchResponse,
-    FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, Records,
+    AbortedTransaction, EpochAndEndOffset, ErrorCode, FetchPartitionData, FetchRequest,
+    FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, Records,
 };
 
 use super::{Node, TopicKey, error_code, node_id};
@@ -46,8 +47,8 @@ pub struct FetchOptions {
     pub bytes_min: usize,
     /// Maximum number of bytes to return.
     pub bytes_max: usize,
-    /// Whether the isolation level is `read_committed`.
-    pub is_read_committed: bool,
+    /// The isolation level.
+    pub isolation: Isolation,
     /// The consumer's rack id (KIP-392), if specified.
     pub reader_zone: Option<String>,
 }
@@ -68,7 +69,7 @@ impl FetchOptions {
             bytes_max: usize::try_from(request.max_bytes)
                 .unwrap_or(0)
                 .clamp(1, FETCH_BYTES_MAX),
-            is_read_committed: request.isolation_level == 1,
+            isolation: super::transactions::isolation(request.isolation_level),
             reader_zone: Some(request.rack_id.to_string()).filter(|zone| !zone.is_empty()),
         }
     }
@@ -95,8 +96,7 @@ pub fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<Request
     requested
 }
 
-/// Builds the result for a successfully read partition. Transactions are not supported, so the last
-/// stable offset equals the high watermark and there are no aborted transactions.
+/// Builds the result for a successfully read partition.
 pub fn partition_data(
     index: i32,
     fetched: Fetched,
@@ -106,14 +106,18 @@ pub fn partition_data(
     if version < ZSTD_MIN_VERSION && fetched.batches.iter().any(has_zstd) {
         return partition_error(index, Rejection::UnsupportedCompressionType);
     }
-    let high_watermark = fetched.high_watermark.to_wire();
+    let aborted = fetched.aborted.iter().map(|it| AbortedTransaction {
+        producer_id: i64::try_from(it.producer.get()).unwrap_or(i64::MAX),
+        first_offset: it.first_offset.to_wire(),
+    });
     FetchPartitionData {
         partition_index: index,
-        high_watermark,
-        last_stable_offset: high_watermark,
+        high_watermark: fetched.high_watermark.to_wire(),
+        last_stable_offset: fetched.stable_end().to_wire(),
         log_start_offset: fetched.log_start_offset.to_wire(),
         diverging_epoch: fetched.diverging.map(diverging_epoch).unwrap_or_default(),
-        aborted_transactions: options.is_read_committed.then(Vec::new),
+        aborted_transactions: (options.isolation == Isolation::ReadCommitted)
+            .then(|| aborted.collect()),
         preferred_read_replica: fetched.preferred_replica.map_or(-1, node_id),
         records: records(fetched.batches),
         ..FetchPartitionData::default()

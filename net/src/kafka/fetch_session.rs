@@ -60,9 +60,9 @@ impl SessionAction {
 #[derive(Clone, Debug)]
 struct SessionPartition {
     requested: RequestedPartition,
-    /// The high watermark and log start offset last sent to the client. `None` before the first
-    /// response and after an error.
-    last_sent: Option<(i64, i64)>,
+    /// The high watermark, last stable offset and log start offset last sent to the client. `None` before the
+    /// first response and after an error.
+    last_sent: Option<[i64; 3]>,
 }
 
 /// The state of one client's fetch session.
@@ -161,7 +161,11 @@ impl FetchSession {
         let needs_client_action = !data.error_code.is_none()
             || data.diverging_epoch != EpochAndEndOffset::default()
             || data.preferred_read_replica >= 0;
-        let offsets = (data.high_watermark, data.log_start_offset);
+        let offsets = [
+            data.high_watermark,
+            data.last_stable_offset,
+            data.log_start_offset,
+        ];
         let should_send =
             needs_client_action || !data.records.is_empty() || partition.last_sent != Some(offsets);
         partition.last_sent = (!needs_client_action).then_some(offsets);

@@ -26,6 +26,8 @@ const BATCHED_GROUPS_MIN_VERSION: i16 = 8;
 /// A partition number from the request and the result of resolving it.
 type ResolvedPartition = (i32, Result<PartitionId, Rejection>);
 
+type StoredOffsets = BTreeMap<PartitionId, Result<CommittedOffset, Rejection>>;
+
 /// A resolved OffsetCommit request, with the state needed to build the response in request order.
 #[derive(Debug)]
 pub struct CommitPlan {
@@ -162,6 +164,8 @@ pub struct OffsetFetchPlan {
     pub group: WireString,
     /// The member and its epoch, if a member of a consumer group sent the request (KIP-848).
     pub fence: Option<MemberFence>,
+    /// The partitions whose offsets an open transaction may change.
+    pub unstable: Vec<PartitionId>,
     /// The requested partitions by topic, or `None` for all.
     topics: Option<Vec<(TopicKey, Vec<i32>)>>,
     uses_topic_ids: bool,
@@ -181,6 +185,7 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
         return vec![OffsetFetchPlan {
             group: request.group_id.detached(),
             fence: None,
+            unstable: Vec::new(),
             topics: topics.map(|topics| topics.iter().map(topic).collect()),
             uses_topic_ids,
         }];
@@ -195,6 +200,7 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
             .member_id
             .as_ref()
             .and_then(|id| member_fence(group.member_epoch, id, &None).ok()),
+        unstable: Vec::new(),
         topics: group
             .topics
             .as_ref()
@@ -241,6 +247,12 @@ impl OffsetFetchPlan {
                 return response;
             }
         };
+        let stable = stored.into_iter().map(|it| (it.partition, Ok(it)));
+        let unstable = self
+            .unstable
+            .into_iter()
+            .map(|id| (id, Err(Rejection::UnstableOffsetCommit)));
+        let stored = stable.chain(unstable).collect();
         response.topics = match self.topics {
             Some(topics) => requested_offsets(topics, catalog, stored),
             None => all_offsets(catalog, stored, self.uses_topic_ids),
@@ -252,12 +264,8 @@ impl OffsetFetchPlan {
 fn requested_offsets(
     topics: Vec<(TopicKey, Vec<i32>)>,
     catalog: Catalog<'_>,
-    stored: Vec<CommittedOffset>,
+    mut by_partition: StoredOffsets,
 ) -> Vec<OffsetFetchResponseTopics> {
-    let mut by_partition: BTreeMap<PartitionId, CommittedOffset> = stored
-        .into_iter()
-        .map(|offset| (offset.partition, offset))
-        .collect();
     // A repeated partition is reported once, so repetition cannot multiply its metadata string.
     let mut seen: BTreeMap<TopicKey, BTreeSet<i32>> = BTreeMap::new();
     let topic = |(key, mut indexes): (TopicKey, Vec<i32>)| {
@@ -286,23 +294,20 @@ fn requested_offsets(
 
 fn all_offsets(
     catalog: Catalog<'_>,
-    stored: Vec<CommittedOffset>,
+    stored: StoredOffsets,
     uses_topic_ids: bool,
 ) -> Vec<OffsetFetchResponseTopics> {
     let mut topics = BTreeMap::new();
-    for offset in stored {
+    for (id, offset) in stored {
+        let index = i32::try_from(id.partition.0).unwrap_or(i32::MAX);
         topics
-            .entry(offset.partition.topic)
+            .entry(id.topic)
             .or_insert_with(Vec::new)
-            .push(offset);
+            .push(offset_partition(index, Some(offset)));
     }
-    let results = topics.into_iter().filter_map(|(id, stored)| {
+    let results = topics.into_iter().filter_map(|(id, partitions)| {
         // Skip deleted topics: their names are unknown, and their offsets will be removed shortly.
         let topic = catalog.topic(id).ok()?;
-        let partition = |offset: CommittedOffset| {
-            let index = i32::try_from(offset.partition.partition.0).unwrap_or(i32::MAX);
-            offset_partition(index, Some(offset))
-        };
         Some(OffsetFetchResponseTopics {
             name: if uses_topic_ids {
                 WireString::default()
@@ -314,7 +319,7 @@ fn all_offsets(
             } else {
                 Uuid::ZERO
             },
-            partitions: stored.into_iter().map(partition).collect(),
+            partitions,
         })
     });
     results.collect()
@@ -322,17 +327,21 @@ fn all_offsets(
 
 fn offset_partition(
     partition_index: i32,
-    stored: Option<CommittedOffset>,
+    stored: Option<Result<CommittedOffset, Rejection>>,
 ) -> OffsetFetchResponsePartitions {
     let mut partition = OffsetFetchResponsePartitions {
         partition_index,
         metadata: Some(WireString::default()),
         ..OffsetFetchResponsePartitions::default()
     };
-    if let Some(stored) = stored {
-        partition.committed_offset = stored.offset.to_wire();
-        partition.committed_leader_epoch = stored.leader_epoch.map_or(-1, LeaderEpoch::to_wire);
-        partition.metadata = Some(WireString::from(stored.metadata));
+    match stored {
+        Some(Ok(stored)) => {
+            partition.committed_offset = stored.offset.to_wire();
+            partition.committed_leader_epoch = stored.leader_epoch.map_or(-1, LeaderEpoch::to_wire);
+            partition.metadata = Some(WireString::from(stored.metadata));
+        }
+        Some(Err(rejection)) => partition.error_code = group_error_code(rejection),
+        None => {}
     }
     partition
 }

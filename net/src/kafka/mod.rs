@@ -33,6 +33,7 @@ mod tests;
 mod topic_key;
 pub mod describe_partitions;
 pub mod topics;
+pub mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 

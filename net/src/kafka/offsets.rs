@@ -116,12 +116,8 @@ pub fn epoch_end_result(
 /// Returns the producer whose epoch is to be bumped (KIP-360), or `None` for a new producer.
 ///
 /// # Errors
-/// [`Rejection::TransactionalIdAuthorizationFailed`] for a transactional id, because transactions
-/// are not implemented; [`Rejection::InvalidRequest`] if only one of the id and epoch is set.
+/// [`Rejection::InvalidRequest`] if only one of the id and epoch is set.
 pub fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<Producer>, Rejection> {
-    if request.transactional_id.is_some() {
-        return Err(Rejection::TransactionalIdAuthorizationFailed);
-    }
     match (
         u64::try_from(request.producer_id),
         u16::try_from(request.producer_epoch),

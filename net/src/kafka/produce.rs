@@ -4,8 +4,9 @@ use bytes::Bytes;
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
+use corelog_engine::transaction::TransactionRef;
 use corelog_wire::{
-    BatchIndexAndErrorMessage, DecodeError, DecodeLimits, ErrorCode, LeaderIdAndEpoch,
+    ApiKey, BatchIndexAndErrorMessage, DecodeError, DecodeLimits, ErrorCode, LeaderIdAndEpoch,
     PartitionProduceResponse, ProduceResponse, ProduceView, TopicProduceResponse, WireString,
 };
 
@@ -33,8 +34,8 @@ pub struct ProducePlan {
     pub acks: i16,
     /// The effective request timeout, in milliseconds.
     pub timeout_ms: u64,
-    /// Whether the request belongs to a transaction.
-    pub is_transactional: bool,
+    /// The transaction of the request's transactional batches.
+    pub transaction: Option<TransactionRef>,
     /// The topics, in order.
     pub topics: Vec<TopicKey>,
     /// The partitions, in order.
@@ -62,7 +63,10 @@ impl ProducePlan {
         let mut plan = Self {
             acks: request.acks,
             timeout_ms: effective_timeout_ms(request.acks, request.timeout_ms),
-            is_transactional: request.transactional_id.is_some(),
+            transaction: request.transactional_id.as_ref().map(|id| TransactionRef {
+                id: id.to_string(),
+                protocol: super::transactions::protocol(ApiKey::Produce, version),
+            }),
             topics: Vec::with_capacity(1),
             partitions: Vec::with_capacity(request.partitions_len()),
         };
@@ -162,6 +166,8 @@ pub fn partition_error(index: i32, rejection: &PublishRejection) -> PartitionPro
 fn produce_error_code(rejection: Rejection) -> ErrorCode {
     match rejection {
         Rejection::Overloaded | Rejection::Throttled(_) => ErrorCode::NOT_ENOUGH_REPLICAS,
+        // Clients abort the transaction after this code, and learn from the coordinator whether they are fenced (KIP-588).
+        Rejection::ProducerFenced => ErrorCode::INVALID_PRODUCER_EPOCH,
         other => error_code(other),
     }
 }

@@ -140,6 +140,8 @@ pub(super) mod tests {
             deadline: Monotonic(deadline),
             follows_rejected: false,
             ignores_min_insync: false,
+            transaction: None,
+            serial: None,
         };
         ForwardedRequest::Request(RequestId(9), Box::new(Request::Publish(publish)))
     }

@@ -8,7 +8,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
 use corelog_engine::partition::protocol::{
-    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
+    Acknowledge, Append, CompactionProgress, Diverge, EpochStart, PeerBody, PeerMessage, Preceding,
+    Reset,
 };
 use corelog_engine::time::Monotonic;
 use rkyv::rancor::Error;
@@ -91,6 +92,18 @@ enum WireBody {
         history: Vec<(u32, u64)>,
         append_time_ms: u64,
         sent_at: u64,
+    },
+    Compaction {
+        epoch: u32,
+        clean_offset: u64,
+        target: u64,
+        horizon: u64,
+    },
+    CopyRequest {
+        offset: u64,
+    },
+    CopyResponse {
+        clean_offset: u64,
     },
 }
 
@@ -194,6 +207,19 @@ fn split_body(body: PeerBody) -> (WireBody, Vec<Bytes>) {
             promised: promised.0,
         },
         PeerBody::RepairRequest { offset } => WireBody::RepairRequest { offset: offset.0 },
+        PeerBody::Compaction(progress) => WireBody::Compaction {
+            epoch: progress.epoch.0,
+            clean_offset: progress.clean_offset.0,
+            target: progress.target.0,
+            horizon: progress.horizon.0,
+        },
+        PeerBody::CopyRequest { offset } => WireBody::CopyRequest { offset: offset.0 },
+        PeerBody::CopyResponse {
+            clean_offset: Offset(clean_offset),
+            batches,
+        } => {
+            return (WireBody::CopyResponse { clean_offset }, vec![batches]);
+        }
     };
     (header, Vec::new())
 }
@@ -289,6 +315,24 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             offset: Offset(raw),
         },
         WireBody::RepairResponse => PeerBody::RepairResponse { batch: payload },
+        WireBody::Compaction {
+            epoch,
+            clean_offset,
+            target,
+            horizon,
+        } => PeerBody::Compaction(CompactionProgress {
+            epoch: LeaderEpoch(epoch),
+            clean_offset: Offset(clean_offset),
+            target: Offset(target),
+            horizon: Offset(horizon),
+        }),
+        WireBody::CopyRequest { offset } => PeerBody::CopyRequest {
+            offset: Offset(offset),
+        },
+        WireBody::CopyResponse { clean_offset } => PeerBody::CopyResponse {
+            clean_offset: Offset(clean_offset),
+            batches: payload,
+        },
         WireBody::Reset {
             epoch: raw,
             log_start_offset,
@@ -365,6 +409,17 @@ pub(super) mod tests {
                 append_time_ms: 1,
                 sent_at: Monotonic(2),
             }),
+            PeerBody::Compaction(CompactionProgress {
+                epoch: LeaderEpoch(5),
+                clean_offset: Offset(8),
+                target: Offset(9),
+                horizon: Offset(7),
+            }),
+            PeerBody::CopyRequest { offset: Offset(8) },
+            PeerBody::CopyResponse {
+                clean_offset: Offset(9),
+                batches: Bytes::from_static(b"copy"),
+            },
         ];
         let message = |body| PeerMessage {
             partition: PartitionId {

@@ -106,6 +106,7 @@ macro_rules! throttle_accessors {
     (SaslHandshake) => {};
     (SaslAuthenticate) => {};
     (DescribeQuorum) => {};
+    (WriteTxnMarkers) => {};
     ($api:ident) => {
         fn throttle_time_ms(&self) -> i32 {
             self.throttle_time_ms
@@ -345,6 +346,21 @@ apis! {
     /// Looks up the end offsets of leader epochs.
     OffsetForLeaderEpoch = 23, advertised 2 to 4, supported from 2, flexible from 4:
         OffsetForLeaderEpochRequest => OffsetForLeaderEpochResponse;
+    /// Adds partitions to a transaction.
+    AddPartitionsToTxn = 24, advertised 0 to 3, supported from 0, flexible from 3:
+        AddPartitionsToTxnRequest => AddPartitionsToTxnResponse;
+    /// Adds a group's offsets to a transaction.
+    AddOffsetsToTxn = 25, advertised 0 to 4, supported from 0, flexible from 3:
+        AddOffsetsToTxnRequest => AddOffsetsToTxnResponse;
+    /// Commits or aborts a transaction.
+    EndTxn = 26, advertised 0 to 5, supported from 0, flexible from 3:
+        EndTxnRequest => EndTxnResponse;
+    /// Aborts a hanging transaction in partitions.
+    WriteTxnMarkers = 27, advertised 1 to 2, supported from 1, flexible from 1:
+        WriteTxnMarkersRequest => WriteTxnMarkersResponse;
+    /// Commits the offsets of a group in a transaction.
+    TxnOffsetCommit = 28, advertised 0 to 5, supported from 0, flexible from 3:
+        TxnOffsetCommitRequest => TxnOffsetCommitResponse;
     /// Lists ACLs.
     DescribeAcls = 29, advertised 1 to 3, supported from 1, flexible from 2:
         DescribeAclsRequest => DescribeAclsResponse;
@@ -411,6 +427,12 @@ apis! {
     /// Lists the active producers of partitions.
     DescribeProducers = 61, advertised 0 to 0, supported from 0, flexible from 0:
         DescribeProducersRequest => DescribeProducersResponse;
+    /// Describes transactional ids.
+    DescribeTransactions = 65, advertised 0 to 0, supported from 0, flexible from 0:
+        DescribeTransactionsRequest => DescribeTransactionsResponse;
+    /// Lists transactional ids.
+    ListTransactions = 66, advertised 0 to 2, supported from 0, flexible from 0:
+        ListTransactionsRequest => ListTransactionsResponse;
     /// Maintains the membership and the assignment of a consumer group member.
     ConsumerGroupHeartbeat = 68, advertised 0 to 1, supported from 0, flexible from 0:
         ConsumerGroupHeartbeatRequest => ConsumerGroupHeartbeatResponse;

@@ -23,7 +23,7 @@ use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
     cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, payloads, producers,
-    publish, share, store, tenants, throttle, topics, users,
+    publish, share, store, tenants, throttle, topics, transactions, users,
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -200,8 +200,32 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
             topic,
             partition,
             offset,
-        } => messages::read(context, topic, *partition, *offset).await,
+            query,
+        } => messages::read(context, topic, *partition, *offset, query.isolation.into()).await,
         Route::InitProducer => producers::init(context).await,
+        Route::RunTransaction { transactional_id } => {
+            Box::pin(transactions::run(context, transactional_id)).await
+        }
+        Route::ListTransactions(page) => Box::pin(transactions::list(context, page)).await,
+        Route::DescribeTransaction { transactional_id } => {
+            Box::pin(transactions::describe(context, transactional_id)).await
+        }
+        Route::AbortTransaction { transactional_id } => {
+            Box::pin(transactions::abort(context, transactional_id)).await
+        }
+        Route::ListOpenTransactions { topic, partition } => {
+            Box::pin(transactions::list_open(context, topic, *partition)).await
+        }
+        Route::AbortHangingTransaction {
+            topic,
+            partition,
+            offset,
+        } => {
+            Box::pin(transactions::abort_hanging(
+                context, topic, *partition, *offset,
+            ))
+            .await
+        }
         Route::Fetch { group } => fetch::fetch(context, group).await,
         Route::Ack { group } => {
             share::settle(context, group, |body| {
@@ -288,6 +312,7 @@ fn is_admin(route: &Route) -> bool {
     !matches!(
         route,
         Route::Publish { .. }
+            | Route::RunTransaction { .. }
             | Route::CreateUpload { .. }
             | Route::PutObject
             | Route::GetObject

@@ -14,6 +14,7 @@ use corelog_engine::request::{
 };
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
+use corelog_engine::transaction::Isolation;
 use corelog_net::http::fetch::{
     FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response, plan_fetch,
 };
@@ -36,6 +37,14 @@ const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
 /// How often a waiting fetch renews its lease and checks for new partitions: a third of the minimum
 /// session timeout.
 const WATCH_INTERVAL: Duration = Duration::from_millis(*SESSION_TIMEOUT_MS.start() as u64 / 3);
+
+/// The minimum time that a fetch spends on skipping offsets without a visible message, or on waiting for a
+/// transaction that commits offsets of its group, in milliseconds.
+const TRANSACTION_WAIT_MS_MIN: u64 = 1_000;
+
+/// The first and the longest interval at which a fetch checks whether the group's offsets are stable.
+const STABLE_POLL_INTERVALS: (Duration, Duration) =
+    (Duration::from_millis(5), Duration::from_millis(250));
 
 type TopicPartition = (String, PartitionIndex);
 
@@ -61,7 +70,7 @@ pub(super) async fn fetch(
         Some(fence) => assigned_partitions(context, group, fence).await?,
         None => all_partitions(context, &request.topics)?,
     };
-    let committed = committed_offsets(context, group, &request, &readable).await?;
+    let committed = committed_offsets(context, group, &request, &readable, wait_until).await?;
     let rotation = next_request_number() as usize;
     let planned = plan_fetch(&request, &readable, &committed, rotation);
     if let (Err(_), Some(fence)) = (&planned, &request.fence) {
@@ -74,12 +83,12 @@ pub(super) async fn fetch(
     let mut planned = planned?;
     let mut starts = Vec::new();
     let mut read = loop {
-        starts.extend(resolve_starts(context, &planned[starts.len()..]).await);
+        starts.extend(resolve_starts(context, &planned[starts.len()..], request.isolation).await);
         let read_future = async {
             if planned.is_empty() {
                 sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
             }
-            let read = read_from(context, &request, &planned, &starts, wait_until).await;
+            let read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
             Ok::<_, Problem>(Some(read))
         };
         let watch_future = async {
@@ -151,6 +160,41 @@ pub(super) struct ReadResult {
     pub(super) reservation: Reservation,
 }
 
+/// Like [`read_from`], but continues after batches that have no visible message, and advances `starts` past them.
+async fn read_visible(
+    context: &RequestContext,
+    request: &FetchRequest,
+    planned: &[PlannedFetch],
+    starts: &mut [Result<(PartitionId, Offset), Rejection>],
+    wait_until: Monotonic,
+) -> ReadResult {
+    let now = || context.shard.now().monotonic;
+    let deadline = wait_until.max(now().plus_ms(TRANSACTION_WAIT_MS_MIN));
+    let mut previous = None;
+    loop {
+        let mut read = read_from(context, request, planned, starts, wait_until).await;
+        if !read.messages.is_empty() {
+            return read;
+        }
+        if read.partitions.iter().any(|it| it.rejection.is_some()) {
+            // The client must learn of the progress, or a quota could keep it from ever passing these offsets.
+            read.partitions = previous.unwrap_or(read.partitions);
+            return read;
+        }
+        let (mut has_advanced, mut has_more) = (false, false);
+        for (start, part) in starts.iter_mut().zip(&read.partitions) {
+            if let (Ok((_, offset)), Some(next)) = (start, part.next_offset) {
+                has_advanced |= next > std::mem::replace(offset, next);
+                has_more |= Some(next) < part.last_stable_offset.or(part.high_watermark);
+            }
+        }
+        if !has_advanced || now() >= if has_more { deadline } else { wait_until } {
+            return read;
+        }
+        previous = Some(read.partitions);
+    }
+}
+
 /// Reads the planned partitions from `starts`. If there are no records, waits until `wait_until`.
 async fn read_from(
     context: &RequestContext,
@@ -174,11 +218,13 @@ async fn read_from(
         client_zone: None,
         // The plan is already rotated.
         rotation: 0,
+        isolation: request.isolation,
         delivery: Delivery::Decoded,
     };
     let fetched = context.service.fetch(&requested, &parameters).await;
     let mut decoder = BatchDecoder::new(request.reader(), fetched.reservation);
-    let partitions = decode_partitions(&mut decoder, planned, starts, fetched.partitions).await;
+    let partitions =
+        decode_partitions(&mut decoder, request, planned, starts, fetched.partitions).await;
     let (messages, reservation) = decoder.finish();
     ReadResult {
         messages,
@@ -188,21 +234,36 @@ async fn read_from(
     }
 }
 
-/// Reads the first message at or after `offset` without waiting. `topic` only labels the result.
+/// Reads the first message at or after `offset` without waiting.
+pub(super) async fn read_next(
+    context: &RequestContext,
+    id: PartitionId,
+    offset: Offset,
+) -> ReadResult {
+    let request = FetchRequest::single_message(Isolation::ReadUncommitted);
+    let (planned, now) = (plan_one("", id, offset), context.shard.now().monotonic);
+    read_visible(context, &request, &planned, &mut [Ok((id, offset))], now).await
+}
+
+/// Reads the batch that contains `offset`, up to its first message from there on. `topic` only labels the result.
 pub(super) async fn read_one(
     context: &RequestContext,
     topic: &str,
     id: PartitionId,
     offset: Offset,
+    isolation: Isolation,
 ) -> ReadResult {
-    let planned = [PlannedFetch {
+    let request = FetchRequest::single_message(isolation);
+    let (planned, now) = (plan_one(topic, id, offset), context.shard.now().monotonic);
+    read_from(context, &request, &planned, &[Ok((id, offset))], now).await
+}
+
+fn plan_one(topic: &str, id: PartitionId, offset: Offset) -> [PlannedFetch; 1] {
+    [PlannedFetch {
         topic: topic.to_owned(),
         partition: id.partition,
         start: FetchStart::At(offset),
-    }];
-    let request = FetchRequest::single_message();
-    let now = context.shard.now().monotonic;
-    read_from(context, &request, &planned, &[Ok((id, offset))], now).await
+    }]
 }
 
 /// Returns the member's assignment. The empty sync request also validates its generation and renews
@@ -259,12 +320,13 @@ pub(super) fn all_partitions(
 }
 
 /// Returns the committed offsets of the readable partitions for which the request gives no
-/// position.
+/// position. Waits for the transactions that may change them (KIP-447).
 async fn committed_offsets(
     context: &RequestContext,
     group: &str,
     request: &FetchRequest,
     readable: &BTreeSet<TopicPartition>,
+    wait_until: Monotonic,
 ) -> Result<BTreeMap<TopicPartition, Offset>, Problem> {
     let requested: BTreeMap<PartitionId, &TopicPartition> = readable
         .iter()
@@ -281,8 +343,19 @@ async fn committed_offsets(
     let offsets = OffsetFetch {
         fence: request.fence.clone(),
         partitions: Some(requested.keys().copied().collect()),
+        requires_stable: true,
     };
-    let offsets = context.service.call_group(group, offsets).await?;
+    let now = || context.shard.now().monotonic;
+    let deadline = wait_until.max(now().plus_ms(TRANSACTION_WAIT_MS_MIN));
+    let (mut interval, interval_max) = STABLE_POLL_INTERVALS;
+    let offsets = loop {
+        match context.service.call_group(group, offsets.clone()).await {
+            Err(Rejection::UnstableOffsetCommit) if now() < deadline => sleep(interval).await,
+            result => break result?,
+        }
+        interval = interval_max.min(2 * interval);
+        renew_lease(context, group, request, readable).await?;
+    };
     let by_name = offsets.into_iter().filter_map(|stored| {
         let topic_partition = requested.get(&stored.partition)?;
         Some(((*topic_partition).clone(), stored.offset))
@@ -294,6 +367,7 @@ async fn committed_offsets(
 async fn resolve_starts(
     context: &RequestContext,
     planned: &[PlannedFetch],
+    isolation: Isolation,
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
     let mut starts = Vec::with_capacity(planned.len());
     let mut lookups = Vec::new();
@@ -310,6 +384,7 @@ async fn resolve_starts(
                 partition,
                 query,
                 leader_epoch: None,
+                isolation,
             };
             lookups.push((index, lookup));
         }
@@ -326,6 +401,7 @@ async fn resolve_starts(
 /// Decodes the fetched batches and builds each partition's entry in the response.
 async fn decode_partitions(
     decoder: &mut BatchDecoder,
+    request: &FetchRequest,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],
     parts: Vec<Result<Fetched, FetchRejection>>,
@@ -339,12 +415,16 @@ async fn decode_partitions(
             next_offset: start,
             log_start_offset: None,
             high_watermark: None,
+            last_stable_offset: None,
             rejection: None,
         };
         match read {
             Ok(read) => {
                 fetched.log_start_offset = Some(read.log_start_offset);
                 fetched.high_watermark = Some(read.high_watermark);
+                fetched.last_stable_offset =
+                    (request.isolation == Isolation::ReadCommitted).then(|| read.stable_end());
+                decoder.reader().set_visibility(read.visibility());
                 let mut next = start.unwrap_or(read.log_start_offset);
                 let decoded = decoder.read(&part.topic, part.partition, &mut next, read.batches);
                 fetched.rejection = decoded.await.err();

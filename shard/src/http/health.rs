@@ -107,6 +107,7 @@ mod tests {
             follower_lag: 0,
             share_stalls: Vec::new(),
             share_memory_bytes: 0,
+            open_transactions: (0, 0),
             tenant_cpu: Vec::new(),
             tenant_disk: Vec::new(),
             disk_operations: (0, 0),

@@ -16,7 +16,7 @@ use corelog_wire::consumer_protocol::decode_assignment;
 use futures_lite::future::zip;
 
 use super::context::RequestContext;
-use super::fetch::read_one;
+use super::fetch::read_next;
 use crate::service::{Positions, Service, ShareStatuses};
 
 /// Maximum partitions per request whose oldest unread record is looked up, because each lookup
@@ -154,7 +154,7 @@ async fn oldest_unread_timestamps(
     let reader = async || {
         while let Some((id, offset)) = next() {
             // An unreadable batch only leaves the age unknown.
-            let read = read_one(context, "", id, offset).await;
+            let read = read_next(context, id, offset).await;
             if let Some(timestamp_ms) = read.messages.first().and_then(|it| it.timestamp_ms) {
                 timestamps.borrow_mut().insert(id, timestamp_ms);
             }

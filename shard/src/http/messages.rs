@@ -3,6 +3,7 @@
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::operation::DeleteRecords;
 use corelog_engine::tenant::TopicAccess;
+use corelog_engine::transaction::Isolation;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
 use corelog_net::http::single_message::{MessageFormat, message_response};
 use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
@@ -36,10 +37,11 @@ pub(super) async fn read(
     topic: &str,
     partition: PartitionIndex,
     offset: Offset,
+    isolation: Isolation,
 ) -> Result<HttpResponse, Problem> {
     let format = MessageFormat::negotiate(context.header(ACCEPT))?;
     let id = context.service.require_partition(topic, partition.get())?;
-    let mut read = read_one(context, topic, id, offset).await;
+    let mut read = read_one(context, topic, id, offset, isolation).await;
     let message = read.messages.first().filter(|it| it.offset == offset);
     if let (MessageFormat::Payload(media_type), Some(reference)) =
         (format, message.and_then(Message::reference))

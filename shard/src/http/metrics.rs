@@ -6,6 +6,7 @@
 //!    otherwise only the per-topic totals. Topics are limited to 1,000, and group lags to 1,250.
 
 mod authentication;
+mod compaction;
 mod exposition;
 mod faults;
 mod group_lags;
@@ -17,6 +18,7 @@ mod store;
 mod tenants;
 mod scheduling;
 mod tls;
+mod transactions;
 
 use std::fmt;
 
@@ -148,6 +150,7 @@ impl Collector for Snapshot {
         self.latencies(&mut out)?;
         self.scheduling.encode(&mut out)?;
         self.groups(&mut out)?;
+        self.transactions(&mut out)?;
         self.faults(&mut out)?;
         self.control_faults(&mut out)?;
         self.handshakes(&mut out)?;
@@ -155,6 +158,7 @@ impl Collector for Snapshot {
         self.authentication(&mut out)?;
         self.protocols(&mut out)?;
         self.resources(&mut out)?;
+        self.compaction(&mut out)?;
         self.store_requests(&mut out)?;
         self.tiering(&mut out)?;
         self.cluster(&mut out)?;

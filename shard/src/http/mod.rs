@@ -36,6 +36,7 @@ mod share;
 mod tenants;
 mod throttle;
 mod topics;
+mod transactions;
 mod users;
 mod write_buffer;
 

@@ -11,6 +11,7 @@ use corelog_engine::request::{
     Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
 };
 use corelog_engine::tenant::TopicAccess;
+use corelog_engine::transaction::Isolation;
 use corelog_net::http::offsets::{CommitBody, commit_response};
 use corelog_net::http::reset::{
     ResetBody, ResetOffset, ResetRequest, reset_out_of_range, reset_response,
@@ -66,8 +67,13 @@ pub(super) async fn reset(
         return Err(Rejection::NonEmptyGroup.into());
     }
     let log_state = context.service.describe_partitions(&partitions).await;
-    let log_state: Vec<PartitionDescription> =
+    let mut log_state: Vec<PartitionDescription> =
         log_state.into_iter().collect::<Result<_, Rejection>>()?;
+    if request.isolation == Isolation::ReadCommitted {
+        for log in &mut log_state {
+            log.high_watermark = log.stable_end();
+        }
+    }
     let found = find_offsets(context, &request, &partitions).await?;
     let mut targets = Vec::with_capacity(partitions.len());
     let mut retained = Vec::new();
@@ -129,6 +135,7 @@ async fn find_offsets(
         partition,
         query,
         leader_epoch: None,
+        isolation: request.isolation,
     });
     let results = context.service.call_each(lookups.map(Ok)).await;
     results.into_iter().map(|found| Ok(Some(found?))).collect()
@@ -142,6 +149,7 @@ async fn previous_offsets(
     let action = OffsetFetch {
         fence: None,
         partitions: Some(partitions.to_vec()),
+        requires_stable: false,
     };
     let offsets = context.service.call_group(group, action).await?;
     let offsets = offsets.into_iter();

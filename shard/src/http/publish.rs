@@ -21,13 +21,13 @@ use crate::randomness::random_id;
 use crate::service::Service;
 
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
-const PUBLISH_TIMEOUT_MS: u64 = 30_000;
+pub(super) const PUBLISH_TIMEOUT_MS: u64 = 30_000;
 
 /// Largest batch built from a request, even if the topic allows larger ones.
 const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The data is in memory twice: as the body and as the batches built from it.
-const MEMORY_FACTOR: usize = 2;
+pub(super) const MEMORY_FACTOR: usize = 2;
 
 /// Publishes the messages and responds with the outcome of each.
 pub(super) async fn publish(
@@ -138,7 +138,7 @@ async fn upload(
     Ok(context.service.finish_streamed_upload(streamed).await?)
 }
 
-fn publish_context(
+pub(super) fn publish_context(
     service: &Service,
     name: &str,
     now: Wall,
@@ -149,6 +149,7 @@ fn publish_context(
         batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
         timestamp_range_ms: rules.timestamps_ms,
         inline_bytes_max: INLINE_BYTES_MAX,
+        requires_keys: rules.requires_keys,
         now,
         unkeyed_partition_seed: next_request_number(),
         message_id_seed: u128::from_be_bytes(random_id()),

@@ -120,6 +120,7 @@ pub(super) async fn fetch(
             next_offset: None,
             log_start_offset: None,
             high_watermark: None,
+            last_stable_offset: None,
             rejection: errors.remove(log),
         },
     ));

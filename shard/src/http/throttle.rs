@@ -22,7 +22,9 @@ pub(super) async fn admit<'a>(
     context: &mut RequestContext,
 ) -> Result<Option<(RequestPermit, Prepayment<'a>)>, Rejection> {
     let kind = service.quota_kind(match route {
-        Route::Publish { .. } => RequestKind::Publish,
+        // A request without a body only fences, which a tenant at its storage quota must be able to do.
+        Route::RunTransaction { .. } if !context.has_unread_body => RequestKind::InitProducer,
+        Route::Publish { .. } | Route::RunTransaction { .. } => RequestKind::Publish,
         Route::Fetch { .. } | Route::ReadMessage { .. } | Route::ListDeadLetters { .. } => {
             RequestKind::Fetch
         }

@@ -1,4 +1,4 @@
-//! Cluster discovery: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
+//! Cluster discovery: ApiVersions, Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,31 @@ use corelog_engine::controller::TopicRequest;
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::GroupAccess;
+use corelog_engine::tenant::{GroupAccess, TransactionAccess};
 use corelog_net::kafka::cluster::{self, CoordinatorKind};
-use corelog_net::kafka::{TopicKey, describe_partitions, node_id, unique_by};
+use corelog_net::kafka::{TopicKey, describe_partitions, node_id, transactions, unique_by};
 use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};
 use corelog_wire::{
-    DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
-    DescribeTopicPartitionsResponse, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse,
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic, Uuid,
-    WireString,
+    ApiVersionsRequest, ApiVersionsResponse, Coordinator, DescribeClusterRequest,
+    DescribeClusterResponse, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
+    ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest,
+    MetadataRequestTopic, MetadataResponse, MetadataResponseTopic, Uuid, WireString,
 };
 
 use super::call::{Call, Pending};
+use crate::shard::Shard;
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
 pub(super) const KEY_LIST_FROM: i16 = 4;
+
+/// ApiVersions: returns the supported versions and the cluster's features.
+pub(super) fn api_versions(shard: &Shard, request: &ApiVersionsRequest) -> ApiVersionsResponse {
+    let mut response = ApiVersionsResponse::answering(request);
+    if shard.supports_transactions() {
+        transactions::advertise(&mut response);
+    }
+    response
+}
 
 /// Metadata: returns brokers, topics and leaders. If both the request and the broker allow
 /// auto-creation, missing topics are created first and included in the response.
@@ -190,29 +200,40 @@ pub(super) fn describe_topic_partitions(
         .catalog(|catalog| describe_partitions::describe(catalog, &view, call.addressing, &request))
 }
 
-/// FindCoordinator: returns the broker that coordinates each group.
+/// FindCoordinator: returns the broker that coordinates each group or transactional id.
 pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> Pending {
-    let kind = CoordinatorKind::from_code(request.key_type);
-    let find = move |call: &Call, key: &WireString| {
-        let found = call.service.catalog(|catalog| {
-            if kind == CoordinatorKind::Group {
-                call.service.require_group(GroupAccess::Describe, key)?;
-            }
-            cluster::find_coordinator(catalog.placement(), call.addressing, kind, key)
-        });
-        cluster::coordinator_entry(key.clone(), found)
-    };
-    if call.version < KEY_LIST_FROM {
-        return call.ready(&cluster::single_coordinator_response(find(
-            &call,
-            &request.key,
-        )));
-    }
     Pending::deferred(async move {
-        let found = request.coordinator_keys.iter().map(|key| find(&call, key));
-        call.respond(&FindCoordinatorResponse {
-            coordinators: collect_yielding(found).await,
-            ..FindCoordinatorResponse::default()
-        })
+        let kind = CoordinatorKind::from_code(request.key_type);
+        if call.version < KEY_LIST_FROM {
+            let found = coordinator(&call, kind, request.key).await;
+            return call.respond(&cluster::single_coordinator_response(found));
+        }
+        let mut response = FindCoordinatorResponse::default();
+        for key in request.coordinator_keys {
+            consume_budget().await;
+            response
+                .coordinators
+                .push(coordinator(&call, kind, key).await);
+        }
+        call.respond(&response)
     })
+}
+
+async fn coordinator(call: &Call, kind: CoordinatorKind, key: WireString) -> Coordinator {
+    let service = &call.service;
+    let partition = match kind {
+        CoordinatorKind::Group => service
+            .require_group(GroupAccess::Describe, &key)
+            .and_then(|()| service.coordinator(&key)),
+        CoordinatorKind::Transaction => {
+            service
+                .require_transaction_coordinator(TransactionAccess::Describe, &key)
+                .await
+        }
+        CoordinatorKind::Other => Err(Rejection::InvalidRequest),
+    };
+    let node = service.catalog(|catalog| {
+        cluster::find_coordinator(catalog.placement(), call.addressing, partition?)
+    });
+    cluster::coordinator_entry(key, node)
 }

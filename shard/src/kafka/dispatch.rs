@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, FindCoordinatorRequest,
-    JoinGroupRequest, Message, MetadataRequest, Reader, Request, WireString,
+    ApiKey, ApiVersionsRequest, DecodeLimits, FindCoordinatorRequest, JoinGroupRequest, Message,
+    MetadataRequest, Reader, Request, WireString,
 };
 
 use super::call::{Call, Disconnect, Pending};
@@ -16,7 +16,7 @@ use super::failover::after_failover;
 use super::{
     cluster, configs, fetch, group_heartbeats, group_offsets, groups, logs, offsets, partitions,
     payloads, produce, quorum, replicas, sasl, share_acknowledge, share_fetch, share_offsets,
-    tenants, topics,
+    tenants, topics, transactions,
 };
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -28,6 +28,11 @@ pub(super) const fn is_barrier(api: ApiKey) -> bool {
         ApiKey::Fetch
             | ApiKey::ListOffsets
             | ApiKey::OffsetForLeaderEpoch
+            | ApiKey::AddPartitionsToTxn
+            | ApiKey::AddOffsetsToTxn
+            | ApiKey::EndTxn
+            | ApiKey::WriteTxnMarkers
+            | ApiKey::TxnOffsetCommit
             | ApiKey::DescribeGroups
             | ApiKey::DeleteRecords
             | ApiKey::DeleteGroups
@@ -86,11 +91,18 @@ pub(super) async fn handle_request(
         ApiKey::DeleteGroups => deferred(call, body, groups::delete)?,
         ApiKey::ApiVersions => {
             let request: ApiVersionsRequest = decode(body, version)?;
-            call.ready(&ApiVersionsResponse::answering(&request))
+            call.ready(&cluster::api_versions(&call.shard, &request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,
         ApiKey::DeleteTopics => deferred(call, body, topics::delete)?,
         ApiKey::InitProducerId => deferred(call, body, offsets::init_producer_id)?,
+        ApiKey::AddPartitionsToTxn => deferred(call, body, transactions::add_partitions)?,
+        ApiKey::AddOffsetsToTxn => deferred(call, body, transactions::add_offsets)?,
+        ApiKey::EndTxn => deferred(call, body, transactions::end)?,
+        ApiKey::WriteTxnMarkers => deferred(call, body, transactions::write_markers)?,
+        ApiKey::TxnOffsetCommit => deferred(call, body, transactions::commit_offsets)?,
+        ApiKey::DescribeTransactions => deferred(call, body, transactions::describe)?,
+        ApiKey::ListTransactions => deferred(call, body, transactions::list)?,
         ApiKey::OffsetForLeaderEpoch => deferred(call, body, offsets::offset_for_leader_epoch)?,
         ApiKey::DescribeConfigs => deferred(call, body, configs::describe)?,
         ApiKey::AlterConfigs => deferred(call, body, configs::alter_configs)?,

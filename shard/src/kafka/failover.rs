@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::Topic;
+use corelog_net::kafka::cluster::CoordinatorKind;
 use corelog_wire::{FindCoordinatorRequest, MetadataRequest};
 
 use super::call::{Call, Pending};
@@ -60,9 +61,13 @@ impl LeaderLookup for MetadataRequest {
 impl LeaderLookup for FindCoordinatorRequest {
     fn partitions(&self, call: &Call) -> Vec<PartitionId> {
         let single = (call.version < KEY_LIST_FROM).then_some(&self.key);
-        let groups = self.coordinator_keys.iter().chain(single);
-        let partitions: BTreeSet<_> = groups
-            .filter_map(|group| call.service.coordinator(group).ok())
+        let keys = self.coordinator_keys.iter().chain(single);
+        let partitions: BTreeSet<_> = keys
+            .filter_map(|key| match CoordinatorKind::from_code(self.key_type) {
+                CoordinatorKind::Group => call.service.coordinator(key).ok(),
+                CoordinatorKind::Transaction => call.service.transaction_coordinator(key),
+                CoordinatorKind::Other => None,
+            })
             .collect();
         partitions.into_iter().collect()
     }

@@ -53,6 +53,7 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
             wait_until,
             client_zone: options.reader_zone.as_deref(),
             rotation,
+            isolation: options.isolation,
             delivery: Delivery::ZeroCopy,
         };
         let resolved = collect_yielding(requested.iter().map(|it| resolve(&call, it))).await;

@@ -1,13 +1,15 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
 use corelog_engine::operation::DescribeGroup;
-use corelog_engine::request::OffsetFetch;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{CommittedOffset, OffsetFetch};
 use corelog_engine::tenant::GroupAccess;
 use corelog_net::kafka::group_offsets::{
-    CommitPlan, OffsetFetchTopics, commit_error_response, offset_fetch_plans, offset_fetch_response,
+    CommitPlan, OffsetFetchPlan, OffsetFetchTopics, commit_error_response, offset_fetch_plans,
+    offset_fetch_response,
 };
 use corelog_net::kafka::offset_deletion::{self, OffsetDeletePlan};
-use corelog_runtime::tenants::collect_yielding;
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     OffsetCommitRequest, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
     OffsetFetchResponse,
@@ -40,15 +42,55 @@ pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFet
         let query = OffsetFetch {
             fence: plan.fence.clone(),
             partitions: call.service.catalog(|catalog| plan.partitions(catalog)),
+            requires_stable: request.require_stable,
         };
         (plan.group.as_str(), query)
     });
     let results = call.service.call_groups(queries).await;
-    let groups = plans.into_iter().zip(results).map(|(plan, result)| {
-        call.service
-            .catalog(|catalog| plan.response(catalog, result))
-    });
-    offset_fetch_response(collect_yielding(groups).await, &shapes, call.version)
+    let mut groups = Vec::with_capacity(plans.len());
+    for (mut plan, mut result) in plans.into_iter().zip(results) {
+        consume_budget().await;
+        if matches!(result, Err(Rejection::UnstableOffsetCommit)) {
+            result = fetch_each(call, &mut plan).await;
+        }
+        groups.push(
+            call.service
+                .catalog(|catalog| plan.response(catalog, result)),
+        );
+    }
+    offset_fetch_response(groups, &shapes, call.version)
+}
+
+/// Queries each partition separately, because clients expect UNSTABLE_OFFSET_COMMIT per partition (KIP-447).
+async fn fetch_each(
+    call: &Call,
+    plan: &mut OffsetFetchPlan,
+) -> Result<Vec<CommittedOffset>, Rejection> {
+    let (service, group) = (&call.service, plan.group.as_str());
+    let query = |partitions, requires_stable| OffsetFetch {
+        fence: plan.fence.clone(),
+        partitions,
+        requires_stable,
+    };
+    let partitions = match service.catalog(|catalog| plan.partitions(catalog)) {
+        Some(requested) => requested,
+        None => {
+            let all = service.call_group(group, query(None, false)).await?;
+            all.iter().map(|it| it.partition).collect()
+        }
+    };
+    let queries = partitions
+        .iter()
+        .map(|id| (group, query(Some(vec![*id]), true)));
+    let results = service.call_groups(queries).await;
+    let mut stable = Vec::new();
+    for (id, result) in partitions.into_iter().zip(results) {
+        match result {
+            Err(Rejection::UnstableOffsetCommit) => plan.unstable.push(id),
+            result => stable.extend(result?),
+        }
+    }
+    Ok(stable)
 }
 
 /// OffsetDelete (KIP-496). Describes the group first, because offsets of subscribed topics must not

@@ -1,13 +1,15 @@
 //! Local log administration: DescribeLogDirs, AlterReplicaLogDirs, DescribeProducers.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::partition::query::DescribeProducers;
+use corelog_engine::partition::query::{DescribeOpenTransactions, DescribeProducers};
 use corelog_engine::producer::ActiveProducer;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::logs::describe_log_dir;
+use corelog_net::kafka::transactions::producer_to_wire;
 use corelog_net::kafka::{error_code, error_code_and_message};
 use corelog_runtime::directory;
 use corelog_runtime::tenants::consume_budget;
@@ -17,6 +19,7 @@ use corelog_wire::{
     DescribeProducersRequest, DescribeProducersResponse, DescribeProducersResponsePartition,
     DescribeProducersResponseTopic, ErrorCode, ProducerDescription, WireString,
 };
+use futures_lite::future::zip;
 
 use super::call::Call;
 use crate::service::Routing;
@@ -132,36 +135,40 @@ async fn active_producers(
     call: &Call,
     name: &WireString,
     index: i32,
-) -> Result<Vec<ActiveProducer>, Rejection> {
+) -> Result<Vec<ProducerDescription>, Rejection> {
     let id = call.service.partition_for(TopicAccess::Read, name, index)?;
-    call.service.call(DescribeProducers(id)).await
+    let (active, open) = zip(
+        call.service.call(DescribeProducers(id)),
+        call.service.call(DescribeOpenTransactions(id)),
+    )
+    .await;
+    let open = BTreeMap::from_iter(open?.iter().map(|it| (it.producer.id, it.first_offset)));
+    let describe = |active: ActiveProducer| {
+        let (producer_id, epoch) = producer_to_wire(active.producer);
+        ProducerDescription {
+            producer_id,
+            producer_epoch: epoch.into(),
+            last_sequence: active
+                .last_sequence
+                .map_or(-1, |last| i32::try_from(last.get()).unwrap_or(i32::MAX)),
+            last_timestamp: i64::try_from(active.appended_ms).unwrap_or(i64::MAX),
+            coordinator_epoch: -1,
+            current_txn_start_offset: open.get(&active.producer.id).map_or(-1, |it| it.to_wire()),
+        }
+    };
+    Ok(active?.into_iter().map(describe).collect())
 }
 
-/// Builds the DescribeProducers result for a partition. Transactions are not supported, so no
-/// producer has an open one.
+/// Builds the DescribeProducers result for a partition.
 fn producers_result(
     partition_index: i32,
-    outcome: Result<Vec<ActiveProducer>, DetailedRejection>,
+    outcome: Result<Vec<ProducerDescription>, DetailedRejection>,
 ) -> DescribeProducersResponsePartition {
     let (error_code, error_message) = error_code_and_message(&outcome);
-    let producer = |active: ActiveProducer| ProducerDescription {
-        producer_id: i64::try_from(active.producer.id.get()).unwrap_or(i64::MAX),
-        producer_epoch: i32::from(active.producer.epoch.get()),
-        last_sequence: active
-            .last_sequence
-            .map_or(-1, |last| i32::try_from(last.get()).unwrap_or(i32::MAX)),
-        last_timestamp: i64::try_from(active.appended_ms).unwrap_or(i64::MAX),
-        coordinator_epoch: -1,
-        ..ProducerDescription::default()
-    };
     DescribeProducersResponsePartition {
         partition_index,
         error_code,
         error_message,
-        active_producers: outcome
-            .unwrap_or_default()
-            .into_iter()
-            .map(producer)
-            .collect(),
+        active_producers: outcome.unwrap_or_default(),
     }
 }

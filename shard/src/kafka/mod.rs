@@ -40,6 +40,7 @@ mod share_sessions;
 mod tenants;
 mod throttle;
 mod topics;
+mod transactions;
 
 use std::rc::Rc;
 

@@ -1,12 +1,14 @@
 //! ListOffsets, OffsetForLeaderEpoch and InitProducerId.
 
 use corelog_engine::request::{FindOffset, OffsetQuery};
+use corelog_engine::tenant::TransactionAccess;
 use corelog_net::kafka::offsets::{
     OffsetSpec, current_leader_epoch, epoch_end_request, epoch_end_result,
     init_producer_id_response, list_offsets_result, previous_producer,
 };
+use corelog_net::kafka::transactions::{coordinator_error_code, isolation};
 use corelog_wire::{
-    ErrorCode, InitProducerIdRequest, InitProducerIdResponse, ListOffsetsRequest,
+    ApiKey, ErrorCode, InitProducerIdRequest, InitProducerIdResponse, ListOffsetsRequest,
     ListOffsetsResponse, ListOffsetsTopicResponse, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
@@ -29,6 +31,7 @@ pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
                 partition,
                 query,
                 leader_epoch: current_leader_epoch(entry),
+                isolation: isolation(request.isolation_level),
             })
         })
     });
@@ -83,15 +86,28 @@ pub(super) async fn offset_for_leader_epoch(
     response
 }
 
-/// InitProducerId: allocates an id for an idempotent producer, or bumps its epoch.
+/// InitProducerId: allocates an id for an idempotent or transactional producer, or bumps its epoch.
 pub(super) async fn init_producer_id(
     call: &Call,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
+    let (service, previous) = (&call.service, previous_producer(&request));
+    let Some(id) = &request.transactional_id else {
+        let producer = async { service.init_producer(previous?).await };
+        return init_producer_id_response(producer.await.map_err(|error| error.rejection));
+    };
     let producer = async {
-        call.service
-            .init_producer(previous_producer(&request)?)
+        service.require_transaction(TransactionAccess::Write, id)?;
+        let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
+        service
+            .init_transactions(id, timeout_ms, previous?, false)
             .await
     };
-    init_producer_id_response(producer.await.map_err(|error| error.rejection))
+    let producer = producer.await;
+    let mut response = init_producer_id_response(producer);
+    if let Err(rejection) = producer {
+        response.error_code =
+            coordinator_error_code(rejection, ApiKey::InitProducerId, call.version);
+    }
+    response
 }

@@ -10,6 +10,7 @@ use corelog_net::kafka::produce::{
 };
 use corelog_net::kafka::{Node, TopicKey};
 use corelog_runtime::tenants::consume_budget;
+use corelog_wire::ErrorCode;
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::connection::Connection;
@@ -17,6 +18,9 @@ use crate::service::{PendingPublish, Produce};
 
 /// First version whose error responses include the current leader (KIP-951).
 const LEADER_TAGS_FROM: i16 = 10;
+
+/// The version that reports a partition outside the transaction as TRANSACTION_ABORTABLE. Later ones add it (KIP-890).
+const ABORTABLE_VERSION: i16 = 11;
 
 struct PendingPartition {
     topic: usize,
@@ -34,9 +38,9 @@ pub(super) async fn produce(
     call: Call,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
-    let plan = ProducePlan::decode(body, call.version)?;
+    let mut plan = ProducePlan::decode(body, call.version)?;
     let now = call.shard.now();
-    let mut admitted = admit(&call, &plan, now);
+    let mut admitted = admit(&call, &mut plan, now);
     let ProducePlan {
         acks,
         topics,
@@ -80,12 +84,9 @@ pub(super) async fn produce(
 }
 
 /// Performs the checks that apply to the whole request.
-fn admit(call: &Call, plan: &ProducePlan, now: Now) -> Result<Produce, Rejection> {
+fn admit(call: &Call, plan: &mut ProducePlan, now: Now) -> Result<Produce, Rejection> {
     if !(-1..=1).contains(&plan.acks) {
         return Err(Rejection::InvalidRequiredAcks);
-    }
-    if plan.is_transactional {
-        return Err(Rejection::TransactionalIdAuthorizationFailed);
     }
     if call.is_oversized {
         return Err(Rejection::RecordListTooLarge);
@@ -93,7 +94,13 @@ fn admit(call: &Call, plan: &ProducePlan, now: Now) -> Result<Produce, Rejection
     if let Some(rejection) = call.throttle.rejection {
         return Err(call.service.meter().count(rejection));
     }
-    call.service.produce(now, plan.timeout_ms, plan.acks != -1)
+    let mut produce = call
+        .service
+        .produce(now, plan.timeout_ms, plan.acks != -1)?;
+    if let Some(transaction) = plan.transaction.take() {
+        produce.set_transaction(transaction)?;
+    }
+    Ok(produce)
 }
 
 async fn build_response(
@@ -123,10 +130,14 @@ async fn build_response(
             .get(topic)
             .filter(|_| needs_leader_hint)
             .and_then(|topic| current_leader(call, topic, index));
-        let response = match &outcome {
+        let mut response = match &outcome {
             Ok(stored) => partition_success(index, stored),
             Err(error) => partition_error(index, error),
         };
+        if response.error_code == ErrorCode::INVALID_TXN_STATE && call.version == ABORTABLE_VERSION
+        {
+            response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
+        }
         partition_responses.push(PartitionResult {
             topic,
             response,

@@ -19,9 +19,9 @@ use corelog_wire::frame::{
     encode_unsupported_api_versions,
 };
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, EncodeError, EncodedBytes,
-    ErrorCode, Request, Response, SaslAuthenticateRequest, SaslAuthenticateResponse,
-    SaslHandshakeRequest, SaslHandshakeResponse,
+    ApiKey, ApiVersionsRequest, DecodeLimits, EncodeError, EncodedBytes, ErrorCode, Request,
+    Response, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    SaslHandshakeResponse,
 };
 
 use super::call::{Call, Disconnect};
@@ -177,7 +177,7 @@ impl<'a> Exchange<'a> {
     async fn api_versions(&mut self, length: usize) -> Result<(), Disconnect> {
         match self.read_request::<ApiVersionsRequest>(length).await {
             Ok(request) => {
-                self.respond(&ApiVersionsResponse::answering(&request))
+                self.respond(&super::cluster::api_versions(self.shard, &request))
                     .await
             }
             Err(Disconnect::Header(HeaderError::UnsupportedVersion { correlation_id, .. })) => {

@@ -9,7 +9,7 @@ use corelog_engine::objects::ObjectAction;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupRequest, Request};
 use corelog_engine::tenant::{
-    AccessPolicy, Action, Authorizer, GroupAccess, Principal, TopicAccess,
+    AccessPolicy, Action, Authorizer, GroupAccess, Principal, TopicAccess, TransactionAccess,
 };
 
 use super::Service;
@@ -96,7 +96,14 @@ impl Service {
     /// receives it both apply these rules.
     pub(super) fn authorize_request(&self, request: &Request) -> Result<(), Rejection> {
         let (access, partition) = match request {
-            Request::Publish(publish) => (TopicAccess::Write, publish.partition),
+            Request::Publish(publish) => {
+                if let Some(transaction) = &publish.transaction {
+                    self.require_transaction(TransactionAccess::Write, &transaction.id)?;
+                }
+                (TopicAccess::Write, publish.partition)
+            }
+            Request::Transaction(_, request) => return self.authorize_transaction_request(request),
+            Request::Marker(id, marker) => return self.authorize_marker(*id, marker),
             Request::FindOffset(find) => (TopicAccess::Describe, find.partition),
             Request::FindEpochEnd(find) => (TopicAccess::Describe, find.partition),
             Request::DescribePartition(id) | Request::DescribeReplicas(id) => {
@@ -173,6 +180,13 @@ impl Service {
                 group(GroupAccess::Read)?;
                 self.authorize_reads(commit.offsets.iter().map(|it| it.partition))
             }
+            GroupAction::CommitInTransaction(it) => {
+                self.require_transaction(TransactionAccess::Write, &it.transaction.id)?;
+                group(GroupAccess::Read)?;
+                self.authorize_reads(it.commit.offsets.iter().map(|it| it.partition))
+            }
+            // Brokers send this without a principal.
+            GroupAction::EndTransaction(_) => Err(Rejection::ClusterAuthorizationFailed(None)),
             GroupAction::Delete => group(GroupAccess::Delete),
             GroupAction::DeleteOffsets(ids) | GroupAction::DeleteUnsubscribedOffsets(_, ids) => {
                 group(GroupAccess::Delete)?;

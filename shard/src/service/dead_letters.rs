@@ -332,6 +332,7 @@ impl Service {
             wait_until: self.shard.now().monotonic,
             client_zone: None,
             rotation: 0,
+            isolation: Default::default(),
             delivery: Delivery::Decoded,
         };
         let mut result = self.fetch(&[Ok(requested)], &parameters).await;
@@ -400,6 +401,7 @@ impl Service {
         let offsets = OffsetFetch {
             fence: request.fence.clone(),
             partitions: Some(vec![source]),
+            requires_stable: false,
         };
         let committed = self.call_group(group, offsets).await?;
         if let Some(fence) = request.fence.clone() {

@@ -22,6 +22,7 @@ use corelog_engine::request::{
 };
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
+use corelog_engine::transaction::Isolation;
 use corelog_runtime::{sleep, timeout};
 
 use super::Service;
@@ -63,6 +64,8 @@ pub struct FetchParameters<'a> {
     /// The position of the partition that is served first, modulo their number. Callers vary it so
     /// that a large partition cannot starve the others.
     pub rotation: usize,
+    /// Which records are readable.
+    pub isolation: Isolation,
     /// How the records are sent.
     pub delivery: Delivery,
 }
@@ -202,6 +205,7 @@ impl Service {
                 bytes_max: bytes_max.min(read_limit.div_ceil(core_count)),
                 wait_until,
                 client_zone: parameters.client_zone.map(str::to_owned),
+                isolation: parameters.isolation,
             };
             self.shard
                 .send_to_owner(*owner, Request::Fetch(fetch), &self.principal)

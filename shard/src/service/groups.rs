@@ -271,6 +271,18 @@ impl Service {
         Ok(results)
     }
 
+    /// Fails if an offset is past the end of its log, or cannot be checked.
+    pub async fn require_within_log(&self, commit: &Commit) -> Result<(), Rejection> {
+        let errors = self.check_log_ends(&offsets_by_partition(commit)).await;
+        let Some(rejection) = errors.into_values().next() else {
+            return Ok(());
+        };
+        if matches!(rejection, Rejection::CommitPastEnd(_)) {
+            self.count_past_end(PastEndOutcome::Rejected);
+        }
+        Err(rejection)
+    }
+
     /// Returns a group's position in every partition of the topics that it has committed to.
     pub async fn positions(&self, group: &str) -> Result<Positions, Rejection> {
         self.positions_in(self.principal.tenant_id, group).await
@@ -285,6 +297,7 @@ impl Service {
         let all = OffsetFetch {
             fence: None,
             partitions: None,
+            requires_stable: false,
         };
         let response = self
             .send_to_group(tenant, group, all.into_action(), None)

@@ -25,6 +25,7 @@ mod share;
 mod share_fetch;
 mod quotas;
 mod groups;
+mod transactions;
 mod lag;
 mod tenants;
 mod subscriptions;
@@ -59,6 +60,7 @@ pub use self::lag::ShareStatuses;
 pub use self::produce::{PendingPublish, Produce};
 pub use self::routing::Routing;
 pub use self::share_fetch::{Leases, ShareFetchParameters};
+pub use self::transactions::TransactionFilter;
 pub use self::transfers::{Download, Upload};
 
 /// Performs operations on behalf of one principal. Cloning does not allocate.

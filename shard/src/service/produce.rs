@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use corelog_engine::admission::RequestClass;
 use corelog_engine::batch_validation::{
-    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
+    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatch, VerifiedBatches,
 };
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
@@ -12,8 +12,9 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
-use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
 use corelog_engine::time::{Monotonic, Now, Wall};
+use corelog_engine::transaction::TransactionRef;
 use corelog_runtime::{tenants, yield_now};
 
 use super::routing::fan_out;
@@ -36,6 +37,7 @@ pub struct Produce {
     received: Wall,
     deadline: Monotonic,
     ignores_min_insync: bool,
+    transaction: Option<TransactionRef>,
     /// Memory for batches that grew when they were recompressed.
     reservations: Vec<Reservation>,
 }
@@ -74,6 +76,14 @@ impl PendingPublish {
 }
 
 impl Produce {
+    /// Names and authorizes the transaction of the request's transactional batches. It does not affect other batches.
+    pub fn set_transaction(&mut self, transaction: TransactionRef) -> Result<(), Rejection> {
+        self.service
+            .require_transaction(TransactionAccess::Write, &transaction.id)?;
+        self.transaction = Some(transaction);
+        Ok(())
+    }
+
     /// Looks up a partition and authorizes writing to it.
     pub fn target<'t>(
         &self,
@@ -109,6 +119,12 @@ impl Produce {
         let batches = service
             .prepare_batches(records, rules, &mut self.reservations)
             .await?;
+        let is_transactional = |it: &VerifiedBatch| it.header.attributes.is_transactional();
+        let transaction = match &self.transaction {
+            _ if !batches.batches().iter().any(is_transactional) => None,
+            Some(transaction) => Some(Box::new(transaction.clone())),
+            None => return Err(Rejection::TransactionalIdAuthorizationFailed.into()),
+        };
         service
             .meter
             .charge_batch(batches.record_count(), bytes, batches.bytes().len());
@@ -121,6 +137,8 @@ impl Produce {
             deadline: self.deadline,
             follows_rejected,
             ignores_min_insync: self.ignores_min_insync,
+            transaction,
+            serial: None,
         };
         let pending = service.send(partition, Request::Publish(publish));
         match pending.rejection() {
@@ -149,6 +167,7 @@ impl Service {
             received: now.wall,
             deadline: now.monotonic.plus_ms(timeout_ms),
             ignores_min_insync,
+            transaction: None,
             reservations: Vec::new(),
         })
     }

@@ -8,6 +8,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
 use corelog_engine::share::ShareAction;
 use corelog_engine::time::Monotonic;
+use corelog_engine::transaction::TransactionAction;
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::or;
@@ -127,9 +128,12 @@ impl Service {
         partition: PartitionId,
         request: Request,
     ) -> impl Future<Output = RequestResult> + use<> {
-        // A retry log or the object catalog must also load on a standalone broker.
+        // A retry log, the object catalog or a transaction coordinator must also load on a standalone broker.
         let may_be_loading = self.routing == Routing::Cluster
-            && matches!(request, Request::Share(..) | Request::Object(..));
+            && matches!(
+                request,
+                Request::Share(..) | Request::Object(..) | Request::Transaction(..)
+            );
         let retry = (may_be_loading || self.retries()).then(|| Retry {
             service: self.clone(),
             partition,
@@ -196,6 +200,8 @@ impl Retry {
             (Request::Object(..), Rejection::RequestTimedOut | Rejection::CatalogUnavailable) => {
                 true
             }
+            // A coordinator recognizes a repeated request.
+            (Request::Transaction(..), _) => rejection.is_retriable(),
             _ => is_retriable(rejection),
         };
         is_safe
@@ -262,7 +268,11 @@ fn is_read_only(request: &Request) -> bool {
                 ShareAction::Describe | ShareAction::ListPaused(..) | ShareAction::FindRedriven(_)
             )
         }
-        Request::Publish(_) | Request::DeleteRecords(..) => false,
+        Request::Transaction(_, request) => matches!(
+            request.action,
+            TransactionAction::Describe | TransactionAction::List(_)
+        ),
+        Request::Publish(_) | Request::DeleteRecords(..) | Request::Marker(..) => false,
     }
 }
 

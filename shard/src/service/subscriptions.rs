@@ -155,6 +155,7 @@ impl Service {
                     partition,
                     query,
                     leader_epoch: None,
+                    isolation: Default::default(),
                 })
             });
             for (offset, found) in offsets.iter_mut().zip(self.call_each(lookups).await) {

@@ -10,6 +10,9 @@ pub(super) fn log_report(report: &Report) {
              repaired from another replica if one exists, and otherwise needs an operator \
              (docs/operations.md)");
         }
+        Report::CompactionFailed(partition, reason) => {
+            tracing::warn!(%partition, %reason, "compaction failed");
+        }
         Report::ScrubFailed(partition, reason) => {
             tracing::error!(%partition, reason, "the scrubber could not read a segment; a corrupt batch is repaired if another replica has it");
         }

@@ -33,6 +33,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
 import org.apache.kafka.common.GroupState;
+import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.ApiException;
@@ -44,6 +45,7 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** Test driver for the Apache Kafka Java client. See {@code docs/kafka.md} for the shared command-line interface. */
 public final class JavaClient {
     private static final ObjectMapper JSON = new ObjectMapper();
+    private static final BufferedReader INSTRUCTIONS = new BufferedReader(new InputStreamReader(System.in));
 
     private JavaClient() {}
 
@@ -74,6 +76,7 @@ public final class JavaClient {
             case "consume" -> consume(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
             case "share" -> share(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
             case "probe" -> probe(properties, arguments[2], Integer.parseInt(arguments[3]));
+            case "transform" -> transform(properties, arguments[2], arguments[3], arguments[4]);
             case "admin" -> administer(properties);
             default -> throw new IllegalArgumentException(arguments[0]);
         }
@@ -123,6 +126,50 @@ public final class JavaClient {
                 emit("response", null);
                 Thread.sleep(10);
             }
+        }
+    }
+
+    /** Reports a completed step of a transaction, and returns the next instruction. */
+    private static String step(String name) throws IOException {
+        emit("step", name);
+        return Optional.ofNullable(INSTRUCTIONS.readLine()).orElseThrow();
+    }
+
+    private static void transform(Properties properties, String source, String destination, String name) throws Exception {
+        properties.putAll(Map.of("transactional.id", name, "group.id", name, "group.instance.id", name,
+                "auto.offset.reset", "earliest", "enable.auto.commit", "false", "isolation.level", "read_committed",
+                "max.poll.records", "10"));
+        var producer = new KafkaProducer<>(properties, new StringSerializer(), new StringSerializer());
+        producer.initTransactions();
+        var consumer = new KafkaConsumer<>(properties, new StringDeserializer(), new StringDeserializer());
+        consumer.subscribe(List.of(source));
+        while (true) {
+            var records = consumer.poll(Duration.ofMillis(100));
+            if (records.isEmpty()) {
+                continue;
+            }
+            producer.beginTransaction();
+            step("consumed");
+            try {
+                for (var record : records) {
+                    String result = record.value().toUpperCase(Locale.ROOT);
+                    producer.send(new ProducerRecord<>(destination, record.partition(), record.key(), result));
+                }
+                producer.flush();
+                if (!step("produced").equals("abort")) {
+                    producer.sendOffsetsToTransaction(records.nextOffsets(), consumer.groupMetadata());
+                    step("offsets-sent");
+                    producer.commitTransaction();
+                    step("committed");
+                    continue;
+                }
+            } catch (KafkaException error) {
+                // If the error is fatal, the abort throws too.
+                error.printStackTrace();
+            }
+            producer.abortTransaction();
+            records.partitions().forEach(partition -> consumer.seek(partition, records.records(partition).get(0).offset()));
+            step("aborted");
         }
     }
 

@@ -104,6 +104,54 @@ def consume(brokers, topic, group, from_ms):
     consumer.close()
 
 
+def transform(brokers, source, destination, name):
+    # After librdkafka 2.16 bootstraps again, send_offsets_to_transaction can hang, also with Kafka.
+    producer = Producer({**connection(brokers), "transactional.id": name, "metadata.recovery.strategy": "none"})
+    producer.init_transactions(line.TIMEOUT_S)
+    consumer = Consumer({
+        **connection(brokers),
+        "group.id": name,
+        "group.instance.id": name,
+        "auto.offset.reset": "earliest",
+        "enable.auto.commit": False,
+    })
+    consumer.subscribe([source])
+
+    def commit(messages):
+        for item in messages:
+            producer.produce(destination, item.value().upper(), item.key(), item.partition())
+        producer.flush()
+        if line.step("produced") == "abort":
+            return False
+        offsets = {item.partition(): TopicPartition(source, item.partition(), item.offset() + 1) for item in messages}
+        try:
+            producer.send_offsets_to_transaction(list(offsets.values()), consumer.consumer_group_metadata(), line.TIMEOUT_S)
+            line.step("offsets-sent")
+            producer.commit_transaction(line.TIMEOUT_S)
+        except KafkaException as error:
+            if not error.args[0].txn_requires_abort():
+                raise
+            return False
+        return True
+
+    while True:
+        messages = consumer.consume(10, 0.1)
+        for message in messages:
+            if message.error():
+                raise KafkaException(message.error())
+        if not messages:
+            continue
+        producer.begin_transaction()
+        line.step("consumed")
+        if commit(messages):
+            line.step("committed")
+            continue
+        producer.abort_transaction(line.TIMEOUT_S)
+        for partition, offset in {item.partition(): item.offset() for item in reversed(messages)}.items():
+            consumer.seek(TopicPartition(source, partition, offset))
+        line.step("aborted")
+
+
 def admin(brokers):
     client = AdminClient(connection(brokers))
 
@@ -179,4 +227,4 @@ def admin(brokers):
             line.emit_error(error, error.args[0].code())
 
 
-line.run(produce, consume, admin, probe)
+line.run(produce, consume, admin, probe, transform)

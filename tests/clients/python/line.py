@@ -72,7 +72,13 @@ def emit_error(error, code):
     emit({"error": code})
 
 
-def run(produce, consume, admin, probe=None):
+def step(name):
+    """Reports a completed step of a transaction, and returns the next instruction."""
+    emit({"step": name})
+    return input()
+
+
+def run(produce, consume, admin, probe=None, transform=None):
     _, command, brokers, *arguments = sys.argv
     if command == "produce":
         topic, prefix, codecs, count, pause_ms = arguments
@@ -87,5 +93,7 @@ def run(produce, consume, admin, probe=None):
     elif command == "probe" and probe:
         topic, partitions = arguments
         probe(brokers, topic, int(partitions))
+    elif command == "transform" and transform:
+        transform(brokers, *arguments)
     else:
         sys.exit(f"unknown command {command}")

@@ -31,6 +31,9 @@ struct Arguments {
     /// Run tiered topics and large payloads on an unreliable object store, and print the same counts.
     #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery"])]
     objects: bool,
+    /// Run transactions and compacted topics, and print the same counts.
+    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery", "objects"])]
+    transactions: bool,
     /// List the scripted scenarios and their variants, then exit.
     #[arg(long)]
     list: bool,
@@ -87,6 +90,7 @@ fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
         let workload = |brokers: &usize| match brokers {
             1 | 3 | 4 if arguments.delivery => Ok(Workload::Delivery(*brokers)),
             1 | 3 | 4 if arguments.objects => Ok(Workload::Objects(*brokers)),
+            1 | 3 | 4 if arguments.transactions => Ok(Workload::Transactions(*brokers)),
             1 => Ok(Workload::Standalone(mode, mutant)),
             _ if mode.is_some() || mutant.is_some() => Err("--mode and --mutant need --brokers 1"),
             3 | 4 => Ok(Workload::Replicated(*brokers)),

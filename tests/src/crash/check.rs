@@ -76,6 +76,12 @@ pub fn decode_records(bytes: Bytes) -> Result<Vec<StoredRecord>, String> {
     Ok(stored)
 }
 
+/// The offset after the last complete batch, whose records compaction may have removed.
+pub fn end_offset(bytes: Bytes) -> Option<i64> {
+    let last = batches(bytes).map_while(Result::ok).last();
+    last.map(|(header, _)| header.next_offset())
+}
+
 /// Reads a partition from offset 0 to its high watermark.
 ///
 /// # Errors
@@ -86,8 +92,8 @@ pub fn read_partition(
     violations: &mut Vec<String>,
 ) -> io::Result<Vec<StoredRecord>> {
     let mut stored: Vec<StoredRecord> = Vec::new();
+    let mut next = 0;
     loop {
-        let next = stored.last().map_or(0, |record| record.offset + 1);
         let fetched = connection.fetch(TOPIC, partition, next)?;
         if fetched.error_code != ErrorCode::NONE {
             violations.push(format!(
@@ -105,7 +111,7 @@ pub fn read_partition(
                 return Ok(stored);
             }
         }
-        let end = stored.last().map_or(0, |record| record.offset + 1);
+        let end = end_offset(fetched.records.to_bytes()).unwrap_or(next);
         if end >= fetched.high_watermark {
             return Ok(stored);
         }
@@ -115,6 +121,7 @@ pub fn read_partition(
             ));
             return Ok(stored);
         }
+        next = end;
     }
 }
 
@@ -133,11 +140,12 @@ pub fn check(
     let mut stored: BTreeMap<RecordLocation, Digest> = BTreeMap::new();
     let mut locations: HashMap<Digest, RecordLocation> = HashMap::new();
     let mut last_sequences: HashMap<Bytes, u64> = HashMap::new();
+    let mut latest: HashMap<u64, RecordLocation> = HashMap::new();
     for partition in 0..PARTITIONS {
         let records = read_partition(&mut connection, partition, &mut violations)?;
         for (expected_offset, record) in (0..).zip(&records) {
             let location = (partition, record.offset);
-            if record.offset != expected_offset {
+            if record.offset != expected_offset && !history.is_compacted {
                 violations.push(format!(
                     "found {location:?}, expected offset {expected_offset}"
                 ));
@@ -152,12 +160,16 @@ pub fn check(
                 violations.push(format!("{location:?} is out of order within its key"));
             }
             stored.insert(location, record.digest());
+            latest.insert(record.digest().key, location);
         }
     }
     for (kind, expected) in [("acknowledged", &history.stored), ("read", &history.seen)] {
         let mismatched = expected
             .iter()
-            .filter(|(location, digest)| stored.get(*location) != Some(digest));
+            .filter(|(location, digest)| match stored.get(*location) {
+                None if history.is_compacted => latest.get(&digest.key) < Some(*location),
+                found => found != Some(digest),
+            });
         violations.extend(
             mismatched
                 .take(10)

@@ -1,23 +1,28 @@
 //! Records the history that clients observe: acknowledged publishes, reads and offset commits.
 
 use std::collections::{BTreeMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Partition and offset.
 pub type RecordLocation = (i32, i64);
 
-/// A hash of a record's key and value.
+/// The hashes of a record's key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Digest(pub u64);
+pub struct Digest {
+    /// The hash of the key.
+    pub key: u64,
+    value: u64,
+}
 
 impl Digest {
     /// The digest of a record.
     pub fn new(key: &[u8], value: &[u8]) -> Self {
-        let mut hasher = DefaultHasher::new();
-        key.hash(&mut hasher);
-        value.hash(&mut hasher);
-        Self(hasher.finish())
+        let hash = |bytes| BuildHasherDefault::<DefaultHasher>::new().hash_one(bytes);
+        Self {
+            key: hash(key),
+            value: hash(value),
+        }
     }
 }
 
@@ -33,6 +38,8 @@ pub struct Commits {
 /// All client observations so far.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// Whether a record may disappear once a later one has its key.
+    pub is_compacted: bool,
     /// Every record ever sent.
     pub attempted: HashSet<Digest>,
     /// Records whose publish was acknowledged.
@@ -57,6 +64,11 @@ impl Ledger {
     /// Returns a snapshot of the history.
     pub fn history(&self) -> History {
         self.lock().clone()
+    }
+
+    /// Permits compaction to remove superseded records.
+    pub fn permit_compaction(&self) {
+        self.lock().is_compacted = true;
     }
 
     /// The number of acknowledged records.

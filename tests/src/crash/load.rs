@@ -18,6 +18,8 @@ use crate::power_cut::rng::SplitMix64;
 use crate::{http, kafka};
 
 const KEYS_PER_PRODUCER: u64 = 20;
+/// A producer replaces its oldest key after this many records, so that old segments keep some latest values.
+const RECORDS_PER_KEY: u64 = 50;
 const RECORDS_PER_BATCH_MAX: u64 = 20;
 const VALUE_BYTES_MAX: u64 = 2_000;
 /// Throttles each producer so that the log stays small enough to be reread in full repeatedly.
@@ -131,7 +133,8 @@ impl Worker {
     /// Generates a producer's next publish. Each value starts with a counter that increases within
     /// its key.
     fn next_publish(&self, name: &str, counter: &mut u64, rng: &mut SplitMix64) -> Publish {
-        let key = format!("{name}-key{}", rng.below(KEYS_PER_PRODUCER));
+        let number = *counter / RECORDS_PER_KEY + rng.below(KEYS_PER_PRODUCER);
+        let key = format!("{name}-key{number}");
         let partition = partition_for_key(key.as_bytes(), partitions());
         let values: Vec<String> = (0..=rng.below(RECORDS_PER_BATCH_MAX))
             .map(|_| {
@@ -340,9 +343,7 @@ impl Worker {
                 self.ledger
                     .record_read((partition, record.offset), record.digest());
             }
-            if let Some(last) = records.last() {
-                *position = last.offset + 1;
-            }
+            *position = check::end_offset(fetched.records.to_bytes()).unwrap_or(*position);
         }
         Ok(())
     }

@@ -245,6 +245,7 @@ fn publish(body: &[u8]) {
         partitions: NonZeroU32::MIN.saturating_add(2),
         batch_bytes_max: 1 << 20,
         inline_bytes_max: INLINE_BYTES_MAX,
+        requires_keys: false,
         now: Wall(1_700_000_000_000),
         timestamp_range_ms: (0, 1_700_003_600_000),
         unkeyed_partition_seed: 1,

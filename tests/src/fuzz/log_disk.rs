@@ -121,7 +121,7 @@ impl LogHarness {
             let mut progress = Vec::new();
             self.seconds += 1;
             self.call(|log, now, queue| {
-                let mut on_scanned = |_: &BatchHeader| {};
+                let mut on_scanned = |_: &BatchHeader, _: &[u8]| {};
                 log.on_disk(
                     operation,
                     result,

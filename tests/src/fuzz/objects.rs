@@ -103,6 +103,7 @@ fn object_samples() -> Vec<Vec<u8>> {
         blocks: vec![Block::default(); 2],
         epochs: vec![Default::default()],
         has_producers: true,
+        aborted: [Default::default()].into(),
     };
     let samples = [
         encode(&manifest),

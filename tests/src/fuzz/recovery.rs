@@ -380,6 +380,8 @@ fn renamed(name: LogFile, value: u64) -> LogFile {
         LogFile::TimeIndex(_) => LogFile::TimeIndex(offset),
         LogFile::Seal(_) => LogFile::Seal(offset),
         LogFile::Producers(_) => LogFile::Producers(offset),
+        LogFile::StagedSegment(_) => LogFile::StagedSegment(offset),
+        LogFile::StagedSeal(_) => LogFile::StagedSeal(offset),
     }
 }
 

@@ -49,14 +49,19 @@ pub struct BatchSizes {
 
 /// Starts a batch with these idempotence fields.
 pub fn builder(codec: Codec, producer_sequence: Option<ProducerSequence>) -> BatchBuilder {
-    BatchBuilder::new(BatchOptions {
+    BatchBuilder::new(options(codec, producer_sequence))
+}
+
+/// The options of a batch with these idempotence fields.
+pub fn options(codec: Codec, producer_sequence: Option<ProducerSequence>) -> BatchOptions {
+    BatchOptions {
         codec,
         batch_bytes_max: 4 << 20,
         producer_id: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.id),
         producer_epoch: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.epoch),
         base_sequence: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.sequence),
         ..BatchOptions::default()
-    })
+    }
 }
 
 /// Builds a batch whose keys and values are derived from the unique `tag`.

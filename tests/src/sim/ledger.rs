@@ -8,6 +8,8 @@
 //!    the high watermark.
 //! 5. A producer's batches are stored in sequence order, without gaps.
 //!
+//! In a compacted partition, [`super::cluster::invariants`] checks invariant 3 for the batches that are known.
+//!
 //! A corrupted partition may lose data, but must never serve bytes that were not published to it.
 
 use std::collections::BTreeMap;
@@ -36,6 +38,8 @@ pub struct SentBatch {
     pub acknowledged: bool,
     /// Whether the broker-assigned append time is known.
     pub has_append_time: bool,
+    /// Whether a broker wrote the batch to end a transaction.
+    pub is_marker: bool,
 }
 
 /// The observed history of one partition.
@@ -58,6 +62,7 @@ pub struct PartitionHistory {
     /// Whether the topic uses `LogAppendTime`.
     pub uses_append_time: bool,
     is_internal: bool,
+    is_compacted: bool,
     corrupted: bool,
 }
 
@@ -67,6 +72,7 @@ pub struct Ledger {
     sent: Vec<SentBatch>,
     by_body: BTreeMap<(u32, usize), Vec<BatchIndex>>,
     partitions: BTreeMap<PartitionId, PartitionHistory>,
+    has_markers: bool,
 }
 
 fn body_fingerprint(bytes: &[u8]) -> (u32, usize) {
@@ -112,6 +118,26 @@ impl Ledger {
     /// Permits the partition's log start offset to advance without a retention limit.
     pub fn permit_deletion(&mut self, partition: PartitionId) {
         self.partitions.entry(partition).or_default().has_retention = true;
+    }
+
+    /// Permits reads of known offsets to return compacted batches.
+    pub fn permit_compaction(&mut self, partition: PartitionId) {
+        self.partitions.entry(partition).or_default().is_compacted = true;
+    }
+
+    /// Permits brokers to write transaction markers.
+    pub fn permit_markers(&mut self) {
+        self.has_markers = true;
+    }
+
+    /// Whether the partition's topic is compacted.
+    pub fn is_compacted(&self, partition: PartitionId) -> bool {
+        self.history(partition).is_some_and(|it| it.is_compacted)
+    }
+
+    /// Whether only brokers write to the partition.
+    pub fn is_internal(&self, partition: PartitionId) -> bool {
+        self.history(partition).is_some_and(|it| it.is_internal)
     }
 
     /// Records that the core has applied the deletion of the partition's topic.
@@ -179,6 +205,7 @@ impl Ledger {
             offset: None,
             acknowledged: false,
             has_append_time: false,
+            is_marker: false,
         });
         index
     }
@@ -372,14 +399,18 @@ impl Ledger {
             "fetched records are below the high watermark",
             || format!("{} above {high_watermark}", context()),
         )?;
-        if self
-            .history(partition)
-            .is_some_and(|history| history.is_internal)
-        {
+        if self.is_internal(partition) {
             self.observe_internal_batch(partition, base, bytes)?;
             return Ok(end);
         }
-        let index = self.find(partition, bytes).ok_or_else(|| {
+        if self.is_compacted(partition) && self.covers(partition, base, end) {
+            return Ok(end);
+        }
+        let index = match self.has_markers && header.attributes.is_control() {
+            true => Some(self.find_marker(partition, header, bytes)),
+            false => self.find(partition, bytes),
+        };
+        let index = index.ok_or_else(|| {
             Violation::new(
                 "fetched batches were published to the partition",
                 format!("{} was never sent", context()),
@@ -413,6 +444,30 @@ impl Ledger {
         )?;
         history.internal.insert(base, bytes.clone());
         Ok(())
+    }
+
+    /// Registers a marker unless it is known at its offset. Equal markers can have different offsets.
+    fn find_marker(
+        &mut self,
+        partition: PartitionId,
+        header: &BatchHeader,
+        bytes: &Bytes,
+    ) -> BatchIndex {
+        let history = self.history(partition);
+        let known = history.and_then(|it| it.by_offset.get(&(header.base_offset as u64)));
+        let known = known
+            .copied()
+            .filter(|it| self.sent[*it].batch.bytes == bytes);
+        known.unwrap_or_else(|| {
+            let marker = GeneratedBatch {
+                bytes: bytes.clone(),
+                timestamps: vec![header.max_timestamp_ms],
+                producer_sequence: None,
+            };
+            let index = self.register_batch(partition, marker);
+            self.sent[index].is_marker = true;
+            index
+        })
     }
 
     fn find(&self, partition: PartitionId, bytes: &[u8]) -> Option<BatchIndex> {
@@ -501,7 +556,7 @@ impl Ledger {
         next >= to
     }
 
-    /// Returns the offset and timestamp of each known record in `from..to`.
+    /// Returns the offset and timestamp of each known record in `from..to`, except for markers.
     pub fn timestamps(
         &self,
         partition: PartitionId,
@@ -513,6 +568,7 @@ impl Ledger {
             .into_iter()
             .flat_map(|history| &history.by_offset);
         by_offset
+            .filter(|(_, index)| !self.sent[**index].is_marker)
             .flat_map(|(base_offset, index)| {
                 (*base_offset..).zip(self.sent[*index].batch.timestamps.iter().copied())
             })

@@ -16,8 +16,9 @@
 //! stop, one of several brokers may stay down, and the cluster must recover in bounded time.
 //!
 //! [`cluster::invariants`] inspects replicas after every step. [`ledger`] and [`group_ledger`] check
-//! responses to clients, [`cluster::delivery`] checks share groups, and [`cluster::objects`] checks the
-//! object store. [`mutants`] verify that these checkers detect defects.
+//! responses to clients, [`cluster::delivery`] checks share groups, [`cluster::objects`] checks the
+//! object store, and [`cluster::transactions`] checks transactions and compaction.
+//! [`mutants`] verify that these checkers detect defects.
 
 pub mod batches;
 pub mod cluster;

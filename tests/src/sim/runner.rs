@@ -29,6 +29,8 @@ pub enum Workload {
     Delivery(usize),
     /// A random run of one, three or four brokers with tiered topics and large payloads.
     Objects(usize),
+    /// A random run of one, three or four brokers with transactions and compacted topics.
+    Transactions(usize),
     /// A variant of a scenario. The seed determines unscripted choices such as latencies.
     Scenario(&'static Scenario, u64),
 }
@@ -84,6 +86,10 @@ impl Run {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 40));
                 Plan::objects(brokers, &mut rng)
             }
+            Workload::Transactions(brokers) => {
+                rng = Rng::new(self.seed ^ ((brokers as u64) << 32));
+                Plan::transactions(brokers, &mut rng)
+            }
             Workload::Scenario(scenario, _) => (scenario.plan)(),
         };
         plan.steps *= if self.is_long { 10 } else { 1 };
@@ -129,6 +135,7 @@ impl fmt::Display for Run {
             Workload::Replicated(brokers) => write!(f, " --brokers {brokers}")?,
             Workload::Delivery(brokers) => write!(f, " --delivery --brokers {brokers}")?,
             Workload::Objects(brokers) => write!(f, " --objects --brokers {brokers}")?,
+            Workload::Transactions(brokers) => write!(f, " --transactions --brokers {brokers}")?,
             Workload::Scenario(scenario, variant) => {
                 write!(f, " --scenario {} --variant {variant}", scenario.name)?
             }

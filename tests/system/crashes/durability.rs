@@ -8,7 +8,8 @@ use corelog_tests::crash::load::{Addresses, Load};
 use corelog_tests::crash::{PARTITIONS, TOPIC, check};
 use corelog_tests::http::Connection;
 use corelog_tests::power_cut::rng::SplitMix64;
-use corelog_tests::{message_api, power_cut};
+use corelog_tests::{kafka, message_api, power_cut, wait};
+use serde_json::json;
 
 use super::Disk;
 
@@ -36,6 +37,22 @@ fn addresses(broker: &Broker) -> Addresses {
 fn create_topic(broker: &Broker) {
     let mut http = Connection::open(&broker.http_address()).unwrap();
     message_api::create_topic(&mut http, TOPIC, PARTITIONS.unsigned_abs()).unwrap();
+}
+
+/// Creates a topic that compacts each small segment as soon as it is closed.
+fn create_compacted_topic(broker: &Broker) {
+    let settings = json!({ "cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01" });
+    let body = json!({ "name": TOPIC, "partitions": PARTITIONS, "settings": settings });
+    let mut http = Connection::open(&broker.http_address()).unwrap();
+    http.post("/v1/topics", &body).unwrap();
+}
+
+fn await_compaction(broker: &Broker) {
+    let mut connection = kafka::Connection::open(&broker.kafka_address()).unwrap();
+    wait::until("compaction has removed a record", || {
+        let records = check::read_partition(&mut connection, 0, &mut Vec::new()).unwrap();
+        (0..).zip(records).any(|(offset, it)| it.offset != offset)
+    });
 }
 
 fn sleep_up_to(ms: u64, rng: &mut SplitMix64) {
@@ -96,21 +113,37 @@ fn run_kills(seed: u64) {
 #[ignore = "requires root, FUSE"]
 fn acknowledged_writes_survive_power_cuts() {
     for seed in seeds(POWER_CUTS_PER_DISK) {
-        run_power_cuts(seed, seed % 3 != 0);
+        run_power_cuts(seed, seed % 3 != 0, false);
+    }
+}
+
+#[test]
+#[ignore = "requires root, FUSE"]
+fn power_cuts_during_compaction_lose_nothing() {
+    // A fifth as many power cuts, because the simulator covers each step of a swap.
+    for seed in seeds(5 * POWER_CUTS_PER_DISK) {
+        run_power_cuts(seed, seed % 3 != 0, true);
     }
 }
 
 /// Cuts the power of one broker several times. If `is_randomized`, each unsynced write
 /// independently survives, is lost or is torn. Otherwise all are lost.
-fn run_power_cuts(seed: u64, is_randomized: bool) {
+fn run_power_cuts(seed: u64, is_randomized: bool, is_compacted: bool) {
     let mut rng = SplitMix64::new(seed);
     let disk = Disk::new(power_cut::Options {
         seed: is_randomized.then_some(seed),
         ..power_cut::Options::default()
     });
     let mut broker = disk.start_broker();
-    create_topic(&broker);
+    match is_compacted {
+        true => create_compacted_topic(&broker),
+        false => create_topic(&broker),
+    }
     let load = Load::start(&addresses(&broker), seed);
+    if is_compacted {
+        load.ledger().permit_compaction();
+        await_compaction(&broker);
+    }
     for round in 0..POWER_CUTS_PER_DISK {
         sleep_up_to(800, &mut rng);
         disk.power().cut();

@@ -7,6 +7,7 @@ mod http;
 mod tenants;
 mod dead_letters;
 mod subscriptions;
+pub mod transactions;
 mod sqlite_examples;
 mod zone_failures;
 

@@ -5,6 +5,7 @@ mod long_polls;
 mod errors;
 mod rebalances;
 mod topics;
+mod transactions;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

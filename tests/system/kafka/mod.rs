@@ -5,6 +5,7 @@ mod descriptions;
 mod groups;
 mod producers;
 mod timestamps;
+pub mod transactions;
 mod validation;
 
 use std::io::{Read, Write};

@@ -60,7 +60,7 @@ fn invalid_config_error_includes_value_and_allowed_range() {
     let invalid = [
         ("retention.ms", "soon", "from -1"),
         ("segment.bytes", "12", "2147483647"),
-        ("cleanup.policy", "compact", "delete"),
+        ("cleanup.policy", "shrink", "delete"),
         ("message.timestamp.type", "Never", "LogAppendTime"),
     ];
     for (name, value, allowed) in invalid {

@@ -24,6 +24,8 @@ fn every_example_runs_against_a_fresh_broker() {
             "worker",
             "booked 10 on attempt 2\nbooked 20 on attempt 1\n2 acknowledged, 2 failed",
         ),
+        ("exactly_once", " invoices"),
+        ("exactly_once", "committed 0 invoices"),
         ("replay", " records of partition 0 were read again"),
         ("large_payload", "read and verified "),
     ] {

@@ -6,6 +6,7 @@ mod groups;
 pub mod kafka;
 mod producer;
 mod topic_settings;
+pub mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

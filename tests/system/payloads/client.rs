@@ -130,6 +130,41 @@ pub fn first_value(fixture: &Fixture, topic: &str) -> Bytes {
     })
 }
 
+#[test]
+fn large_values_and_tombstones_are_part_of_a_transaction() {
+    use corelog_client::core::Isolation;
+    use corelog_client::transport::{TransactionSettings, TransactionalProducer};
+
+    let fixture = Fixture::start(Setup::standalone());
+    on_tokio(async {
+        let (client, id) = (
+            connect::<Tokio>(&fixture).await,
+            TransactionSettings::new("a"),
+        );
+        let producer = TransactionalProducer::init(client, ProducerSettings::default(), id);
+        let mut producer = producer.await.unwrap();
+        let values = [1, 2].map(|seed| sample(LARGE_BYTES, seed));
+        let aborted = producer.begin().await.unwrap();
+        let stored = aborted.enqueue(&record(&values[0])).await.unwrap();
+        stored.await.unwrap();
+        aborted.abort().await.unwrap();
+        let committed = producer.begin().await.unwrap();
+        committed.send(&record(&values[1])).await.unwrap();
+        committed.send(&ProducerRecord::to("videos")).await.unwrap();
+        committed.commit().await.unwrap();
+
+        let settings = ConsumerSettings {
+            isolation: Isolation::ReadCommitted,
+            ..ConsumerSettings::default()
+        };
+        let mut consumer = Consumer::<Tokio>::new(connect(&fixture).await, settings);
+        (consumer.assign_topic("videos", StartAt::Earliest).await).unwrap();
+        assert!(next(&mut consumer).await.records[0].value.as_deref() == Some(&values[1]));
+        let batch = next(&mut consumer).await;
+        assert!(batch.is_tombstone(&batch.records[0]));
+    });
+}
+
 on_both_runtimes!(small_and_large_values_keep_their_order());
 async fn small_and_large_values_keep_their_order<R: Runtime>() {
     let fixture = Fixture::start(Setup::standalone());

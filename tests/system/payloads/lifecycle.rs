@@ -211,3 +211,30 @@ fn sessions_urls_and_payloads_survive_the_loss_of_a_zone() {
         );
     }
 }
+
+#[test]
+fn compaction_releases_only_superseded_payloads() {
+    let fixture = start(Setup::standalone());
+    let settings =
+        json!({ "cleanup.policy": "compact", "segment.ms": "100", "max.compaction.lag.ms": "100" });
+    fixture.call(
+        "topics",
+        json!({ "name": "covers", "partitions": 1, "settings": settings }),
+    );
+    for (seed, key) in [(0, "a"), (1, "b"), (2, "a")] {
+        let session = fixture.upload("covers", &sample(100, seed));
+        let message = json!({ "message_key": key, "upload_id": session["upload_id"] });
+        let published = fixture.call(
+            "topics/covers/messages:publish",
+            json!({ "messages": [message] }),
+        );
+        assert_eq!(published["failed"], 0, "{published}");
+    }
+    wait_for_objects(&fixture, 2);
+    for offset in [1, 2] {
+        assert_refers_to(
+            &fixture.message("covers", offset),
+            &sample(100, offset as u8),
+        );
+    }
+}

@@ -7,6 +7,7 @@ mod leader_changes;
 mod interoperability;
 mod groups;
 mod cluster;
+mod ecosystem;
 mod setup;
 mod consumer_protocol;
 mod share_groups;

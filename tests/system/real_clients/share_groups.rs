@@ -14,6 +14,7 @@ use super::for_each_client;
 use super::leader_changes::while_leaders_move;
 use super::setup::{configure_group, create_topic, start_kafka};
 use crate::delivery::Fixture;
+use crate::delivery::transactions::create_sparse_topic;
 use crate::kafka_tools::KafkaTools;
 use crate::security::authorization::message;
 
@@ -113,6 +114,27 @@ fn consumers_and_tools_work_with_cores_as_nodes() {
 fn consumers_and_tools_work_on_kafka() {
     if let Some(kafka) = start_kafka() {
         check_kafka_behavior(kafka.info("plaintext"));
+    }
+}
+
+#[test]
+#[ignore = "requires the full client matrix"]
+fn consumers_skip_markers_and_aborted_and_compacted_records() {
+    let fixture = Fixture::standalone();
+    let brokers = &fixture.cluster.addresses()[0];
+    for client in clients() {
+        let name = client.name;
+        create_sparse_topic(&fixture, name);
+        let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
+        fixture.call("PATCH", &format!("/v1/groups/{name}/settings"), &settings);
+        let mut consumer = start(client, brokers, name, LEASE_MS);
+        wait_until_finished(&mut consumer, brokers, name);
+        assert_eq!(
+            attempts(&consumer, "abcd"),
+            [(1, 1), (6, 1), (10, 1)],
+            "{name}"
+        );
+        consumer.close();
     }
 }
 

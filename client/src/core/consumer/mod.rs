@@ -9,8 +9,8 @@
 //!    id (KIP-516). With brokers that lack Fetch 13, this holds only if the consumer refreshes its
 //!    metadata between the two topics.
 //!
-//! Control batches and batches emptied by compaction yield no records but still advance the
-//! position.
+//! Control batches, aborted batches and batches emptied by compaction are not buffered. The position
+//! passes them together with the preceding batch, so a commit after the last record leaves no lag.
 
 mod partitions;
 mod settings;
@@ -19,6 +19,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_batch::transaction::Visibility;
 use corelog_batch::{BatchError, Record, batches, decompress, records, verify_stored_batch};
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchPartitionData, FetchRequest, FetchResponse, FetchTopic,
@@ -28,7 +29,8 @@ use corelog_wire::{
 
 use self::partitions::PartitionState;
 pub use self::settings::{
-    ConsumedBatch, ConsumedRecords, ConsumerSettings, FetchError, FetchId, OutgoingFetch, StartAt,
+    ConsumedBatch, ConsumedRecords, ConsumerSettings, FetchError, FetchId, Isolation,
+    OutgoingFetch, StartAt,
 };
 use super::metadata::Metadata;
 use super::{Rng, backoff_ms};
@@ -165,6 +167,7 @@ impl ConsumerCore {
         }
         let request = ListOffsetsRequest {
             topics,
+            isolation_level: self.settings.isolation as i8,
             timeout_ms: 30_000,
             ..ListOffsetsRequest::default()
         };
@@ -191,6 +194,7 @@ impl ConsumerCore {
                 }
                 (ErrorCode::NONE, Some(_)) => {
                     position.start = None;
+                    position.initial_offset.get_or_insert(result.offset);
                     position.next_offset = result.offset;
                     position.fetch_offset = result.offset;
                     position.reset_backoff();
@@ -240,6 +244,7 @@ impl ConsumerCore {
             max_wait_ms: self.settings.max_wait_ms,
             min_bytes: self.settings.min_bytes,
             max_bytes: self.settings.fetch_bytes_max,
+            isolation_level: self.settings.isolation as i8,
             topics,
             ..FetchRequest::default()
         };
@@ -328,13 +333,13 @@ impl ConsumerCore {
     fn put_back(&mut self, batch: &ConsumedBatch, next_offset: i64) {
         let key = (batch.topic.clone(), batch.partition);
         if let Some(position) = self.positions.get_mut(&key) {
-            position.next_offset = next_offset;
-            (position.fetched).push_front((batch.header, batch.batch.clone()));
+            let end_offset = std::mem::replace(&mut position.next_offset, next_offset);
+            (position.fetched).push_front((batch.header, batch.batch.clone(), end_offset));
             self.buffered_bytes += batch.batch.len();
         }
     }
 
-    /// Returns the next batch without verifying or decompressing it, or `None` if no batch is
+    /// Returns the next visible batch without verifying or decompressing it, or `None` if no batch is
     /// buffered.
     ///
     /// # Errors
@@ -346,9 +351,9 @@ impl ConsumerCore {
         while let Some(key) = self.ready_partitions.front() {
             let position = self.positions.get_mut(key);
             let next = position.and_then(|position| {
-                let (header, batch) = position.fetched.pop_front()?;
+                let (header, batch, end_offset) = position.fetched.pop_front()?;
                 let start_offset = position.next_offset;
-                position.next_offset = header.next_offset().max(start_offset);
+                position.next_offset = end_offset.max(start_offset);
                 Some((header, batch, start_offset))
             });
             let Some((header, batch, start_offset)) = next else {
@@ -484,16 +489,36 @@ impl ConsumerCore {
             return self.on_error(&key, data.error_code, now_ms);
         }
         position.reset_backoff();
-        position.high_watermark = Some(data.high_watermark);
+        position.end_offset = Some(match self.settings.isolation {
+            Isolation::ReadCommitted if data.last_stable_offset >= 0 => data.last_stable_offset,
+            _ => data.high_watermark,
+        });
+        let aborted = data.aborted_transactions.iter().flatten();
+        let mut visibility = Visibility::new(aborted.map(|it| (it.producer_id, it.first_offset)));
         let was_empty = position.fetched.is_empty();
         for batch in batches(data.records.to_bytes()) {
+            let batch = batch.and_then(|(header, batch)| {
+                let is_visible = visibility.is_visible(&header, &batch) && header.record_count != 0;
+                // A damaged header must not hide records. Visible batches are verified on delivery.
+                if !is_visible && self.settings.verify_checksums {
+                    verify_stored_batch(&batch)?;
+                }
+                Ok((header, is_visible.then_some(batch)))
+            });
             match batch {
                 // Keep a batch that contains the fetch offset. Skip batches that are entirely below
                 // it.
                 Ok((header, batch)) if header.next_offset() > position.fetch_offset => {
-                    position.fetch_offset = header.next_offset();
-                    self.buffered_bytes += batch.len();
-                    position.fetched.push_back((header, batch));
+                    let end_offset = header.next_offset();
+                    position.fetch_offset = end_offset;
+                    match (batch, position.fetched.back_mut()) {
+                        (Some(batch), _) => {
+                            self.buffered_bytes += batch.len();
+                            position.fetched.push_back((header, batch, end_offset));
+                        }
+                        (None, Some((_, _, previous_end))) => *previous_end = end_offset,
+                        (None, None) => position.next_offset = end_offset,
+                    }
                 }
                 Ok(_) => {}
                 // The broker may truncate the last batch at the response size limit.
@@ -547,7 +572,7 @@ impl ConsumerCore {
         if let Some(position) = self.positions.get_mut(&key) {
             position.stopped = true;
             position.next_offset = batch.start_offset;
-            for (_, later) in position.fetched.drain(..) {
+            for (_, later, _) in position.fetched.drain(..) {
                 self.buffered_bytes -= later.len();
             }
         }
@@ -590,9 +615,6 @@ fn read_batch(
 ) -> Result<Vec<Record>, BatchError> {
     if settings.verify_checksums {
         verify_stored_batch(&batch.batch)?;
-    }
-    if batch.header.attributes.is_control() {
-        return Ok(Vec::new());
     }
     let is_before_start = |record: &Record| record.offset(&batch.header) < batch.start_offset;
     let body = decompress(&batch.batch, settings.decompressed_bytes_max)?;

@@ -23,8 +23,12 @@ pub(super) struct PartitionState {
     pub next_offset: i64,
     /// The next offset to fetch.
     pub fetch_offset: i64,
-    pub high_watermark: Option<i64>,
-    pub fetched: VecDeque<(BatchHeader, Bytes)>,
+    /// The offset to which `start` was first resolved.
+    pub initial_offset: Option<i64>,
+    /// The high watermark, or the last stable offset for `ReadCommitted`.
+    pub end_offset: Option<i64>,
+    /// The visible batches, each with the position after it and the invisible batches that follow it.
+    pub fetched: VecDeque<(BatchHeader, Bytes, i64)>,
     pub in_flight: bool,
     pub retry_at_ms: u64,
     /// The number of consecutive failed requests.
@@ -101,7 +105,7 @@ impl PartitionState {
     /// freed.
     pub fn drop_fetched(&mut self) -> usize {
         self.fetch_offset = self.next_offset;
-        self.fetched.drain(..).map(|(_, batch)| batch.len()).sum()
+        self.fetched.drain(..).map(|(_, it, _)| it.len()).sum()
     }
 }
 
@@ -211,6 +215,24 @@ impl ConsumerCore {
             })
     }
 
+    /// The topic, partition and number of offsets from the position to the end of the log, for each
+    /// partition that has been fetched. The end depends on the isolation level. Transaction markers,
+    /// aborted records and compacted records count as offsets.
+    pub fn lags(&self) -> impl Iterator<Item = (&str, i32, u64)> {
+        self.positions
+            .iter()
+            .filter_map(|((topic, partition), it)| {
+                let lag = it.end_offset?.saturating_sub(it.next_offset);
+                Some((topic.as_str(), *partition, lag.try_into().unwrap_or(0)))
+            })
+    }
+
+    /// The offsets to which start positions such as [`StartAt::Latest`] were resolved.
+    #[cfg(any(feature = "monoio", feature = "tokio"))]
+    pub(crate) fn initial_offsets(&self) -> impl Iterator<Item = ((WireString, i32), i64)> {
+        (self.positions.iter()).filter_map(|(key, it)| Some((key.clone(), it.initial_offset?)))
+    }
+
     /// All assigned partitions, including those with an unresolved start offset.
     pub(crate) fn assignment(&self) -> impl Iterator<Item = (&str, i32)> {
         let assigned = self.positions.keys();
@@ -236,11 +258,12 @@ impl ConsumerCore {
         topics
     }
 
-    /// Whether every partition has been consumed up to its last reported high watermark. Returns
-    /// `false` if an error has stopped a partition.
+    /// Whether every partition has been consumed up to its last reported high watermark, or its last
+    /// stable offset for [`Isolation::ReadCommitted`](super::Isolation). Returns `false`
+    /// if an error has stopped a partition.
     pub fn is_at_end(&self) -> bool {
         self.positions.values().all(|position| {
-            let end = position.high_watermark;
+            let end = position.end_offset;
             let is_consumed = end.is_some_and(|end| position.next_offset >= end);
             !position.stopped && position.start.is_none() && is_consumed
         })

@@ -6,11 +6,25 @@ use bytes::Bytes;
 use corelog_batch::{BatchError, BatchHeader, Record};
 use corelog_wire::{ErrorCode, WireString};
 
-use crate::core::PayloadError;
+use crate::core::{PayloadError, StoredPayload};
+
+/// Which records a consumer reads (Kafka's `isolation.level`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// All records below the high watermark, including those of open and aborted transactions.
+    #[default]
+    ReadUncommitted = 0,
+    /// The records below the last stable offset, which is where the oldest open transaction starts,
+    /// except those of aborted transactions.
+    ReadCommitted = 1,
+}
 
 /// Consumer settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerSettings {
+    /// Whether the records of open and aborted transactions are read. This also determines where the
+    /// log ends for [`StartAt::Latest`] and for the lag.
+    pub isolation: Isolation,
     /// How long the broker may wait for records, in milliseconds.
     pub max_wait_ms: i32,
     /// Minimum number of bytes that the broker waits for before responding.
@@ -47,6 +61,7 @@ pub struct ConsumerSettings {
 impl Default for ConsumerSettings {
     fn default() -> Self {
         Self {
+            isolation: Isolation::ReadUncommitted,
             max_wait_ms: 500,
             min_bytes: 1,
             fetch_bytes_max: 16 << 20,
@@ -214,6 +229,14 @@ pub struct ConsumedRecords {
     pub records: Vec<Record>,
     /// The offset after this batch. Commit it once the records are processed.
     pub next_offset: i64,
+}
+
+impl ConsumedRecords {
+    /// Whether a record of this batch has a null value. A stored payload that was not loaded also leaves
+    /// the value `None`, but is not a tombstone.
+    pub fn is_tombstone(&self, record: &Record) -> bool {
+        record.value.is_none() && StoredPayload::of(&self.topic, &record.headers).is_none()
+    }
 }
 
 /// A raw batch that has not been verified or decompressed.

@@ -14,6 +14,8 @@
 //!    oversized record.
 //! 4. A batch that may have been stored is never resent with a different producer id or epoch.
 //! 5. A message keeps its id across retries.
+//! 6. A transactional producer never changes its epoch itself. Once a record of a transaction has failed,
+//!    no further batch of that transaction is sent.
 //!
 //! Sources: KIP-98 (idempotent producer), KIP-360 (epoch bump after lost state), KIP-480 (sticky
 //! partitioning).
@@ -27,6 +29,8 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod topic;
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+mod transaction;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
@@ -34,7 +38,7 @@ use std::num::NonZeroU32;
 use corelog_batch::{HEADER_BYTES, HeaderRef};
 use corelog_wire::{
     ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, Records,
-    TopicProduceData,
+    TopicProduceData, WireString,
 };
 
 use self::message_id::MESSAGE_ID_BYTES_MAX;
@@ -139,6 +143,9 @@ pub struct ProducerCore {
     in_flight_requests: BTreeMap<SendId, InFlightRequest>,
     outcomes: VecDeque<BatchOutcome>,
     identity: ProducerIdState,
+    transactional_id: Option<WireString>,
+    /// The first failure of a record in the current transaction.
+    transaction_failure: Option<PublishFailure>,
     buffered_bytes: usize,
     next_publish_id: u64,
     next_send_id: u64,
@@ -178,6 +185,8 @@ impl ProducerCore {
             in_flight_requests: BTreeMap::new(),
             outcomes: VecDeque::new(),
             identity: ProducerIdState::Needed,
+            transactional_id: None,
+            transaction_failure: None,
             buffered_bytes: 0,
             next_publish_id: 0,
             next_send_id: 0,
@@ -329,6 +338,7 @@ impl ProducerCore {
             settings: &self.settings,
             reserve_bytes_max: topic.reserve_bytes_max,
             id_header,
+            is_transactional: self.transactional_id.is_some(),
             now_ms,
         };
         let appended = queue.append(record, pending, &context)?;
@@ -446,6 +456,10 @@ impl ProducerCore {
     /// returns `None`.
     pub fn next_request(&mut self, metadata: &Metadata, now_ms: u64) -> Option<OutgoingProduce> {
         self.expire(now_ms);
+        if self.transaction_failure.is_some() {
+            self.fail_all(&PublishFailure::TransactionAborted);
+            return None;
+        }
         let ProducerIdState::Assigned(identity) = self.identity else {
             return None;
         };
@@ -504,10 +518,10 @@ impl ProducerCore {
             id,
             broker,
             request: ProduceRequest {
+                transactional_id: self.transactional_id.clone(),
                 acks: ACKS_ALL,
                 timeout_ms: self.settings.request_timeout_ms,
                 topic_data,
-                ..ProduceRequest::default()
             },
         })
     }

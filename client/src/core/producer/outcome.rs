@@ -83,6 +83,8 @@ pub enum PublishFailure {
     Closed,
     /// The value could not be uploaded to the object store.
     Upload(PayloadError),
+    /// The transaction was aborted, or an earlier operation of it failed or was canceled.
+    TransactionAborted,
 }
 
 impl fmt::Display for PublishFailure {
@@ -134,6 +136,9 @@ impl fmt::Display for PublishFailure {
                  before retrying",
             ),
             Self::Closed => f.write_str("the producer was fenced or closed"),
+            Self::TransactionAborted => f.write_str(
+                "the transaction was aborted, or an earlier operation of it failed or was canceled",
+            ),
         }
     }
 }

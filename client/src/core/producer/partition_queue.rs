@@ -95,6 +95,7 @@ pub(super) struct AppendContext<'a> {
     /// The message id header to add. `None` if the record already has one or generation is
     /// disabled.
     pub id_header: Option<HeaderRef<'a>>,
+    pub is_transactional: bool,
     pub now_ms: u64,
 }
 
@@ -191,16 +192,18 @@ impl PartitionQueue {
         }
         // Reserve slightly more than the last batch, so that similar batches do not reallocate.
         let reserve_bytes = self.last_batch_bytes + self.last_batch_bytes / 8;
-        let mut builder = BatchBuilder::with_capacity(
-            settings.batch_options(),
-            reserve_bytes.min(context.reserve_bytes_max),
-        );
+        let options = BatchOptions {
+            transactional: context.is_transactional,
+            ..settings.batch_options()
+        };
+        let mut builder =
+            BatchBuilder::with_capacity(options, reserve_bytes.min(context.reserve_bytes_max));
         let mut result = append_to(&mut builder, record, context.id_header);
         if let Err(BuildError::Full { bytes_with, .. }) = result {
             // An oversized record gets a batch that it fills exactly.
             let options = BatchOptions {
                 batch_bytes_max: bytes_with.min(BATCH_BYTES_MAX),
-                ..settings.batch_options()
+                ..options
             };
             builder = BatchBuilder::with_capacity(options, bytes_with);
             result = append_to(&mut builder, record, context.id_header);
@@ -350,6 +353,13 @@ impl PartitionQueue {
                 *self.identity.insert(producer)
             }
         }
+    }
+
+    /// Makes the next batch of an empty queue use the producer's current epoch, with sequence 0.
+    #[cfg(any(feature = "monoio", feature = "tokio"))]
+    pub fn forget_producer(&mut self) {
+        self.identity = None;
+        self.needs_epoch_bump = false;
     }
 
     /// The index of the in-flight batch that was sent in request `send`.

@@ -32,7 +32,7 @@ pub struct ProducerRecord<'a> {
     pub partition: Option<i32>,
     /// The key. Records with the same key are stored in order.
     pub key: Option<&'a [u8]>,
-    /// The value.
+    /// The value. `None` is a tombstone, which deletes its key from a compacted topic.
     pub value: Option<&'a [u8]>,
     /// Headers.
     pub headers: &'a [HeaderRef<'a>],

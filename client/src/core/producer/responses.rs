@@ -84,6 +84,8 @@ impl ProducerCore {
     ) {
         let code = response.error_code;
         let options = self.settings.batch_options();
+        // Only the coordinator can bump the epoch of a transaction, which aborts it.
+        let can_bump_epoch = self.transactional_id.is_none();
         let durability = self.topics.get(key.topic).map(|topic| topic.durability);
         let Some((queue, index)) = self.sent_batch(id, key) else {
             return;
@@ -105,7 +107,7 @@ impl ProducerCore {
                 self.metadata_refresh.attempts = 0;
                 self.complete_in_flight(key, index, outcome);
             }
-            ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH => {
+            ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH if can_bump_epoch => {
                 queue.retry(index, now_ms);
                 let message = response.error_message.clone();
                 self.fail_all(&PublishFailure::Rejected { code, message });
@@ -115,7 +117,9 @@ impl ProducerCore {
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER if index > 0 => {
                 queue.retry(index, now_ms);
             }
-            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER | ErrorCode::UNKNOWN_PRODUCER_ID => {
+            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER | ErrorCode::UNKNOWN_PRODUCER_ID
+                if can_bump_epoch =>
+            {
                 queue.retry(index, now_ms);
                 queue.needs_epoch_bump = true;
             }
@@ -123,7 +127,9 @@ impl ProducerCore {
                 self.metadata_refresh.needed |= needs_metadata_refresh(code);
                 self.retry(id, key, now_ms);
             }
-            code if is_record_error(code) && queue.split_batch(index, options) => {}
+            code if can_bump_epoch
+                && is_record_error(code)
+                && queue.split_batch(index, options) => {}
             code => {
                 // The broker still expects this sequence, so later batches need a new epoch.
                 queue.needs_epoch_bump = true;
@@ -185,6 +191,12 @@ impl ProducerCore {
             "batch size exceeds the producer's buffered bytes"
         );
         self.buffered_bytes -= batch.buffered_bytes;
+        if let Outcome::Failed(failure) | Outcome::Unknown(failure) = &outcome
+            && self.transactional_id.is_some()
+        {
+            self.transaction_failure
+                .get_or_insert_with(|| failure.clone());
+        }
         let topic = self.topics.get(key.topic);
         self.outcomes.push_back(BatchOutcome {
             topic: topic.map(|topic| topic.name.clone()).unwrap_or_default(),

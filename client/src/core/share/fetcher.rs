@@ -293,7 +293,8 @@ impl Fetcher {
         let result = self.read_records(grant, data, &mut unread, leases);
         for offset in unread.into_keys() {
             let nack = match &result {
-                Ok(()) => Nack::transient("the fetch response did not contain the leased record"),
+                Ok(end_offset) if offset < *end_offset => Nack::gap(),
+                Ok(_) => Nack::transient("the fetch response did not contain the leased record"),
                 Err(error) => {
                     Nack::transient(format!("the client failed to decode the batch: {error}"))
                 }
@@ -304,16 +305,19 @@ impl Fetcher {
         count
     }
 
+    /// Returns the offset after the last batch that was read.
     fn read_records(
         &mut self,
         grant: &Grant,
         data: &ShareFetchPartitionData,
         unread: &mut BTreeMap<i64, &AcquiredRecords>,
         leases: &mut Leases,
-    ) -> Result<(), BatchError> {
+    ) -> Result<i64, BatchError> {
+        let mut end_offset = 0;
         for batch in batches(data.records.to_bytes()) {
             let (header, batch) = batch?;
             verify_stored_batch(&batch)?;
+            end_offset = header.next_offset();
             if header.attributes.is_control() {
                 continue;
             }
@@ -322,7 +326,7 @@ impl Fetcher {
                 decompress(&batch, self.settings.decompressed_bytes_max)?,
             ) {
                 if unread.is_empty() {
-                    return Ok(());
+                    return Ok(end_offset);
                 }
                 let record = record?;
                 let offset = record.offset(&header);
@@ -344,6 +348,6 @@ impl Fetcher {
                 }
             }
         }
-        Ok(())
+        Ok(end_offset)
     }
 }

@@ -82,6 +82,11 @@ impl Message {
         StoredPayload::of(&self.topic, &self.headers)
     }
 
+    /// Whether the value is null, as opposed to a stored payload that was not loaded.
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_none() && self.stored_payload().is_none()
+    }
+
     /// The value of the last header with this name.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         headers::last(self.headers.refs(), name)
@@ -109,6 +114,7 @@ enum NackClass {
     Transient,
     Permanent,
     Unprocessed,
+    Gap,
 }
 
 impl Nack {
@@ -136,6 +142,11 @@ impl Nack {
         }
     }
 
+    /// The leased offset has no record: it is a transaction marker, or compaction removed it (KIP-932).
+    pub(super) fn gap() -> Self {
+        Self::new(NackClass::Gap, "")
+    }
+
     fn new(class: NackClass, error: &str) -> Self {
         let error = error[..error.floor_char_boundary(ERROR_BYTES_MAX)].into();
         Self {
@@ -146,7 +157,7 @@ impl Nack {
     }
 
     pub(super) fn is_failure(&self) -> bool {
-        self.class != NackClass::Unprocessed
+        matches!(self.class, NackClass::Transient | NackClass::Permanent)
     }
 
     /// Encodes the outcome, without offsets and receipt.
@@ -154,13 +165,14 @@ impl Nack {
         AcknowledgementBatch {
             acknowledge_types: vec![match self.class {
                 NackClass::Permanent => AcknowledgementBatch::REJECT,
+                NackClass::Gap => AcknowledgementBatch::GAP,
                 NackClass::Transient | NackClass::Unprocessed => AcknowledgementBatch::RELEASE,
             }],
             error: self.error.clone(),
             delay_ms: self
                 .delay_ms
                 .map_or(-1, |delay_ms| delay_ms.try_into().unwrap_or(i64::MAX)),
-            is_return: !self.is_failure(),
+            is_return: self.class == NackClass::Unprocessed,
             ..AcknowledgementBatch::default()
         }
     }

@@ -7,8 +7,8 @@ use std::io;
 
 use corelog_wire::consumer_protocol::{Assignment, assigned_partitions};
 use corelog_wire::{
-    ErrorCode, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest, OffsetFetchResponse,
-    Request,
+    ApiKey, ErrorCode, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest,
+    OffsetFetchResponse, Request, WireString,
 };
 
 use super::coordinator::{CallResult, CoordinatorConnection, MembershipResponse};
@@ -29,6 +29,19 @@ const LEAVE_TIMEOUT_MS_MAX: u64 = 5_000;
 const HEARTBEAT_CHECK_INTERVAL_MS: u64 = 100;
 /// Stands in for the coordinator's address in errors when the address is unknown.
 const COORDINATOR: &str = "the group coordinator";
+/// The first version of OffsetFetch that can wait for transactions (KIP-447).
+const STABLE_OFFSET_FETCH_VERSION: i16 = 7;
+
+/// Offsets to commit in a transaction, and the group member that fences them (KIP-447).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupOffsets {
+    /// The group id.
+    pub group: String,
+    /// The member id and the generation, or `None` for a consumer with manual assignment.
+    pub member: Option<(String, i32)>,
+    /// The topic, the partition and the next offset to consume.
+    pub offsets: Vec<(String, i32, i64)>,
+}
 
 #[derive(Debug)]
 pub(super) struct Membership<R: Runtime> {
@@ -41,6 +54,14 @@ pub(super) struct Membership<R: Runtime> {
     initial_partitions: BTreeMap<String, u32>,
     /// An assignment whose committed offsets have not been fetched yet.
     pending_assignment: Option<Assignment>,
+    /// The assignment of the last generation.
+    assignment: Option<Assignment>,
+    /// Whether a transaction has pending offsets for `pending_assignment`.
+    is_unstable: bool,
+    /// Where partitions without a committed offset resume after [`Consumer::rewind`].
+    initial_offsets: BTreeMap<(WireString, i32), i64>,
+    /// The generation of the first delivery since [`Consumer::take_offsets`] or [`Consumer::rewind`].
+    delivery_generation: Option<i32>,
 }
 
 impl<R: Runtime> Membership<R> {
@@ -59,6 +80,7 @@ impl<R: Runtime> Membership<R> {
             MembershipResponse::Sync(response) => {
                 self.member.on_sync(response, now_ms)?;
                 self.pending_assignment = self.member.take_assignment();
+                self.assignment.clone_from(&self.pending_assignment);
                 consumer.unassign_all();
                 Ok(())
             }
@@ -82,12 +104,26 @@ impl<R: Runtime> Membership<R> {
 
     /// Where a partition without a committed offset starts.
     fn default_start(&self, topic: &str, partition: i32) -> StartAt {
+        if let Some(offset) = self.initial_offsets.get(&(topic.into(), partition)) {
+            return StartAt::Offset(*offset);
+        }
         match self.initial_partitions.get(topic) {
             Some(count) if i64::from(partition) >= i64::from(*count) => {
                 added_partition_start(self.start)
             }
             _ => self.start,
         }
+    }
+
+    pub fn on_delivery(&mut self) {
+        let generation = self.member.generation();
+        self.delivery_generation.get_or_insert(generation);
+    }
+
+    pub fn stall_reason(&self) -> Option<&'static str> {
+        (self.is_unstable && self.pending_assignment.is_some()).then_some(
+            "waiting for a transaction that commits offsets of the group; see `corelog transaction list`",
+        )
     }
 
     /// Whether a JoinGroup request is in flight.
@@ -114,6 +150,10 @@ impl<R: Runtime> Consumer<R> {
             start,
             initial_partitions: BTreeMap::new(),
             pending_assignment: None,
+            assignment: None,
+            is_unstable: false,
+            initial_offsets: BTreeMap::new(),
+            delivery_generation: None,
         });
     }
 
@@ -152,6 +192,51 @@ impl<R: Runtime> Consumer<R> {
             }
         })?;
         self.send_commit(request).await
+    }
+
+    /// Returns the current positions for [`Transaction::send_offsets`](crate::transport::Transaction::send_offsets).
+    ///
+    /// # Errors
+    /// [`GroupError::StaleGeneration`] if the consumer is not a member, or if the group has rebalanced since
+    /// a record was delivered after the previous call. The positions no longer cover that record, so abort
+    /// the transaction and call [`Consumer::rewind`].
+    pub fn take_offsets(&mut self) -> Result<GroupOffsets, GroupError> {
+        let request = self.commit_request(|_, _, position| position)?;
+        let stale = |group: &str| GroupError::StaleGeneration {
+            group: group.to_owned(),
+            code: ErrorCode::ILLEGAL_GENERATION,
+            generation: None,
+        };
+        let membership = self.membership.as_mut().ok_or_else(|| stale("(none)"))?;
+        let group = membership.settings.group.clone();
+        let member = request.map(|it| (it.member_id.to_string(), it.generation_id_or_member_epoch));
+        let generation = member.as_ref().map(|(_, generation)| *generation);
+        if (membership.delivery_generation).is_some_and(|it| Some(it) != generation) {
+            return Err(stale(&group));
+        }
+        membership.delivery_generation = None;
+        let positions = self.core.positions();
+        let offsets = positions.map(|(topic, partition, next)| (topic.to_owned(), partition, next));
+        Ok(GroupOffsets {
+            group,
+            member,
+            offsets: offsets.collect(),
+        })
+    }
+
+    /// Returns to the group's committed offsets, so that the records of an aborted transaction are
+    /// delivered again. [`Consumer::next`] first waits for transactions that have pending offsets. As after
+    /// a rebalance, no partition stays paused. Does nothing outside a group.
+    pub fn rewind(&mut self) {
+        if let Some(membership) = &mut self.membership {
+            // Resolving `StartAt::Latest` again would skip the aborted records.
+            if membership.start != StartAt::Earliest {
+                (membership.initial_offsets).extend(self.core.initial_offsets());
+            }
+            (membership.pending_assignment).clone_from(&membership.assignment);
+            membership.delivery_generation = None;
+            self.core.unassign_all();
+        }
     }
 
     async fn send_commit(
@@ -444,7 +529,9 @@ impl<R: Runtime> Consumer<R> {
             .collect();
         self.client.refresh_metadata(Some(&topics)).await?;
         membership.record_initial_partitions(self.client.metadata());
-        let fetch = membership.member.offset_fetch_request(assignment);
+        let mut fetch = membership.member.offset_fetch_request(assignment);
+        fetch.require_stable =
+            self.client.version(ApiKey::OffsetFetch).await? >= Some(STABLE_OFFSET_FETCH_VERSION);
         // Wait for a minimum time, or a caller with a zero wait would resend the request forever.
         let min_deadline_ms = self.client.clock.now_ms().saturating_add(LOOKUP_TIMEOUT_MS);
         let until_ms = deadline_ms.max(min_deadline_ms);
@@ -458,6 +545,7 @@ impl<R: Runtime> Consumer<R> {
             Ok(start_positions) => start_positions,
             Err((_, code)) if code.is_retriable() => {
                 let now_ms = self.client.clock.now_ms();
+                membership.is_unstable = code == ErrorCode::UNSTABLE_OFFSET_COMMIT;
                 membership.member.on_connection_lost(now_ms);
                 return Ok(());
             }
@@ -471,6 +559,7 @@ impl<R: Runtime> Consumer<R> {
             }
         };
         membership.pending_assignment = None;
+        membership.is_unstable = false;
         for (topic, partition, start) in start_positions {
             self.core.assign(topic, partition, start);
         }

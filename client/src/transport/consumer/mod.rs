@@ -10,6 +10,7 @@ use std::task::Poll;
 
 use corelog_wire::{ApiKey, ErrorCode, FetchRequest, ListOffsetsRequest};
 
+pub use self::membership::GroupOffsets;
 use self::membership::Membership;
 use self::payloads::PayloadLoader;
 use super::client::Client;
@@ -205,6 +206,7 @@ impl<R: Runtime> Consumer<R> {
             if self.can_deliver()
                 && let Some(item) = take(self)?
             {
+                self.membership.iter_mut().for_each(Membership::on_delivery);
                 return Ok(Some(item));
             }
             if is_expired {
@@ -214,7 +216,8 @@ impl<R: Runtime> Consumer<R> {
         }
     }
 
-    /// Whether every partition has been consumed up to its last reported high watermark.
+    /// Whether every partition has been consumed up to its last reported high watermark, or its last
+    /// stable offset for [`Isolation::ReadCommitted`](crate::core::Isolation).
     pub fn is_at_end(&self) -> bool {
         self.core.is_at_end() && (self.membership.as_ref()).is_none_or(Membership::is_consuming)
     }
@@ -252,6 +255,7 @@ impl<R: Runtime> Consumer<R> {
             .or(unreadable)
             .or(self.loader.stall_reason())
             .or(rebalancing)
+            .or(self.membership.as_ref().and_then(Membership::stall_reason))
             .or(stopped)
     }
 
@@ -259,6 +263,11 @@ impl<R: Runtime> Consumer<R> {
     /// resolved.
     pub fn positions(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         self.core.positions()
+    }
+
+    /// See [`ConsumerCore::lags`].
+    pub fn lags(&self) -> impl Iterator<Item = (&str, i32, u64)> {
+        self.core.lags()
     }
 
     /// Buffered records are withheld during a rebalance, because their partitions may be revoked.

@@ -12,6 +12,7 @@ mod large;
 mod leaders;
 mod lookups;
 mod state;
+mod transaction;
 
 use std::fmt;
 use std::pin::pin;
@@ -20,6 +21,9 @@ use std::sync::Arc;
 pub use self::delivery::Delivery;
 pub use self::driver::ProducerDriver;
 use self::state::{Shared, State};
+pub use self::transaction::{
+    Transaction, TransactionError, TransactionSettings, TransactionalProducer,
+};
 use super::client::Client;
 use super::payloads::Payloads;
 use super::runtime::{Runtime, timeout_at};
@@ -62,7 +66,12 @@ impl<R: Runtime> Producer<R> {
     /// # Panics
     /// If called outside the runtime.
     pub fn start(client: Client<R>, settings: ProducerSettings) -> Self {
-        let shared = Arc::new(Shared::new(&client, settings));
+        let shared = Shared::new(&client, settings);
+        Self::spawn(client, shared)
+    }
+
+    fn spawn(client: Client<R>, shared: Shared<R>) -> Self {
+        let shared = Arc::new(shared);
         let payloads = client.payloads();
         R::spawn_driver(ProducerDriver::new(client, shared.clone()));
         Self { shared, payloads }

@@ -43,11 +43,7 @@ pub(crate) fn compress(
         }
         Codec::Snappy => snappy::write_framed(body, out).map_err(io::Error::other)?,
         Codec::Lz4 => {
-            // The Java client reads independent blocks only.
-            let info = FrameInfo::new()
-                .block_size(BlockSize::Max64KB)
-                .block_mode(BlockMode::Independent);
-            let mut encoder = FrameEncoder::with_frame_info(info, out);
+            let mut encoder = lz4_encoder(out, BlockSize::Max64KB);
             encoder.write_all(body)?;
             encoder.finish().map_err(io::Error::other)?;
         }
@@ -57,6 +53,72 @@ pub(crate) fn compress(
         }
     }
     Ok(())
+}
+
+fn lz4_encoder<W: Write>(out: W, block_size: BlockSize) -> FrameEncoder<W> {
+    // The Java client reads independent blocks only.
+    let info = FrameInfo::new()
+        .block_size(block_size)
+        .block_mode(BlockMode::Independent);
+    FrameEncoder::with_frame_info(info, out)
+}
+
+/// Compresses one batch body incrementally, at the codec's default level.
+pub(crate) enum Encoder {
+    Gzip(Box<GzEncoder<Vec<u8>>>),
+    Snappy(Vec<u8>),
+    Lz4(Box<FrameEncoder<Vec<u8>>>),
+    Zstd(zstd::Encoder<'static, Vec<u8>>),
+}
+
+impl Encoder {
+    /// Creates an encoder for exactly `body_bytes` that appends to `out`. Fails for [`Codec::None`].
+    /// `is_wide` lets LZ4 and zstd find distant repetitions, which costs readers memory.
+    pub fn new(
+        codec: Codec,
+        body_bytes: usize,
+        is_wide: bool,
+        mut out: Vec<u8>,
+    ) -> io::Result<Self> {
+        Ok(match codec {
+            Codec::None => return Err(ErrorKind::InvalidInput.into()),
+            Codec::Gzip => Self::Gzip(Box::new(GzEncoder::new(out, Compression::default()))),
+            Codec::Snappy => {
+                snappy::write_framed(&[], &mut out).map_err(io::Error::other)?;
+                Self::Snappy(out)
+            }
+            Codec::Lz4 if is_wide => Self::Lz4(Box::new(lz4_encoder(out, BlockSize::Max4MB))),
+            Codec::Lz4 => Self::Lz4(Box::new(lz4_encoder(out, BlockSize::Max64KB))),
+            Codec::Zstd => {
+                let mut encoder = zstd::Encoder::new(out, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+                // Some clients size their buffer from the frame header.
+                encoder.set_pledged_src_size(Some(body_bytes as u64))?;
+                if is_wide {
+                    encoder.window_log(zstd_window_log(body_bytes))?;
+                    encoder.long_distance_matching(true)?;
+                }
+                Self::Zstd(encoder)
+            }
+        })
+    }
+
+    pub fn write(&mut self, input: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Gzip(encoder) => encoder.write_all(input),
+            Self::Snappy(out) => snappy::write_blocks(input, out).map_err(io::Error::other),
+            Self::Lz4(encoder) => encoder.write_all(input),
+            Self::Zstd(encoder) => encoder.write_all(input),
+        }
+    }
+
+    pub fn finish(self) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Gzip(encoder) => encoder.finish(),
+            Self::Snappy(out) => Ok(out),
+            Self::Lz4(encoder) => encoder.finish().map_err(io::Error::other),
+            Self::Zstd(encoder) => encoder.finish(),
+        }
+    }
 }
 
 /// Decompression state of one batch body.

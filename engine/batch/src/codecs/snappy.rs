@@ -62,6 +62,11 @@ pub(crate) fn decompress_raw_block(block: &[u8], output: &mut Output) -> Result<
 /// Compresses `body` and appends it to `out` with xerial framing, which all clients support.
 pub(crate) fn write_framed(body: &[u8], out: &mut Vec<u8>) -> Result<(), snap::Error> {
     out.extend_from_slice(&XERIAL_HEADER);
+    write_blocks(body, out)
+}
+
+/// Like [`write_framed`], for a stream that already has its header.
+pub(crate) fn write_blocks(body: &[u8], out: &mut Vec<u8>) -> Result<(), snap::Error> {
     let mut encoder = snap::raw::Encoder::new();
     for block in body.chunks(BLOCK_BYTES) {
         let length_at = out.len();

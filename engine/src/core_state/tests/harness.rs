@@ -310,6 +310,20 @@ impl Broker {
         self.run();
     }
 
+    /// Creates the topic of the transaction coordinators.
+    pub fn create_coordinators(&mut self) {
+        self.raise_feature_level();
+        let ids = &mut crate::metadata::tests::sequential_ids();
+        // The catalog takes the first ids.
+        let records = crate::controller::ensure_transactions_topic(
+            &self.image,
+            &Default::default(),
+            &mut || ids().map(|it| !it),
+        );
+        records.unwrap().into_iter().for_each(|it| self.commit(it));
+        self.run();
+    }
+
     /// Replaces the metadata of a stopped broker with a recovery of `image`.
     pub fn recover_from(&mut self, image: Image) {
         let request = crate::metadata::recovery::RecoveryRequest {
@@ -458,6 +472,8 @@ impl Broker {
             deadline: Monotonic(u64::MAX),
             follows_rejected: false,
             ignores_min_insync: false,
+            transaction: None,
+            serial: None,
         }));
         match response? {
             Response::Published(published) => Ok(published),
@@ -479,6 +495,7 @@ impl Broker {
             bytes_max,
             wait_until: Monotonic(0),
             client_zone: None,
+            isolation: Default::default(),
         }))
     }
 
@@ -577,6 +594,7 @@ impl Broker {
         let query = OffsetFetch {
             fence: None,
             partitions: None,
+            requires_stable: false,
         };
         match self.group(coordinator, GroupAction::FetchOffsets(query))? {
             GroupResponse::Offsets(offsets) => {

@@ -37,6 +37,7 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
             bytes_max,
             wait_until: Monotonic(0),
             client_zone: None,
+            isolation: Default::default(),
         };
         let Ok(Response::Fetched(parts)) = cluster.call(1, Request::Fetch(fetch)) else {
             panic!("the fetch failed")

@@ -275,6 +275,7 @@ fn group_coordinator_moves_with_partition_leadership() {
         GroupAction::FetchOffsets(OffsetFetch {
             fence: None,
             partitions: None,
+            requires_stable: false,
         })
     };
     group(&mut cluster, 1, commit()).unwrap();

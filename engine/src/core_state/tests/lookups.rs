@@ -15,6 +15,7 @@ fn send_lookup(broker: &mut Broker) -> RequestId {
         partition: partition(ORDERS, 0),
         query: OffsetQuery::AtOrAfterMs(500),
         leader_epoch: None,
+        isolation: Default::default(),
     }))
 }
 
@@ -72,6 +73,7 @@ fn lookup_skips_records_not_yet_durable_locally() {
                 partition: orders(),
                 query: OffsetQuery::AtOrAfterMs(time_ms),
                 leader_epoch: None,
+                isolation: Default::default(),
             }),
         );
         cluster.stall(1, false);
@@ -97,6 +99,7 @@ fn earliest_offset_has_epoch_of_first_record() {
             partition: partition(ORDERS, 0),
             query,
             leader_epoch: None,
+            isolation: Default::default(),
         }));
         let Ok(Response::OffsetFound(found)) = response else {
             panic!("{response:?}");

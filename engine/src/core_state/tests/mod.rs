@@ -4,6 +4,7 @@
 mod appends;
 mod catch_up;
 mod cluster;
+mod compaction;
 mod corruption;
 mod delete_records;
 mod elections;
@@ -23,4 +24,5 @@ mod resets;
 mod shutdown;
 mod payloads;
 mod tiering;
+mod transactions;
 mod leadership;

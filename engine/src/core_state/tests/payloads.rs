@@ -222,3 +222,35 @@ fn payloads_stay_readable_after_a_loss_of_the_catalog() {
     };
     broker.call(find.into_request().1).unwrap();
 }
+
+#[test]
+fn payload_is_deleted_after_compaction_has_removed_its_last_reference() {
+    let mut broker = broker();
+    let eager = [
+        ("cleanup.policy", "compact"),
+        ("segment.ms", "1000"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    broker.configure(ORDERS, &eager);
+    let uploads = [8, 16, 24].map(|nonce| open(&mut broker, nonce));
+    let paths = uploads.each_ref().map(|it| put(&mut broker, it));
+    // All records have the same key. The first upload is published again after the second.
+    for index in [0, 1, 2, 0] {
+        let log = if index == 2 {
+            partition(ORDERS, 1)
+        } else {
+            LOG
+        };
+        publish(&mut broker, log, &uploads[index]).unwrap();
+    }
+    let stored = |broker: &Broker| paths.each_ref().map(|it| broker.objects.contains_key(it));
+    broker.advance_ms(GRACE_MS);
+    assert_eq!(stored(&broker), [true; 3]);
+    broker.restart(|_| {});
+    broker.advance_ms(5 * GRACE_MS);
+    assert_eq!(stored(&broker), [true, false, true]);
+    let replacement = validate(Codec::None, "header", "value").unwrap();
+    broker.publish_batches(LOG, replacement).unwrap();
+    broker.advance_ms(5 * GRACE_MS);
+    assert_eq!(stored(&broker), [false, false, true]);
+}

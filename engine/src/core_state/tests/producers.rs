@@ -28,6 +28,8 @@ fn send(broker: &mut Broker, to: PartitionId, producer_id: i64, sequence: i32) -
         deadline: Monotonic(u64::MAX),
         follows_rejected: false,
         ignores_min_insync: false,
+        transaction: None,
+        serial: None,
     }))
 }
 

@@ -24,6 +24,8 @@ fn publish(batches: VerifiedBatches) -> Request {
         deadline: Monotonic(u64::MAX),
         follows_rejected: false,
         ignores_min_insync: false,
+        transaction: None,
+        serial: None,
     })
 }
 

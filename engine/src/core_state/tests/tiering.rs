@@ -77,6 +77,7 @@ fn find(broker: &mut Broker, query: OffsetQuery) -> Option<u64> {
         partition: LOG,
         query,
         leader_epoch: None,
+        isolation: Default::default(),
     });
     match broker.call(request) {
         Ok(Response::OffsetFound(found)) => found.offset.map(Offset::get),

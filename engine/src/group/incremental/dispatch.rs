@@ -36,7 +36,9 @@ impl Group {
             return Ok(());
         };
         let required = match action {
-            GroupAction::Describe | GroupAction::Delete => group.group_type,
+            GroupAction::Describe | GroupAction::Delete | GroupAction::EndTransaction(_) => {
+                group.group_type
+            }
             GroupAction::FetchOffsets(it) if it.partitions.is_none() => group.group_type,
             GroupAction::MemberHeartbeat(it) => it.group_type,
             GroupAction::ClaimShareGroup => GroupType::Share,

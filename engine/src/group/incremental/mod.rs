@@ -34,7 +34,7 @@ use minicbor::{Decode, Encode};
 #[cfg(test)]
 pub(super) use consumer_protocol::{decode_assignment, encode_assignment};
 pub(super) use heartbeat::validate_heartbeat;
-pub use subscription::GroupMetadata;
+pub use subscription::{GroupMetadata, Pattern};
 
 use self::assignor::Assignor;
 use self::member::{Member, Profile, Protocol};

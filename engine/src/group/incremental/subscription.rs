@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::String;
 
 use minicbor::{Decode, Encode};
-use regex_automata::nfa::thompson::pikevm::PikeVM;
+use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::util::syntax;
 
@@ -120,8 +120,7 @@ impl PatternScan {
         if self.next.is_none() && self.version.replace(version) == Some(version) {
             return Ok(());
         }
-        let regex = compile(&format!("^(?:{pattern})$"))?;
-        let mut cache = regex.create_cache();
+        let mut pattern = Pattern::anchored(pattern)?;
         // The service layer has already rejected untrusted anonymous clients and stale credentials.
         let policy = AccessPolicy {
             trusts_anonymous: true,
@@ -147,8 +146,8 @@ impl PatternScan {
                 self.next = Some(topic.name.clone());
                 break;
             }
-            steps += regex.get_nfa().states().len() * topic.name.len();
-            if regex.is_match(&mut cache, topic.name.as_str())
+            steps += pattern.regex.get_nfa().states().len() * topic.name.len();
+            if pattern.matches(&topic.name)
                 && authorizer
                     .check(Action::Topic(TopicAccess::Describe, &topic.name))
                     .is_ok()
@@ -157,6 +156,35 @@ impl PatternScan {
             }
         }
         Ok(())
+    }
+}
+
+/// A client's RE2 expression, which must match a whole name.
+#[derive(Debug)]
+pub struct Pattern {
+    regex: PikeVM,
+    cache: Cache,
+}
+
+impl Pattern {
+    /// Compiles a pattern.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidRegularExpression`] if it is malformed or too large.
+    pub fn new(pattern: &str) -> Result<Self, Rejection> {
+        validate_pattern(pattern)?;
+        Self::anchored(pattern)
+    }
+
+    fn anchored(pattern: &str) -> Result<Self, Rejection> {
+        let regex = compile(&format!("^(?:{pattern})$"))?;
+        let cache = regex.create_cache();
+        Ok(Self { regex, cache })
+    }
+
+    /// Whether the pattern matches the bytes of `name`.
+    pub fn matches(&mut self, name: &str) -> bool {
+        self.regex.is_match(&mut self.cache, name)
     }
 }
 

@@ -14,6 +14,7 @@ fn send_fenced_requests(harness: &mut Harness, fence: &MemberFence) -> [Result<(
                 GroupAction::FetchOffsets(OffsetFetch {
                     fence: Some(fence.clone()),
                     partitions: None,
+                    requires_stable: false,
                 }),
             )
             .map(drop),

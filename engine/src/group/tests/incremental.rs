@@ -128,10 +128,18 @@ fn partition_is_revoked_before_it_is_reassigned_and_the_old_epoch_is_fenced() {
         harness.commit("g", Some(&at_epoch("a", 1)), 6),
         Err(Rejection::StaleMemberEpoch)
     );
+    assert_eq!(
+        harness.commit_pending((1, 1), Some(&at_epoch("a", 1)), 6),
+        Err(Rejection::IllegalGeneration(None))
+    );
+    for fence in [Some(&at_epoch("a", 2)), None] {
+        harness.commit_pending((1, 1), fence, 6).unwrap();
+    }
     assert_eq!(harness.commit("g", None, 6), Err(Rejection::UnknownMember));
     let fetch = OffsetFetch {
         fence: Some(at_epoch("a", 1)),
         partitions: None,
+        requires_stable: false,
     };
     assert_eq!(
         harness

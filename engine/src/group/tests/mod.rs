@@ -12,6 +12,7 @@ mod properties;
 mod snapshots;
 mod static_members;
 mod tenants;
+mod transactions;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -278,6 +279,7 @@ impl Harness {
         let request = OffsetFetch {
             fence: None,
             partitions: None,
+            requires_stable: false,
         };
         match self.call(group, GroupAction::FetchOffsets(request)) {
             Ok(GroupResponse::Offsets(offsets)) => offsets

@@ -24,14 +24,14 @@ use crate::time::Now;
 
 impl Log {
     /// Handles the result of one of this log's disk requests. During recovery, `on_scanned`
-    /// receives the header of every batch after the producer snapshot, in order, before
+    /// receives every batch after the producer snapshot, in order, before
     /// [`LogProgress::Recovered`] is reported.
     pub fn on_disk(
         &mut self,
         operation: OperationId,
         result: DiskResult,
         now: Now,
-        on_scanned: &mut dyn FnMut(&BatchHeader),
+        on_scanned: &mut dyn FnMut(&BatchHeader, &[u8]),
         queue: &mut DiskQueue<'_>,
         progress: &mut Vec<LogProgress>,
     ) {
@@ -56,27 +56,29 @@ impl Log {
         task: Task,
         result: LogResult<Reply>,
         now: Now,
-        on_scanned: &mut dyn FnMut(&BatchHeader),
+        on_scanned: &mut dyn FnMut(&BatchHeader, &[u8]),
         queue: &mut DiskQueue<'_>,
     ) -> LogResult {
         let store = &mut self.store;
         let is_disk_full = result.as_ref().is_err_and(LogError::is_disk_full);
         match task {
             Task::Append(task) => self.writer.on_disk(task, result, store)?,
-            Task::Read(_) | Task::Lookup(_) | Task::LookupYield(_) | Task::LoadIndex => {
-                match self.reader.on_disk(task, result, store)? {
-                    Some(ReaderEvent::Located(cursor)) => {
-                        let truncation = self.truncation.as_mut().expect("log is not truncating");
-                        truncation.on_located(cursor);
-                    }
-                    Some(ReaderEvent::IndexUnavailable(base))
-                        if self.checkpointer.awaited_index(store) == Some(base) =>
-                    {
-                        self.checkpointer.on_failed(store);
-                    }
-                    _ => {}
+            Task::Read(_)
+            | Task::BackgroundRead(_)
+            | Task::Lookup(_)
+            | Task::LookupYield(_)
+            | Task::LoadIndex => match self.reader.on_disk(task, result, store)? {
+                Some(ReaderEvent::Located(cursor)) => {
+                    let truncation = self.truncation.as_mut().expect("log is not truncating");
+                    truncation.on_located(cursor);
                 }
-            }
+                Some(ReaderEvent::IndexUnavailable(base))
+                    if self.checkpointer.awaited_index(store) == Some(base) =>
+                {
+                    self.checkpointer.on_failed(store);
+                }
+                _ => {}
+            },
             Task::Recovery(task) => {
                 // A stop, removal or failure abandons the recovery with its requests in flight.
                 if let Some(recovery) = &mut self.recovery
@@ -90,6 +92,8 @@ impl Log {
                 }
             }
             Task::RepairRead => self.repairer.on_read(result, store, queue),
+            Task::Rewrite | Task::Swap => self.rewriter.on_disk(result.map(drop), store)?,
+            Task::RewriteYield => store.status.report(LogProgress::RewriteAdvanced),
             Task::ReadSeal(base) => retention::on_seal_read(base, result, now, store),
             Task::RemoveObsolete => store.obsolete.on_removed(result.is_ok(), &mut store.io),
             Task::Removal(step) => self.removal = step.on_disk(result, store).or(self.removal),
@@ -145,9 +149,14 @@ impl Log {
         let (is_truncating, store) = (self.is_truncating(), &mut self.store);
         let checkpoint = self.checkpointer.awaited_index(store);
         self.reader.advance(closing, checkpoint, store, queue);
+        if !store.status.is_terminal() {
+            // A lookup may just have left the segments that a swap is waiting for.
+            self.rewriter.advance(&mut self.reader, store, queue);
+        }
         let has_stopped = store.status.phase() == LogPhase::Stopping
             && !is_truncating
             && self.checkpointer.is_idle()
+            && self.rewriter.is_idle()
             && store.io.is_idle()
             && store.state.is_idle()
             && store.segments.appenders().all(SegmentAppender::is_idle);
@@ -158,6 +167,8 @@ impl Log {
 
     fn advance_writes(&mut self, queue: &mut DiskQueue<'_>) {
         self.store.flush_state(queue);
+        self.rewriter
+            .advance(&mut self.reader, &mut self.store, queue);
         self.advance_truncation(queue);
         if self.is_truncating() {
             assert!(
@@ -170,12 +181,12 @@ impl Log {
         let store = &mut self.store;
         self.writer.flush(store, queue);
         self.sealer.advance(true, store, queue);
-        let is_sealing = !self.sealer.is_idle();
+        let is_sealing = !self.sealer.is_idle() || !self.rewriter.is_idle();
         self.checkpointer.advance(is_sealing, store, queue);
         self.repairer.advance(store, queue);
         if store.obsolete.is_idle() && !store.io.is_backing_off() {
             while let Some(base) =
-                retention::expire_first(pins(&self.reader, &self.repairer), store)
+                retention::expire_first(pins(&self.reader, &self.repairer, &self.rewriter), store)
             {
                 self.reader.on_segment_removed(base);
             }

@@ -1,7 +1,10 @@
 //! The public interface of a log. Each method checks the phase, delegates to a part, and then lets
 //! `dispatch` issue the requests that have become possible.
 
+mod compaction;
 mod dispatch;
+
+pub(crate) use compaction::ClosedSegment;
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -20,6 +23,7 @@ use super::recovery::Recovery;
 use super::removal::{ObsoleteFiles, Removal};
 use super::repair::Repairer;
 use super::reset::Reset;
+use super::rewrite::Rewriter;
 use super::sealer::Sealer;
 use super::segment_set::SegmentSet;
 use super::state::DurableState;
@@ -47,6 +51,7 @@ pub struct Log {
     sealer: Sealer,
     checkpointer: Checkpointer,
     repairer: Repairer,
+    rewriter: Rewriter,
     recovery: Option<Box<Recovery>>,
     truncation: Option<Box<Truncation>>,
     reset: Option<Box<Reset>>,
@@ -83,6 +88,7 @@ impl Log {
             sealer: Sealer::default(),
             checkpointer: Checkpointer::default(),
             repairer: Repairer::default(),
+            rewriter: Rewriter::default(),
             truncation: None,
             reset: None,
             removal: None,
@@ -104,6 +110,11 @@ impl Log {
         recovery.expect_creator(recorded_creator);
         self.store.state.set_creator(incarnation);
         self
+    }
+
+    /// The producer snapshot that a recovery in progress has read. It precedes the first scanned batch.
+    pub fn recovering_snapshot(&self) -> Option<Bytes> {
+        self.recovery.as_ref()?.snapshot()
     }
 
     /// The broker incarnation that created or will create the log.
@@ -188,6 +199,7 @@ impl Log {
                 let snapshot = (phase == LogPhase::Ready).then_some(producers_snapshot);
                 self.store.status.enter(LogPhase::Stopping);
                 self.reset.take_if(|reset| !reset.is_irreversible());
+                self.rewriter.cancel(&self.store.io);
                 self.checkpointer.stop(snapshot, &mut self.store);
                 self.advance(queue);
             }
@@ -625,6 +637,7 @@ impl Log {
         }
         store.status.enter(LogPhase::Truncating);
         self.checkpointer.abort(store);
+        self.rewriter.cancel(&store.io);
         self.truncation = Some(Box::new(Truncation::start(to, &mut self.reader, store)));
         self.advance(queue);
     }
@@ -653,6 +666,7 @@ impl Log {
     ) {
         self.store.status.enter(LogPhase::Truncating);
         self.checkpointer.abort(&mut self.store);
+        self.rewriter.cancel(&self.store.io);
         let state = &mut self.store.state;
         let reset = Reset::start(start, history, producers_snapshot, append_time_ms, state);
         self.reset = Some(Box::new(reset));
@@ -706,7 +720,7 @@ impl Log {
         queue: &mut DiskQueue<'_>,
     ) {
         if self.store.status.is_ready() {
-            let is_pinned = pins(&self.reader, &self.repairer);
+            let is_pinned = pins(&self.reader, &self.repairer, &self.rewriter);
             retention::apply(high_watermark, is_pinned, now, &mut self.store, queue);
             self.advance(queue);
         }
@@ -741,10 +755,10 @@ impl Log {
     /// Scans the segment at `base` and requests a copy of each corrupt batch. Reports `Repaired`
     /// once all batches are valid.
     ///
-    /// Does nothing if another repair is in progress or the phase is not `Ready`. The next read of
-    /// the corrupt data triggers another attempt.
+    /// Does nothing if another repair is in progress, the phase is not `Ready` or the log is
+    /// compacted. The next read of the corrupt data triggers another attempt.
     pub fn start_repair(&mut self, base: Offset, queue: &mut DiskQueue<'_>) {
-        if self.repairer.start(base, &mut self.store) {
+        if !self.is_compacted() && self.repairer.start(base, &mut self.store) {
             self.advance(queue);
         }
     }
@@ -779,6 +793,6 @@ impl Log {
 }
 
 /// Tests whether the segment with a given base offset is in use.
-fn pins(reader: &Reader, repairer: &Repairer) -> impl Fn(Offset) -> bool {
-    move |base| reader.pins(base) || repairer.pins(base)
+fn pins(reader: &Reader, repairer: &Repairer, rewriter: &Rewriter) -> impl Fn(Offset) -> bool {
+    move |base| reader.pins(base) || repairer.pins(base) || rewriter.pins(base)
 }

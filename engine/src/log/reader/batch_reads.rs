@@ -4,6 +4,7 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
@@ -37,6 +38,8 @@ pub(in crate::log) struct ReadRequest {
 pub(in crate::log) enum ReadMode {
     /// Return it even if it exceeds the byte limit.
     AtLeastOne,
+    /// Like `AtLeastOne`, with low priority.
+    Background,
     /// Fail rather than issue a read above the byte limit for it.
     Bounded,
     /// Only determine its position.
@@ -123,18 +126,42 @@ impl BatchReads {
         self.pending.iter().filter_map(PendingRead::awaited_index)
     }
 
+    pub fn planned_segments(&self) -> impl Iterator<Item = Offset> {
+        let planned = self
+            .pending
+            .iter()
+            .filter(|it| it.awaited_index().is_none());
+        planned.map(|read| read.base)
+    }
+
+    pub fn on_replaced(&mut self, bases: &Range<Offset>) {
+        self.cursors.retain(|cursor| !bases.contains(&cursor.base));
+        for read in self
+            .pending
+            .iter_mut()
+            .filter(|it| bases.contains(&it.base))
+        {
+            read.base = bases.start;
+        }
+    }
+
     /// Issues every read whose file position is known.
     pub fn advance(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) {
         for read in &mut self.pending {
             let plan = match read.step {
                 Step::Reading(_) => None,
                 Step::Planned(plan) => Some(plan),
+                Step::AwaitingIndex if store.segments.swap.blocks(read.base) => None,
                 Step::AwaitingIndex => read.plan(&self.cursors, &mut store.segments),
             };
             if let Some(plan @ ReadPlan { from, length, .. }) = plan {
                 let limit = store.segments.durable_end_of(read.base).position;
                 let length = from.clamp_length(length.max(BLOCK_BYTES), limit);
-                store.io.read_at(queue, Task::Read(read.id), from, length);
+                let task = match read.request.mode {
+                    ReadMode::Background => Task::BackgroundRead(read.id),
+                    _ => Task::Read(read.id),
+                };
+                store.io.read_at(queue, task, from, length);
                 read.step = Step::Reading(plan);
             }
         }

@@ -49,6 +49,10 @@ impl IndexLoader {
         matches!(self.job, Some((loading, _)) if loading == base)
     }
 
+    pub fn segment(&self) -> Option<Offset> {
+        self.job.as_ref().map(|(base, _)| *base)
+    }
+
     /// Cancels the load of the segment at `base` or of a later one.
     pub fn cancel_from(&mut self, base: Offset) {
         self.job.take_if(|(loading, _)| *loading >= base);

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. The segment of every operation exists. Retention respects [`Reader::pins`], and a truncation
 //!    or reset calls [`Reader::cancel_from`].
+//!    A rewrite blocks new requests for its segments, and waits for [`Reader::is_reading`].
 //! 2. A read or lookup is reported at most once. Completions for a canceled one are ignored.
 
 mod batch_reads;
@@ -12,13 +13,17 @@ mod time_scan;
 
 pub(super) use batch_reads::{ReadMode, ReadRequest};
 
+use alloc::vec::Vec;
+use core::ops::Range;
+
 use super::cursor::Cursor;
 use super::io::Reply;
 use super::progress::LogResult;
 use super::status::Status;
 use super::store::Store;
 use super::task::Task;
-use super::{BatchChunks, DiskQueue, ReadId, ReadStatus, TimeQuery};
+use super::{BatchChunks, DiskQueue, LogError, ReadId, ReadStatus, TimeQuery};
+use crate::disk::{DiskError, directory_path};
 use crate::ids::Offset;
 use batch_reads::BatchReads;
 use index_loader::IndexLoader;
@@ -85,6 +90,8 @@ impl Reader {
             let reads = reader.reads.awaited_indexes();
             let lookups = reader.lookups.awaited_indexes();
             let awaited = reads.chain(lookups).chain(closing).chain(checkpoint);
+            let swap = store.segments.swap;
+            let awaited = awaited.filter(|base| !swap.blocks(*base));
             reader.index_loader.advance(awaited, closing, store, queue);
         };
         load_index(self, store, queue);
@@ -92,6 +99,45 @@ impl Reader {
         self.lookups.advance(store, queue);
         // A lookup may have reached a segment whose index is not loaded.
         load_index(self, store, queue);
+        if store.status.is_terminal() {
+            self.fail_blocked(store);
+        }
+    }
+
+    /// Fails the operations that wait for the swap of a failed log, which only recovery completes.
+    fn fail_blocked(&mut self, store: &mut Store) {
+        let awaited = self
+            .reads
+            .awaited_indexes()
+            .chain(self.lookups.awaited_indexes());
+        for base in Vec::from_iter(awaited.filter(|base| store.segments.swap.blocks(*base))) {
+            let error = LogError::Disk {
+                operation: "read",
+                path: directory_path(&store.io.partition()),
+                error: DiskError::Failed("the replacement of a segment was interrupted".into()),
+            };
+            // The log has already failed, so no truncation waits for a result.
+            let _ = self.reads.fail_waiting(base, &error, &mut store.status);
+            self.lookups.fail_waiting(base, &error, &mut store.status);
+        }
+    }
+
+    /// Whether an operation depends on file positions in the segments with these base offsets.
+    pub fn is_reading(&self, bases: &Range<Offset>) -> bool {
+        let mut used = (self.reads.planned_segments())
+            .chain(self.lookups.planned_segments())
+            .chain(self.index_loader.segment());
+        used.any(|base| bases.contains(&base))
+    }
+
+    /// Directs the operations that wait for the segments with these base offsets to their replacement.
+    pub fn on_replaced(&mut self, bases: &Range<Offset>) {
+        assert!(
+            !self.is_reading(bases),
+            "invariant 1: segments {bases:?} are in use"
+        );
+        self.reads.on_replaced(bases);
+        self.lookups.on_replaced(bases);
     }
 
     /// Handles a completion. Fails only if [`Reader::locate`] does, which is fatal to the log.
@@ -103,7 +149,7 @@ impl Reader {
     ) -> LogResult<Option<ReaderEvent>> {
         let chunk = || result.map(Reply::into_chunk);
         match task {
-            Task::Read(id) => {
+            Task::Read(id) | Task::BackgroundRead(id) => {
                 let located = self.reads.on_read(id, chunk(), store)?;
                 return Ok(located.map(ReaderEvent::Located));
             }

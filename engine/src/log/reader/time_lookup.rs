@@ -5,6 +5,7 @@
 //! equals that of a linear scan from the log start.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::time_scan::{ScanAction, TimeScan};
 use crate::disk::DiskRequest;
@@ -152,6 +153,21 @@ impl TimeLookups {
         self.pending.iter().filter_map(TimeLookup::awaited_index)
     }
 
+    pub fn planned_segments(&self) -> impl Iterator<Item = Offset> {
+        let planned = self.pending.iter().filter(|it| it.ranges.is_some());
+        planned.map(|lookup| lookup.base)
+    }
+
+    pub fn on_replaced(&mut self, bases: &Range<Offset>) {
+        for lookup in self
+            .pending
+            .iter_mut()
+            .filter(|it| bases.contains(&it.base))
+        {
+            lookup.base = bases.start;
+        }
+    }
+
     /// Advances each lookup until it completes, needs I/O or exhausts its time slice.
     pub fn advance(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) {
         let mut index = 0;
@@ -251,6 +267,8 @@ impl TimeLookup {
                         _ => return Some(Ok(())),
                     },
                 }
+            } else if store.segments.swap.blocks(base) {
+                break;
             } else {
                 let segment = &store.segments[base];
                 self.is_hint = segment.is_index_hint();

@@ -114,7 +114,8 @@ impl TimeScan {
                 BatchCheck::Invalid(reason) => return Err(reason),
             };
             budget = budget.saturating_sub(bytes);
-            if header.record_count > 0 && search.may_match(from.offset, header.max_timestamp_ms) {
+            let has_records = header.record_count > 0 && !header.attributes.is_control();
+            if has_records && search.may_match(from.offset, header.max_timestamp_ms) {
                 let batch = self.chunk.bytes.slice_ref(&self.chunk.at(from)[..bytes]);
                 let decompressor = Decompressor::new(&batch, BATCH_DECOMPRESSED_BYTES_MAX)
                     .map_err(|error| format!("failed to decompress batch: {error}"))?;

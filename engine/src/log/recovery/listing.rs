@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use crate::disk::LogFile;
+use crate::disk::{DiskRequest, LogFile};
 use crate::ids::Offset;
 use crate::log::cursor::Cursor;
 use crate::log::progress::LogResult;
@@ -46,6 +46,28 @@ impl Listing {
         segments.collect()
     }
 
+    /// The base offset of a committed rewrite.
+    pub fn staged_seal(&self) -> Option<Offset> {
+        self.files.keys().find_map(|file| match file {
+            LogFile::StagedSeal(base) => Some(*base),
+            _ => None,
+        })
+    }
+
+    /// Records the effect of a removal or rename that recovery issues.
+    pub fn apply(&mut self, request: &DiskRequest) {
+        match request {
+            DiskRequest::Remove { files, .. } => {
+                files.iter().for_each(|it| _ = self.files.remove(it))
+            }
+            DiskRequest::Rename { file, to } => {
+                let bytes = self.files.remove(&file.file);
+                self.files.extend(bytes.map(|bytes| (*to, bytes)));
+            }
+            _ => unreachable!("{request:?} does not change the listing"),
+        }
+    }
+
     /// Omits the segments below the log start, whose removal a crash interrupted.
     pub fn retained_segments(&self, state: &DurableState) -> Vec<(Offset, u64)> {
         let mut segments = self.segments();
@@ -67,6 +89,7 @@ impl Listing {
         let find = |base: &Offset| segments.binary_search_by_key(base, |(base, _)| *base);
         let is_kept = |file: &LogFile| match file {
             LogFile::State => true,
+            LogFile::StagedSegment(_) | LogFile::StagedSeal(_) => false,
             LogFile::Producers(_) => state.checkpoint.snapshot_file() == Some(*file),
             LogFile::Segment(base) | LogFile::OffsetIndex(base) | LogFile::TimeIndex(base) => {
                 find(base).is_ok()

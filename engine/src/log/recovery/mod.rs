@@ -1,7 +1,8 @@
 //! Log recovery at startup.
 //!
 //! 1. List the directory, then read the state file and the producer snapshot. If the snapshot is
-//!    lost, `producer_rebuild` reads the batches below the checkpoint instead.
+//!    lost, `producer_rebuild` reads the batches below the checkpoint instead. Before that, complete
+//!    the swap of a committed rewrite.
 //! 2. Validate the batches above the checkpoint, segment by segment (`scan`).
 //! 3. Truncate the stale tail, and sync the recovered files before treating them as durable.
 //!
@@ -26,7 +27,8 @@ use super::cursor::{Chunk, Cursor};
 use super::frame::FrameError;
 use super::io::{LogIo, Reply};
 use super::progress::LogResult;
-use super::seal::{PRODUCERS_FILE_BYTES_MAX, decode_producers};
+use super::rewrite::swap_requests;
+use super::seal::{PRODUCERS_FILE_BYTES_MAX, SEAL_FILE_BYTES, Seal, decode_producers};
 use super::segment::Segment;
 use super::segment_set::SegmentSet;
 use super::state::{DurableState, STATE_FILE_BYTES, Slots, read_slots};
@@ -53,6 +55,10 @@ pub(super) enum RecoveryTask {
     ResetRemove,
     /// Create the first segment of an interrupted reset.
     ResetCreate,
+    /// Read the staged seal with this base offset.
+    ReadStagedSeal(Offset),
+    /// Perform one step of an interrupted swap.
+    Swap,
     ReadSnapshot,
     /// Read batches below the checkpoint to rebuild the producer table.
     Rebuild,
@@ -74,6 +80,8 @@ pub(super) struct Recovery {
     /// The broker incarnation that created the log, according to the metadata.
     creator: Option<IncarnationId>,
     listing: Listing,
+    /// The remaining requests of an interrupted swap, in reverse order.
+    swap: Vec<DiskRequest>,
     snapshot: Option<Bytes>,
     /// Set if the producer table must be rebuilt from the log.
     rebuild: Option<ProducerRebuild>,
@@ -91,6 +99,10 @@ impl Recovery {
         }
     }
 
+    pub fn snapshot(&self) -> Option<Bytes> {
+        self.snapshot.clone()
+    }
+
     pub fn expect_creator(&mut self, creator: Option<IncarnationId>) {
         self.creator = creator;
     }
@@ -101,7 +113,7 @@ impl Recovery {
         task: RecoveryTask,
         result: LogResult<Reply>,
         now: Now,
-        on_scanned: &mut dyn FnMut(&BatchHeader),
+        on_scanned: &mut dyn FnMut(&BatchHeader, &[u8]),
         store: &mut Store,
         queue: &mut DiskQueue<'_>,
     ) -> Outcome {
@@ -126,6 +138,11 @@ impl Recovery {
                 Ok(None)
             }
             RecoveryTask::ResetCreate => self.load_segments(store, queue),
+            RecoveryTask::ReadStagedSeal(base) => {
+                self.plan_swap(base, &reply.into_chunk().bytes, store)?;
+                self.finish_swap(store, queue)
+            }
+            RecoveryTask::Swap => self.finish_swap(store, queue),
             RecoveryTask::ReadSnapshot => self.on_snapshot(&reply.into_chunk().bytes, store, queue),
             RecoveryTask::Rebuild => {
                 let rebuild = self.rebuild.as_mut().expect("no rebuild in progress");
@@ -190,7 +207,7 @@ impl Recovery {
                 store.segments = SegmentSet::new(&state.checkpoint, &[]);
                 store.state = StateFile::recovered(state, sequence, slot);
                 if !store.state.latest().resetting {
-                    return self.load_segments(store, queue);
+                    return self.finish_swap(store, queue);
                 }
                 // The intent of a reset invalidates all segments.
                 let files = self.listing.take_unreferenced(store.state.latest(), &[]);
@@ -226,6 +243,51 @@ impl Recovery {
         } else {
             return None;
         })
+    }
+
+    /// Completes a committed rewrite, if there is one, and then loads the segments.
+    fn finish_swap(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) -> Outcome {
+        if let Some(request) = self.swap.pop() {
+            self.listing.apply(&request);
+            store
+                .io
+                .submit(queue, Task::Recovery(RecoveryTask::Swap), request);
+        } else if let Some(base) = self.listing.staged_seal() {
+            let task = Task::Recovery(RecoveryTask::ReadStagedSeal(base));
+            store
+                .io
+                .read(queue, task, LogFile::StagedSeal(base), 0, SEAL_FILE_BYTES);
+        } else {
+            return self.load_segments(store, queue);
+        }
+        Ok(None)
+    }
+
+    /// Handles the contents of the staged seal at `base`.
+    fn plan_swap(&mut self, base: Offset, file: &[u8], store: &Store) -> LogResult {
+        let staged = self.listing.size(LogFile::StagedSegment(base));
+        let length = staged.or(self.listing.size(LogFile::Segment(base)));
+        let is_valid = |seal: &Seal| {
+            seal.base == base
+                && Some(seal.length_bytes) == length
+                && seal.end <= store.state.latest().checkpoint.segment
+        };
+        let Some(seal) = Seal::decode(file).filter(is_valid) else {
+            let reason = "staged seal is corrupt or does not match its segment";
+            let corruption = store.io.corruption(LogFile::StagedSeal(base), 0, reason);
+            return Err(LogError::Corruption(corruption));
+        };
+        let bases = self.listing.segments().into_iter().map(|it| it.0);
+        let run = bases.filter(|it| (base..seal.end).contains(it));
+        let [unindex, rename, remove, rename_seal] = swap_requests(base, run, &store.io);
+        let requests = [
+            Some(rename_seal),
+            Some(remove),
+            staged.map(|_| rename),
+            Some(unindex),
+        ];
+        self.swap.extend(requests.into_iter().flatten());
+        Ok(())
     }
 
     /// Separates retained segments from obsolete files, then reads the producer snapshot.

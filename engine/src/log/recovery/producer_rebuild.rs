@@ -64,7 +64,7 @@ impl ProducerRebuild {
     pub fn on_chunk(
         &mut self,
         chunk: &Chunk,
-        on_scanned: &mut dyn FnMut(&BatchHeader),
+        on_scanned: &mut dyn FnMut(&BatchHeader, &[u8]),
         store: &Store,
     ) -> LogResult {
         let checkpoint = store.state.latest().checkpoint.offset;
@@ -78,8 +78,8 @@ impl ProducerRebuild {
         self.length = SCAN_READ_BYTES;
         while self.cursor.offset < end {
             match chunk.check(self.cursor, None, u64::MAX) {
-                BatchCheck::Valid(header, _) => {
-                    on_scanned(&header);
+                BatchCheck::Valid(header, bytes) => {
+                    on_scanned(&header, &chunk.at(self.cursor)[..bytes]);
                     self.cursor.skip(&header);
                 }
                 BatchCheck::Incomplete(bytes) => {

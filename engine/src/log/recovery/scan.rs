@@ -62,7 +62,7 @@ impl TailScan {
         &mut self,
         chunk: &Chunk,
         now: Now,
-        on_scanned: &mut dyn FnMut(&BatchHeader),
+        on_scanned: &mut dyn FnMut(&BatchHeader, &[u8]),
         store: &mut Store,
         queue: &mut DiskQueue<'_>,
     ) -> LogResult<Option<Cursor>> {
@@ -72,7 +72,7 @@ impl TailScan {
         loop {
             match chunk.check(self.cursor, state.epoch_at(self.cursor.offset), u64::MAX) {
                 BatchCheck::Valid(header, bytes) if next_offset(&header) <= limit => {
-                    on_scanned(&header);
+                    on_scanned(&header, &chunk.at(self.cursor)[..bytes]);
                     segments.advance_append_time(now.wall.0);
                     segments[self.cursor.base].index_batch(self.cursor, &header);
                     let batch = &chunk.at(self.cursor)[..bytes];

@@ -345,6 +345,11 @@ impl Disk {
                 new.written_bytes = content.len();
                 files.insert(file.file, new);
             }
+            DiskRequest::Rename { file, to } => {
+                let files = self.files.as_mut().ok_or(DiskError::Missing)?;
+                let moved = files.remove(&file.file).ok_or(DiskError::Missing)?;
+                files.insert(*to, moved);
+            }
             DiskRequest::Remove { files, .. } => self.remove_files(|name| files.contains(name)),
             DiskRequest::RemoveDirectory { .. } => self.files = None,
             DiskRequest::Yield { .. } => {}
@@ -393,7 +398,11 @@ impl Disk {
                 self.files
                     .take_if(|files| files.is_empty() && rng.one_in(2));
             }
-            DiskRequest::Truncate { .. } | DiskRequest::Replace { .. } if rng.one_in(2) => {
+            DiskRequest::Truncate { .. }
+            | DiskRequest::Replace { .. }
+            | DiskRequest::Rename { .. }
+                if rng.one_in(2) =>
+            {
                 let _ = self.perform(request);
             }
             _ => {}

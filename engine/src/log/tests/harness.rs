@@ -188,7 +188,7 @@ impl Harness {
         let mut progress = Vec::new();
         let mut scanned = Vec::new();
         self.call(|log, now, queue| {
-            let mut on_scanned = |header: &BatchHeader| scanned.push(*header);
+            let mut on_scanned = |header: &BatchHeader, _: &[u8]| scanned.push(*header);
             log.on_disk(
                 operation,
                 result,

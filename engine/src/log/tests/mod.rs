@@ -16,6 +16,7 @@ mod reads;
 mod replica_lifecycle;
 mod reset;
 mod retention;
+mod rewrite;
 mod segments;
 mod state_file;
 mod time_queries;

@@ -213,7 +213,7 @@ fn newer_state_version_is_reported_as_unsupported() {
     harness.append(&[batch(100, 1)]);
     harness.run();
     let slot = &mut harness.disk.file_mut(LogFile::State).bytes;
-    slot[9] = 4;
+    slot[9] = 5;
     let length = u32::from_be_bytes(slot[12..16].try_into().unwrap()) as usize;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&slot[..16]), &slot[20..20 + length]);
     slot[16..20].copy_from_slice(&crc.to_be_bytes());
@@ -223,7 +223,7 @@ fn newer_state_version_is_reported_as_unsupported() {
         panic!("expected an unsupported format error");
     };
     assert!(
-        unsupported.reason.contains("version 4"),
+        unsupported.reason.contains("version 5"),
         "{}",
         unsupported.reason
     );

@@ -111,7 +111,7 @@ settings! {
     /// A topic setting.
     Setting:
     CleanupPolicy, "cleanup.policy", Policies,
-        "delete applies the retention settings; an empty list keeps all records. compact is rejected.";
+        "delete applies the retention settings, and compact keeps the latest record of each key. A topic can have both; an empty list keeps all records.";
     Durability, "corelog.durability", Choice(&["one-disk", "two-zones"]),
         "Where an acknowledged record is stored: one-disk (one broker) or two-zones. Defaults to two-zones for a replicated topic.";
     KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
@@ -139,7 +139,7 @@ settings! {
     ZstdLevel, "compression.zstd.level", int(-131_072, 22, 3),
         "Level at which the broker compresses with zstd. Levels 20 to 22 act as 19 to bound memory use.";
     DeleteRetentionMs, "delete.retention.ms", long(0, 86_400_000),
-        "No effect: topics are not compacted.";
+        "Milliseconds for which a compacted topic keeps a tombstone or transaction marker after all replicas have compacted it.";
     DeadMessageQueue, "errors.deadletterqueue.group.enable", Flag,
         "No effect: any topic can be a dead-letter topic.";
     FileDeleteDelayMs, "file.delete.delay.ms", long(0, 60_000),
@@ -159,7 +159,7 @@ settings! {
     LocalRetentionMs, "local.retention.ms", long(-2, -2),
         "Age in milliseconds at which uploaded segments of a tiered topic are deleted locally; -2 for retention.ms.";
     MaxCompactionLagMs, "max.compaction.lag.ms", long(1, i64::MAX),
-        "No effect: topics are not compacted.";
+        "Milliseconds after its append at which a record of a compacted topic is due for compaction.";
     MaxDecompressedBytes, "max.decompressed.message.bytes", int(1, INT_MAX - 8, INT_MAX - 8),
         "Largest record of a compressed batch in bytes, after decompression.";
     TimestampAfterMaxMs, "message.timestamp.after.max.ms", long(0, TIMESTAMP_AHEAD_MS_DEFAULT as i64),
@@ -167,9 +167,9 @@ settings! {
     TimestampBeforeMaxMs, "message.timestamp.before.max.ms", long(0, i64::MAX),
         "Milliseconds by which a CreateTime timestamp may be behind the broker's clock.";
     MinCleanableDirtyRatio, "min.cleanable.dirty.ratio", Ratio,
-        "No effect: topics are not compacted.";
+        "Fraction of a compacted log that must be uncompacted before compaction starts.";
     MinCompactionLagMs, "min.compaction.lag.ms", long(0, 0),
-        "No effect: topics are not compacted.";
+        "Milliseconds after its append during which a record is not compacted.";
     MinInsyncReplicas, "min.insync.replicas", int(1, INT_MAX, 1),
         "Replicas that must store an acks=all publish, capped at the replication factor. A majority is always required.";
     Preallocate, "preallocate", Flag,
@@ -276,10 +276,17 @@ impl Domain {
                 (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
             }
             Policies if value.is_empty() => Some(String::new()),
-            Policies => value
-                .split(',')
-                .all(|policy| policy.trim() == "delete")
-                .then(|| "delete".into()),
+            Policies => {
+                let mut policies = Vec::new();
+                for policy in value.split(',').map(str::trim) {
+                    if !matches!(policy, "compact" | "delete") {
+                        return None;
+                    } else if !policies.contains(&policy) {
+                        policies.push(policy);
+                    }
+                }
+                Some(policies.join(","))
+            }
             Replicas => {
                 let is_id = |id: &str| id.parse::<u32>().is_ok();
                 let is_pair = |pair: &&str| {
@@ -306,7 +313,7 @@ impl Domain {
                 "latest, earliest or an ISO 8601 duration such as by_duration:PT1H".into()
             }
             Ratio => "a number from 0 to 1".into(),
-            Policies => "delete or empty (compaction is not supported yet)".into(),
+            Policies => "delete, compact, both separated by a comma, or empty".into(),
             Replicas => format!(
                 "* or a list of partition:broker pairs of at most {SETTING_VALUE_BYTES_MAX} bytes"
             ),

@@ -52,7 +52,7 @@ settings! {
     ShareHeartbeatIntervalMs, "share.heartbeat.interval.ms", HEARTBEAT_INTERVAL,
         "Milliseconds between the heartbeats of a share consumer.";
     IsolationLevel, "share.isolation.level", Domain::Choice(&["read_uncommitted", "read_committed"]),
-        "No effect: there are no transactions.";
+        "With read_committed, a share group waits for open transactions and skips aborted ones.";
     RecordLockDurationMs, "share.record.lock.duration.ms", int(*LEASE_MS.start() as i64, *LEASE_MS.end() as i64, 30_000),
         "The lease duration in milliseconds for clients that do not choose one.";
     ShareSessionTimeoutMs, "share.session.timeout.ms", SESSION_TIMEOUT,

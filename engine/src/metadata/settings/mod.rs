@@ -324,6 +324,11 @@ impl TopicSettings {
             );
             return Err(invalid(Setting::OnFailure.name(), &conflict));
         }
+        if settings.is_compacted() && settings.is_tiered() {
+            let conflict = "cannot include compact while remote.storage.enable is true, because \
+                remote segments are not compacted; disable one of them";
+            return Err(invalid(Setting::CleanupPolicy.name(), conflict));
+        }
         settings.check_local_retention()?;
         Ok((settings, partitioner))
     }
@@ -511,7 +516,36 @@ impl TopicSettings {
 
     /// Whether `cleanup.policy` enables retention.
     fn applies_retention(&self) -> bool {
-        self.explicit.value(Setting::CleanupPolicy) != Some("")
+        self.has_policy("delete")
+    }
+
+    /// Whether `cleanup.policy` includes `compact`.
+    pub fn is_compacted(&self) -> bool {
+        self.has_policy("compact")
+    }
+
+    /// Whether DeleteRecords is allowed. As in Kafka, it is not if the only policy is `compact`.
+    pub fn allows_record_deletion(&self) -> bool {
+        self.applies_retention() || !self.is_compacted()
+    }
+
+    fn has_policy(&self, policy: &str) -> bool {
+        let policies = self.explicit.value(Setting::CleanupPolicy);
+        list_items(policies.unwrap_or("delete")).any(|it| it == policy)
+    }
+
+    /// The age in milliseconds at which a segment rolls, which `max.compaction.lag.ms` can lower.
+    pub(crate) fn roll_ms(&self) -> u64 {
+        let lag_ms = self
+            .is_compacted()
+            .then(|| self.integer(Setting::MaxCompactionLagMs) as u64);
+        self.segment_ms.min(lag_ms.unwrap_or(u64::MAX))
+    }
+
+    /// The value of `min.cleanable.dirty.ratio`, from 0 to 1.
+    pub(crate) fn min_dirty_ratio(&self) -> f64 {
+        let explicit = self.explicit.value(Setting::MinCleanableDirtyRatio);
+        explicit.and_then(|it| it.parse().ok()).unwrap_or(0.5)
     }
 
     /// The compression of stored batches; `None` keeps the producer's.
@@ -553,7 +587,9 @@ impl TopicSettings {
     pub(super) fn min_feature_level(&self) -> FeatureLevel {
         let levels = self.explicit.values.keys().map(|it| it.min_feature_level());
         let tiered = self.is_tiered().then_some(FeatureLevel::OBJECTS);
-        levels.chain(tiered).max().unwrap_or(FeatureLevel::INITIAL)
+        let compacted = self.is_compacted().then_some(FeatureLevel::TRANSACTIONS);
+        let levels = levels.chain(tiered).chain(compacted);
+        levels.max().unwrap_or(FeatureLevel::INITIAL)
     }
 }
 

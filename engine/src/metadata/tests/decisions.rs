@@ -263,8 +263,8 @@ fn valid_settings_apply_and_errors_name_the_key() {
         ("max.message.bytes", "-1"),
         ("max.message.bytes", "33554433"),
         ("message.timestamp.type", "createtime"),
-        ("cleanup.policy", "compact"),
-        ("cleanup.policy", "compact,delete"),
+        ("cleanup.policy", "shrink"),
+        ("cleanup.policy", "compact,"),
         ("corelog.partitioner", "random"),
         // No client implements this partitioner yet.
         ("corelog.partitioner", "routed"),

@@ -466,3 +466,20 @@ fn delivery_metadata_requires_its_feature_level() {
     shop.change(orders, "corelog.key_order=strict corelog.on_failure", None)
         .unwrap();
 }
+
+#[test]
+fn dead_letter_topic_cannot_be_compacted() {
+    let (mut shop, orders) = Shop::new();
+    let compact = |shop: &mut Shop, topic| shop.change(topic, "cleanup.policy=compact", None);
+    let (dead_letters, table) = (
+        shop.dead_letter_topic("billing", orders).id,
+        shop.topic("table", 1),
+    );
+    assert_eq!(
+        compact(&mut shop, dead_letters),
+        Err(Rejection::InvalidConfig)
+    );
+    compact(&mut shop, table).unwrap();
+    let configured = shop.configure("billing", "corelog.dead_letter.topic=table");
+    assert_eq!(configured, Err(Rejection::InvalidConfig));
+}

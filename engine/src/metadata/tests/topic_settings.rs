@@ -41,6 +41,34 @@ fn record_for(image: &Image, change: &TopicChange) -> MetadataRecord {
 }
 
 #[test]
+fn compaction_settings_are_combined_as_in_kafka() {
+    let parse = |configs: &[_]| {
+        TopicSettings::default()
+            .with_configs(configs)
+            .map(|it| it.0)
+    };
+    for (policy, deletes) in [
+        ("compact", false),
+        ("compact,delete", true),
+        ("delete, compact", true),
+    ] {
+        let settings = parse(&[config("cleanup.policy", policy)]).unwrap();
+        assert!(settings.is_compacted());
+        assert_eq!(settings.retention().ms.is_some(), deletes);
+        assert_eq!(settings.allows_record_deletion(), deletes);
+        assert_eq!(
+            settings.min_feature_level(),
+            crate::metadata::FeatureLevel::TRANSACTIONS
+        );
+        let tiered = parse(&[
+            config("cleanup.policy", policy),
+            config("remote.storage.enable", "true"),
+        ]);
+        assert!(tiered.is_err());
+    }
+}
+
+#[test]
 fn changes_computed_from_a_stale_image_are_not_applied() {
     let (mut image, topic) = image_with_topic();
     let tag = image.topic(topic).unwrap().tag();

@@ -69,6 +69,9 @@ pub fn next_step(
         .take_while(|batch| contains_batch(log, batch))
         .count();
     message.take_batches(duplicates);
+    if let Some(batch) = message.batches.front() {
+        message.cut_placeholder(shared_end(log, batch));
+    }
     let offset = message.preceding.offset;
     let is_late = duplicates > 0 && message.batches.is_empty() && log.end() > offset;
     if is_late && !holds(Rule::LateAppendNeverTruncates) {
@@ -130,11 +133,21 @@ fn contains_preceding(log: &Log, preceding: &Preceding) -> bool {
 
 /// Whether the log has the batch. An epoch and an offset identify a batch uniquely.
 fn contains_batch(log: &Log, batch: &StoredBatch) -> bool {
-    let is_same = || {
-        let local = log.epoch_of(batch.first.max(log.start()));
-        local.is_none() || local == Some(batch.epoch)
+    let is_same = |offset| {
+        log.epoch_of(offset)
+            .is_none_or(|local| local == batch.epoch)
     };
-    batch.end <= log.end() && (batch.end <= log.start() || is_same())
+    // A placeholder stands for several batches, of which the log may have only the first.
+    let (first, last) = (batch.first.max(log.start()), Offset(batch.end.get() - 1));
+    batch.end <= log.end() && (batch.end <= log.start() || (is_same(first) && is_same(last)))
+}
+
+/// The offset below which the log has the records of `batch`, if it has any.
+fn shared_end(log: &Log, batch: &StoredBatch) -> Offset {
+    let local = log
+        .end_of_epoch(batch.epoch)
+        .filter(|it| it.0 == batch.epoch);
+    local.map_or(log.start(), |(_, end)| end.max(log.start()))
 }
 
 /// Removes epoch entries at or below `matched` that the leader lacks. Their records conflict and

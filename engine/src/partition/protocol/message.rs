@@ -51,6 +51,33 @@ pub enum PeerBody {
     /// From the leader: the follower must reset its log, which ends or diverges below the leader's
     /// log start offset.
     Reset(Reset),
+    /// Between the leader and the followers of a compacted partition, periodically.
+    Compaction(CompactionProgress),
+    /// From any replica: a request for committed batches, with which it rewrites a corrupt segment.
+    CopyRequest {
+        /// An offset of the first batch.
+        offset: Offset,
+    },
+    /// The response to a copy request, or a compacted replica's empty response to a repair request.
+    CopyResponse {
+        /// The sender's clean offset.
+        clean_offset: Offset,
+        /// Complete, consecutive batches, without aborted records and transactional flags.
+        batches: bytes::Bytes,
+    },
+}
+
+/// How far the replicas of a partition have been compacted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionProgress {
+    /// The leader's epoch.
+    pub epoch: LeaderEpoch,
+    /// The sender's durable clean offset, or its log start offset if that is higher.
+    pub clean_offset: Offset,
+    /// The offset that the recipient should compact up to, because another replica has.
+    pub target: Offset,
+    /// From the leader: the lowest clean offset of all replicas.
+    pub horizon: Offset,
 }
 
 /// Identifies the record that precedes a log or an append.

@@ -15,7 +15,7 @@ pub mod mutations;
 mod settings;
 
 pub use message::{
-    Acknowledge, Append, ControlRequest, Diverge, EpochStart, LogStart, PeerBody, PeerMessage,
-    Preceding, Promised, ReplicaReport, Reset,
+    Acknowledge, Append, CompactionProgress, ControlRequest, Diverge, EpochStart, LogStart,
+    PeerBody, PeerMessage, Preceding, Promised, ReplicaReport, Reset,
 };
 pub use settings::ReplicationSettings;

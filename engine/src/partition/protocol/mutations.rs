@@ -1,6 +1,7 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
-//! controller rules, and then the rules behind the invariants of [`crate::share`], [`crate::tier`] and [`crate::objects`].
+//! controller rules, and then the rules behind the invariants of [`crate::share`], [`crate::tier`], [`crate::objects`],
+//! [`crate::transaction`] and [`crate::partition::compaction`].
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -145,11 +146,59 @@ pub enum Rule {
     RetryLogAsked,
     /// An expired or deleted upload cannot be pinned. If broken, it can.
     DeletionIsFinal,
+    /// Markers are sent after the outcome is committed. If broken, they are sent at once.
+    DecisionCommitted,
+    /// A new coordinator repeats the markers of decided transactions. If broken, it does not.
+    MarkersResumed,
+    /// A marker is sent until its participant acknowledges it. If broken, it is sent once.
+    MarkerRepeated,
+    /// A transaction is aborted after its timeout. If broken, it stays open.
+    TransactionTimesOut,
+    /// The coordinator checks the producer's epoch. If broken, any epoch is accepted.
+    ZombieFenced,
+    /// A transaction's first write to a partition is confirmed by the coordinator. If broken, it is appended at once.
+    WriteVerified,
+    /// A write is rejected if its marker arrived during the verification. If broken, it is stored.
+    LateWriteRejected,
+    /// A marker ends only its own transaction. If broken, it ends the producer's open one.
+    LateMarkerIgnored,
+    /// The last stable offset stays below open transactions. If broken, they are readable.
+    OpenTransactionHidden,
+    /// A transaction is stable once its marker is committed. If broken, an appended marker suffices.
+    MarkerCommitted,
+    /// Aborted transactions are listed in fetch responses. If broken, they appear committed.
+    AbortIndexed,
+    /// Truncating a marker reopens its transaction. If broken, it stays closed.
+    TransactionReopened,
+    /// Offsets in a transaction are fenced by the group's generation. If broken, any member may commit them.
+    OffsetsFenced,
+    /// Offsets in a transaction take effect with its commit. If broken, they do so at once.
+    OffsetsPending,
+    /// A tombstone or marker stays until all replicas have compacted past it. If broken, only the local one must.
+    HorizonRespected,
+    /// Compaction removes aborted records. If broken, it treats them as committed.
+    AbortedRemoved,
+    /// Compaction keeps the headers of a producer's last batches. If broken, it drops them with their records.
+    ProducerBatchKept,
+    /// Compaction stops at the last stable offset. If broken, it continues to the high watermark.
+    StableCompaction,
+    /// A rewritten segment is durably committed before the originals are removed. If broken, they are removed first.
+    SwapCommitted,
+    /// A repair copies only from a replica that has compacted as far. If broken, it accepts any copy.
+    CleanCopy,
+    /// A follower compacts up to the leader's target. If broken, it never compacts.
+    TargetReached,
+    /// A placeholder covers offsets of one leader epoch. If broken, adjacent placeholders are always merged.
+    PlaceholderOfEpoch,
+    /// A coordinator confirms its leadership before it reports a fatal error. If broken, a deposed one reports it.
+    FatalErrorConfirmed,
+    /// A transaction starts at its first write. If broken, it starts at the producer's previous marker.
+    TransactionStartsAtWrite,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 81] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -207,16 +256,35 @@ impl Rule {
         Self::PinOutlivesAttempt,
         Self::RetryLogAsked,
         Self::DeletionIsFinal,
+        Self::DecisionCommitted,
+        Self::MarkersResumed,
+        Self::MarkerRepeated,
+        Self::TransactionTimesOut,
+        Self::ZombieFenced,
+        Self::WriteVerified,
+        Self::LateWriteRejected,
+        Self::LateMarkerIgnored,
+        Self::OpenTransactionHidden,
+        Self::MarkerCommitted,
+        Self::AbortIndexed,
+        Self::TransactionReopened,
+        Self::OffsetsFenced,
+        Self::OffsetsPending,
+        Self::HorizonRespected,
+        Self::AbortedRemoved,
+        Self::ProducerBatchKept,
+        Self::StableCompaction,
+        Self::SwapCommitted,
+        Self::CleanCopy,
+        Self::TargetReached,
+        Self::PlaceholderOfEpoch,
+        Self::FatalErrorConfirmed,
+        Self::TransactionStartsAtWrite,
     ];
 
-    /// Whether the rule belongs to the replication protocol, and not to share groups.
+    /// Whether the rule belongs to the replication protocol.
     pub const fn is_replication(self) -> bool {
         (self as u8) < Self::RetryCopied as u8
-    }
-
-    /// Whether the rule belongs to tiered storage or large payloads.
-    pub const fn is_object_storage(self) -> bool {
-        self as u8 >= Self::CommittedUpload as u8
     }
 }
 

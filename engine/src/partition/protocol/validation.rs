@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
+use corelog_batch::compaction::{empty_batch, is_placeholder, placeholder};
 
 use super::message::{Append, EpochStart, LogStart, Preceding, Reset};
 use crate::ids::{LeaderEpoch, LogId, Offset};
@@ -203,6 +204,27 @@ impl LeaderMessage {
             };
         }
         taken
+    }
+
+    /// Removes the offsets below `at` from the first batch, if it is a placeholder that contains `at`.
+    pub fn cut_placeholder(&mut self, at: Offset) {
+        if let Some(batch) = self.batches.front_mut()
+            && is_placeholder(&batch.header)
+            && (batch.first.plus(1)..batch.end).contains(&at)
+        {
+            let last_offset_delta = (batch.end.get() - at.get() - 1) as i32;
+            batch.bytes = empty_batch(&placeholder(
+                at.to_wire(),
+                last_offset_delta,
+                batch.epoch.to_wire(),
+            ));
+            batch.header = BatchHeader::parse(&batch.bytes).expect("a new placeholder is invalid");
+            batch.first = at;
+            self.preceding = Preceding {
+                offset: at,
+                epoch: Some(batch.epoch),
+            };
+        }
     }
 
     /// Drops the batches, turning the message into a probe. The leader resends them.

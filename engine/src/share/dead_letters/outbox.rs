@@ -178,6 +178,8 @@ impl Outbox {
                 deadline: cx.now.monotonic.plus_ms(PUBLISH_TIMEOUT_MS),
                 follows_rejected: false,
                 ignores_min_insync: false,
+                transaction: None,
+                serial: None,
             });
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, *partition, publish));
@@ -339,11 +341,12 @@ impl Outbox {
     }
 }
 
-/// The dead-letter topic, if it exists. Dead letters in the source topic would fail again without end.
+/// The dead-letter topic, if it exists. Dead letters in the source topic would fail again without end, and
+/// compaction would remove all but one per key.
 fn configured_topic<'a>(cx: &ShareContext<'a>) -> Option<&'a Topic> {
     let source = cx.image.topic(cx.subscription.source)?;
     let topic = cx
         .image
         .topic_named(&source.tenant, &cx.policy.dead_letter_topic)?;
-    (!topic.internal && topic.id != source.id).then_some(topic)
+    (!topic.internal && topic.id != source.id && !topic.settings.is_compacted()).then_some(topic)
 }

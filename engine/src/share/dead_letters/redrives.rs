@@ -259,6 +259,7 @@ impl Redrives {
             bytes_max: READ_BYTES,
             wait_until: cx.now.monotonic.plus_ms(READ_BACKOFF_MS),
             client_zone: None,
+            isolation: Default::default(),
         };
         cx.effects.push(ShareEffect::Call(
             Self::TOKEN,

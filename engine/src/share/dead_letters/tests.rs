@@ -231,6 +231,8 @@ impl World {
                         batches,
                         diverging: None,
                         preferred_replica: None,
+                        last_stable_offset: None,
+                        aborted: Vec::new(),
                     }),
                 };
                 let response = Response::Fetched(vec![FetchedPartition { partition, result }]);

@@ -16,6 +16,7 @@ use crate::ids::PartitionId;
 use crate::request::RequestResult;
 use crate::share::{CallToken, ShareContext};
 use crate::time::Monotonic;
+use crate::transaction::Isolation;
 
 const READ_BYTES_MIN: usize = 4 << 10;
 
@@ -41,6 +42,8 @@ pub(super) struct Buffers {
     pub copies: Copies,
     /// For failed messages, ready messages, the rescan and the frontier.
     loaders: [SourceLoader; 4],
+    /// The level with which `source` was read.
+    isolation: Isolation,
     /// When the content last exceeded its limit, until it is read again.
     released_at: Option<Monotonic>,
 }
@@ -67,6 +70,7 @@ impl Buffers {
             copies: Copies::new(log),
             loaders: [1, 2, 3, 4].map(|id| SourceLoader::new(Reader::new(source, id))),
             released_at: None,
+            isolation: Isolation::default(),
         }
     }
 
@@ -99,6 +103,18 @@ impl Buffers {
             .iter()
             .map(|it| &it.reader)
             .chain(self.copies.readers())
+    }
+
+    /// Drops the source content if the group's isolation level has changed.
+    pub fn follow_isolation(&mut self, cx: &ShareContext) {
+        if self.isolation != cx.policy.isolation {
+            self.isolation = cx.policy.isolation;
+            self.source.release_below(u64::MAX);
+            for loader in &mut self.loaders {
+                loader.discard();
+                loader.reader.set_isolation(self.isolation);
+            }
+        }
     }
 
     pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &ShareContext) {

@@ -433,6 +433,7 @@ impl SharePartition {
 
     /// Admits cached messages until enough are ready. Returns whether the budget ran out first.
     fn fill_window(&mut self, cx: &mut ShareContext) -> bool {
+        self.buffers.follow_isolation(cx);
         if !self.reads_source(cx) {
             return false;
         }

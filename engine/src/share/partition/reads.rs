@@ -4,11 +4,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_batch::transaction::Visibility;
 
 use crate::ids::{Offset, PartitionId};
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{CallToken, ShareContext, ShareEffect};
 use crate::time::Monotonic;
+use crate::transaction::Isolation;
 
 /// A sequence of reads, of which one is in flight at a time.
 #[derive(Debug)]
@@ -18,7 +20,8 @@ pub(super) struct Reader {
     token: CallToken,
     in_flight: Option<Read>,
     retry_at: Monotonic,
-    /// When a response last showed that this offset is the high watermark.
+    isolation: Isolation,
+    /// When a response last showed that this offset is the end of the readable records.
     end_seen: Option<(Monotonic, u64)>,
     is_failing: bool,
 }
@@ -37,6 +40,7 @@ pub(super) struct ReadResult {
     pub offset: u64,
     pub log_start: u64,
     pub batches: Vec<Bytes>,
+    pub visibility: Visibility,
 }
 
 impl Reader {
@@ -46,9 +50,15 @@ impl Reader {
             token: CallToken(id.into()),
             in_flight: None,
             retry_at: Monotonic(0),
+            isolation: Isolation::default(),
             end_seen: None,
             is_failing: false,
         }
+    }
+
+    /// Changes the isolation level. The response to a read in flight is ignored.
+    pub fn set_isolation(&mut self, isolation: Isolation) {
+        (self.isolation, self.in_flight, self.end_seen) = (isolation, None, None);
     }
 
     pub fn owns(&self, token: CallToken) -> bool {
@@ -112,6 +122,7 @@ impl Reader {
             bytes_max,
             wait_until: wait_until.unwrap_or(now),
             client_zone: None,
+            isolation: self.isolation,
         };
         cx.effects.push(ShareEffect::Call(
             self.token,
@@ -133,10 +144,14 @@ impl Reader {
             _ => None,
         };
         (self.is_failing, self.end_seen) = (false, None);
-        let (log_start, batches) = match part {
+        let (log_start, visibility, batches) = match part {
             Some(Ok(fetched)) => {
                 if fetched.batches.is_empty() {
-                    let is_at_end = fetched.high_watermark.0 <= offset;
+                    let end = match self.isolation {
+                        Isolation::ReadUncommitted => fetched.high_watermark,
+                        Isolation::ReadCommitted => fetched.stable_end(),
+                    };
+                    let is_at_end = end.0 <= offset;
                     self.end_seen = is_at_end.then_some((now, offset));
                     // A broker that is stopping or short of memory responds at once, without data.
                     let is_early =
@@ -145,10 +160,12 @@ impl Reader {
                         self.back_off(cx);
                     }
                 }
-                (fetched.log_start_offset, fetched.batches)
+                let visibility = fetched.visibility();
+                (fetched.log_start_offset, visibility, fetched.batches)
             }
             Some(Err(error)) if error.log_start_offset > Some(Offset(offset)) => {
-                (error.log_start_offset.unwrap_or_default(), Vec::new())
+                let log_start = error.log_start_offset.unwrap_or_default();
+                (log_start, Visibility::default(), Vec::new())
             }
             _ => {
                 self.fail(cx);
@@ -159,6 +176,7 @@ impl Reader {
             offset,
             log_start: log_start.0,
             batches,
+            visibility,
         }
     }
 

@@ -101,7 +101,7 @@ impl Rescan {
         }
         budget.spend_row(0);
         pass.scan(state, source, budget, cx);
-        if pass.end_step(state) {
+        if pass.end_step(state, cx) {
             self.pass = None;
         }
         state.end_transition(cx);
@@ -183,7 +183,7 @@ impl Pass {
     }
 
     /// Logs the new cursors, and returns whether the pass is complete.
-    fn end_step(&mut self, state: &mut State) -> bool {
+    fn end_step(&mut self, state: &mut State, cx: &ShareContext) -> bool {
         if let Some(mut backlog) = self.backlog(self.key, state) {
             let is_at_frontier = self.position >= state.progress.frontier;
             backlog.cursor = if is_at_frontier {
@@ -194,18 +194,17 @@ impl Pass {
             self.changed.insert(self.key, backlog);
         }
         while let Some((key, backlog)) = self.changed.pop_first() {
-            write_backlog(state, key, backlog);
+            let missing = write_backlog(state, key, backlog);
+            state.count_missing(missing, cx);
         }
         self.steps += 1;
         self.steps >= PASS_STEPS_MAX || self.backlog(self.key, state).is_none()
     }
 }
 
-/// Logs a backlog whose cursor has advanced. Messages that were not found before its end have expired.
-pub(super) fn write_backlog(state: &mut State, key: KeyHash, backlog: Backlog) {
+/// Logs a backlog whose cursor has advanced. If it has ended, returns the number of messages that were not found.
+pub(super) fn write_backlog(state: &mut State, key: KeyHash, backlog: Backlog) -> u64 {
     let is_finished = backlog.cursor > backlog.last;
-    if is_finished {
-        state.count_expired(backlog.count);
-    }
     state.write(Entry::Backlog(key, (!is_finished).then_some(backlog)));
+    if is_finished { backlog.count } else { 0 }
 }

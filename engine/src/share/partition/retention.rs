@@ -1,4 +1,4 @@
-//! Gives up messages that the source no longer has. A leased or parked message never expires.
+//! Gives up messages that retention or compaction has removed from the source. A leased or parked message never expires.
 
 use super::Budget;
 use super::entry::{Backlog, Entry, Run};
@@ -23,20 +23,18 @@ pub(super) fn expire(
             .flatten()
             .find_map(|(first, run)| Some((first, lost_prefix(first, run, source)?)));
         if let Some((first, count)) = lost {
-            state.count_expired(count.into());
+            match first < source.log_start {
+                true => state.count_expired(count.into()),
+                false => state.count_missing(count.into(), cx),
+            }
             state.write(Entry::RunRemoved(first, count));
         } else if let Some((key, backlog)) = state.backlogs.oldest()
             && backlog.cursor < source.log_start
         {
             rescan.exclude(key);
-            write_backlog(
-                state,
-                key,
-                Backlog {
-                    cursor: source.log_start,
-                    ..backlog
-                },
-            );
+            let cursor = source.log_start;
+            let missing = write_backlog(state, key, Backlog { cursor, ..backlog });
+            state.count_expired(missing);
         } else {
             break;
         }
@@ -49,10 +47,12 @@ pub(super) fn expire(
 
 /// The number of messages at the start of a run whose content is gone.
 fn lost_prefix(first: u64, run: &Run, source: &SourceCache) -> Option<u32> {
-    match source.lookup(first) {
-        _ if run.is_parked => None,
-        Lookup::Batch(batch) => (batch.consecutive(first, 1) == 0).then_some(1),
-        Lookup::Gap(end) | Lookup::Deleted(end) => Some((end.min(run.end(first)) - first) as u32),
-        Lookup::Uncached => None,
-    }
+    let end = match source.lookup(first) {
+        _ if run.is_parked => return None,
+        Lookup::Batch(batch) if !batch.has_gaps() => return None,
+        Lookup::Batch(batch) => batch.records(first).next().map_or(batch.end(), |it| it.0),
+        Lookup::Gap(end) | Lookup::Deleted(end) => end,
+        Lookup::Uncached => return None,
+    };
+    (end > first).then(|| (end.min(run.end(first)) - first) as u32)
 }

@@ -21,7 +21,7 @@ pub(super) struct Extent {
 /// The content of the source at an offset.
 pub(super) enum Lookup<'a> {
     Batch(&'a SourceBatch),
-    /// There are only control records or unused offsets before this offset.
+    /// There are only markers, aborted records or compacted offsets before this offset.
     Gap(u64),
     /// Retention has deleted the records before this offset.
     Deleted(u64),

@@ -4,7 +4,8 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
 use bytes::Bytes;
-use corelog_batch::batches;
+use corelog_batch::transaction::Visibility;
+use corelog_batch::{HEADER_BYTES, batches};
 
 use super::Budget;
 use super::reads::Reader;
@@ -23,6 +24,7 @@ pub(super) struct SourceLoader {
 struct Decoding {
     requested: u64,
     chunks: VecDeque<Bytes>,
+    visibility: Visibility,
     decoder: Option<BatchDecoder>,
     extent: Extent,
 }
@@ -85,6 +87,7 @@ impl SourceLoader {
             self.decoding = Some(Box::new(Decoding {
                 requested: read.offset,
                 chunks: read.batches.into(),
+                visibility: read.visibility,
                 decoder: None,
                 extent,
             }));
@@ -145,7 +148,9 @@ impl Decoding {
             return None;
         }
         let end = header.next_offset() as u64;
-        if header.attributes.is_control() || end <= self.extent.offsets.end {
+        let has_messages = self.visibility.is_visible(&header, &stored) && header.record_count > 0;
+        if !has_messages || end <= self.extent.offsets.end {
+            budget.spend(HEADER_BYTES);
             self.extent.offsets.end = self.extent.offsets.end.max(end);
         } else {
             self.decoder = Some(BatchDecoder::new(header, stored).ok()?);

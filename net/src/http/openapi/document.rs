@@ -1,5 +1,6 @@
 //! Assembles the OpenAPI document from the route table.
 
+use corelog_engine::transaction::ID_BYTES_MAX;
 use serde_json::{Value, json};
 use utoipa::openapi::path::ParameterIn;
 use utoipa::{IntoParams, ToSchema};
@@ -137,6 +138,9 @@ fn path_parameter(name: &str) -> Value {
     let schema = match name {
         "topic" => reference::<QualifiedTopicName>(),
         "partition" => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
+        "transactional_id" => {
+            json!({ "type": "string", "minLength": 1, "maxLength": ID_BYTES_MAX })
+        }
         "offset" => json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }),
         _ => json!({ "type": "string", "minLength": 1 }),
     };

@@ -11,6 +11,7 @@ use corelog_engine::request;
 use corelog_engine::share::{self, LEASE_MS};
 use corelog_engine::tenant::Quota;
 use corelog_engine::tenant::limits::{NAME_BYTES_MAX, WEIGHTS};
+use corelog_engine::transaction;
 use serde_json::{Map, Value, json};
 use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::{ObjectBuilder, RefOr};
@@ -76,6 +77,12 @@ named_schemas! {
         let states = [Empty, PreparingRebalance, CompletingRebalance, Assigning, Reconciling, Stable];
         choice(&states.map(|state| state.name()))
     };
+    TransactionState = {
+        use transaction::Outcome::*;
+        use transaction::TransactionState::*;
+        let states = [Empty, Ongoing, Prepare(Commit), Prepare(Abort), Complete(Commit), Complete(Abort)];
+        choice(&states.map(|state| state.name()))
+    };
     ReplicaRole = choice(&["leader", "voter", "learner", "lost"]);
     Retry = choice(&["never", "after_refresh", "later"]);
     ProblemType = choice(&[&rejection_labels(), HTTP_ERROR_TYPES].concat());
@@ -130,6 +137,7 @@ pub fn problem_extensions() -> Schema {
         "offsets": list(json!({ "anyOf": offset })),
         "results": list(reference::<crate::http::share::SettleResult>()),
         "errors": list(reference::<fetch::PartitionErrorView>()),
+        "outcome": choice(&["aborted", "unknown"]),
     } }))
 }
 
@@ -160,8 +168,11 @@ fn add_cross_field_rules(schemas: &mut Value) {
     let mut message = schemas["PublishMessage"].take();
     message["oneOf"] = exactly_one(&["payload", "payload_base64", "upload_id"]);
     message["not"] = json!({ "required": ["message_key", "message_key_base64"] });
-    schemas["PublishMessage"] = restrict(&message, &[], &["sequence"]);
-    schemas["IdempotentMessage"] = restrict(&message, &["partition", "sequence"], &[]);
+    schemas["PublishMessage"] = restrict(&message, &[], &["sequence", "topic"]);
+    schemas["TransactionalMessage"] = restrict(&message, &["topic"], &["sequence"]);
+    schemas["TransactionRequest"]["properties"]["messages"]["items"] =
+        reference_to("TransactionalMessage");
+    schemas["IdempotentMessage"] = restrict(&message, &["partition", "sequence"], &["topic"]);
     schemas["PublishRequest"]["anyOf"][1]["properties"]["messages"]["items"] =
         reference_to("IdempotentMessage");
 

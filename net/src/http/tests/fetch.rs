@@ -29,6 +29,7 @@ fn fetched(partition: u32, rejection: Option<Rejection>) -> FetchedPartition {
         next_offset: Some(Offset(7)),
         log_start_offset: Some(Offset(5)),
         high_watermark: Some(Offset(9)),
+        last_stable_offset: None,
         rejection: rejection.map(|rejection| (rejection, None)),
     }
 }

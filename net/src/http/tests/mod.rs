@@ -26,6 +26,7 @@ fn context() -> PublishContext {
         partitions: NonZeroU32::new(4).unwrap(),
         batch_bytes_max: BATCH_BYTES_MAX,
         inline_bytes_max: INLINE_BYTES_MAX,
+        requires_keys: false,
         now: Wall(NOW_MS),
         timestamp_range_ms: (0, (NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT) as i64),
         unkeyed_partition_seed: 2,

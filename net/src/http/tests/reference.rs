@@ -18,6 +18,7 @@ use super::super::share::{AckBody, ExtendBody, NackBody};
 use super::super::store::{CheckBody, RestoreBody};
 use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
 use super::super::topics::{ChangeTopicBody, CreateTopicBody};
+use super::super::transactions::TransactionBody;
 use super::super::users::{ChangeUserBody, CreateUserBody};
 use super::super::{Problem, ROUTES, Route, parse_body, plan_publish, route};
 use super::context;
@@ -105,6 +106,9 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::CheckStore => parse_body::<CheckBody>(body).map(drop),
         Route::RestoreTopic => parse_body::<RestoreBody>(body).map(drop),
         Route::ChangeCluster => parse_body::<ClusterChange>(body).map(drop),
+        Route::RunTransaction { .. } => parse_body::<TransactionBody<'_>>(body)?
+            .validate()
+            .map(drop),
         Route::InitProducer => parse_body::<ProducerBody>(body)?.producer().map(drop),
         _ => {
             assert!(body.is_empty(), "{} does not accept a body", route.label());

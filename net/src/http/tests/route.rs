@@ -56,6 +56,7 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
                 topic: topic(),
                 partition: PartitionIndex(2),
                 offset: Offset(17),
+                query: Default::default(),
             },
         ),
         (
@@ -272,6 +273,49 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         ),
         ("POST", "/v1/store:check", Route::CheckStore),
         ("POST", "/v1/store:restore", Route::RestoreTopic),
+        (
+            "GET",
+            "/v1/transactions",
+            Route::ListTransactions(first_page()),
+        ),
+        (
+            "POST",
+            "/v1/transactions/a",
+            Route::RunTransaction {
+                transactional_id: "a".into(),
+            },
+        ),
+        (
+            "GET",
+            "/v1/transactions/a",
+            Route::DescribeTransaction {
+                transactional_id: "a".into(),
+            },
+        ),
+        (
+            "DELETE",
+            "/v1/transactions/a",
+            Route::AbortTransaction {
+                transactional_id: "a".into(),
+            },
+        ),
+        (
+            "GET",
+            "/v1/topics/orders/partitions/2/transactions",
+            Route::ListOpenTransactions {
+                topic: topic(),
+                partition: PartitionIndex(2),
+            },
+        ),
+        (
+            "DELETE",
+            "/v1/topics/orders/partitions/2/transactions/17",
+            Route::AbortHangingTransaction {
+                topic: topic(),
+                partition: PartitionIndex(2),
+                offset: Offset(17),
+            },
+        ),
         ("GET", "/v1/cluster", Route::DescribeCluster),
         ("GET", "/v1/cluster/health", Route::ClusterHealth),
         ("POST", "/v1/cluster/changes", Route::ChangeCluster),

@@ -4,7 +4,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 
 use super::Cluster;
-use crate::kafka::cluster::{CoordinatorKind, find_coordinator, metadata_brokers, metadata_topic};
+use crate::kafka::cluster::{find_coordinator, metadata_brokers, metadata_topic};
 use crate::kafka::{Addressing, EXTERNAL_LISTENER, NODE_LISTENERS};
 
 #[test]
@@ -57,7 +57,11 @@ fn leaders_and_coordinators_appear_in_metadata_of_same_listener() {
             assert!(is_node(partition.leader_id), "{partition:?}");
             assert!(partition.replica_nodes.iter().all(|id| is_node(*id)));
         }
-        let coordinator = find_coordinator(placement, addressing, CoordinatorKind::Group, "g");
+        let coordinator = find_coordinator(
+            placement,
+            addressing,
+            placement.group_coordinator("g").unwrap(),
+        );
         assert!(is_node(coordinator.unwrap().id));
     }
 }

@@ -130,6 +130,8 @@ fn describe_log_dirs_returns_only_requested_logs() {
             log_end_offset: Offset(7),
             log_bytes: 100 + u64::from(index),
             remote: None,
+            compaction: None,
+            last_stable_offset: None,
         };
         (id, log)
     });

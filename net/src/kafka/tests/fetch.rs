@@ -43,6 +43,8 @@ fn fetched(high_watermark: u64, batches: Vec<Bytes>) -> Fetched {
         batches,
         diverging: None,
         preferred_replica: None,
+        last_stable_offset: None,
+        aborted: Vec::new(),
     }
 }
 
@@ -103,9 +105,9 @@ fn zstd_requires_fetch_version_10() {
 }
 
 #[test]
-fn last_stable_offset_equals_high_watermark() {
+fn last_stable_offset_defaults_to_the_high_watermark() {
     let committed = FetchOptions {
-        is_read_committed: true,
+        isolation: corelog_engine::transaction::Isolation::ReadCommitted,
         ..options()
     };
     let data = partition_data(2, fetched(9, Vec::new()), &committed, 11);

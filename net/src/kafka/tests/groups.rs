@@ -13,7 +13,7 @@ use corelog_wire::{
 
 use super::{Cluster, text};
 use crate::kafka::Addressing;
-use crate::kafka::cluster::{CoordinatorKind, coordinator_entry, find_coordinator};
+use crate::kafka::cluster::{coordinator_entry, find_coordinator};
 use crate::kafka::group_offsets::{CommitPlan, offset_fetch_plans, offset_fetch_response};
 use crate::kafka::groups::{
     JoiningClient, join_request, join_response, leave_response, leaving_members, member_fence,
@@ -375,30 +375,16 @@ fn offset_fetch_rejects_unknown_topic_id_but_not_unknown_name() {
 }
 
 #[test]
-fn find_coordinator_resolves_groups_and_rejects_transactions() {
+fn find_coordinator_returns_the_leader() {
     let cluster = Cluster::new();
-    let node = find_coordinator(
-        cluster.catalog().placement(),
-        Addressing::Brokers,
-        CoordinatorKind::Group,
-        "g",
-    )
-    .unwrap();
+    let placement = cluster.catalog().placement();
+    let partition = placement.group_coordinator("g").unwrap();
+    let found = coordinator_entry(
+        text("g"),
+        find_coordinator(placement, Addressing::Brokers, partition),
+    );
     assert_eq!(
-        (node.id, node.host.as_str(), node.port),
+        (found.node_id, found.host.as_str(), found.port),
         (3, "broker.example", 9092)
     );
-    let rejected = find_coordinator(
-        cluster.catalog().placement(),
-        Addressing::Brokers,
-        CoordinatorKind::Transaction,
-        "t",
-    );
-    let response = coordinator_entry(text("t"), rejected);
-    assert_eq!(
-        response.error_code,
-        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    );
-    assert!(!response.error_code.is_retriable());
-    assert_eq!(response.node_id, -1);
 }

@@ -281,12 +281,4 @@ fn producer_id_and_epoch_must_be_given_together() {
         previous_producer(&request(4, -1)),
         Err(Rejection::InvalidRequest)
     );
-    let transactional = InitProducerIdRequest {
-        transactional_id: Some(text("t")),
-        ..request(-1, -1)
-    };
-    assert_eq!(
-        previous_producer(&transactional),
-        Err(Rejection::TransactionalIdAuthorizationFailed)
-    );
 }

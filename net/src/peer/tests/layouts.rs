@@ -51,11 +51,13 @@ fn requests() -> Vec<Request> {
         bytes_max: 9,
         wait_until: Monotonic(10),
         client_zone: Some("not serialized".into()),
+        isolation: Default::default(),
     };
     let find = FindOffset {
         partition: PARTITION,
         query: OffsetQuery::AtOrAfterMs(11),
         leader_epoch: None,
+        isolation: Default::default(),
     };
     let group_actions = [
         GroupAction::Commit(commit),
@@ -116,6 +118,8 @@ fn responses() -> Vec<Response> {
                 batches: vec![Bytes::from_static(b"batch")],
                 diverging: None,
                 preferred_replica: None,
+                last_stable_offset: None,
+                aborted: Vec::new(),
             }),
         }]),
         Response::Group(GroupResponse::Committed(vec![(

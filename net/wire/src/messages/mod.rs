@@ -19,6 +19,7 @@ mod sasl;
 mod share_fetch;
 mod share_offsets;
 mod topics;
+mod transactions;
 
 pub use access::*;
 pub use cluster::*;
@@ -38,3 +39,4 @@ pub use sasl::*;
 pub use share_fetch::*;
 pub use share_offsets::*;
 pub use topics::*;
+pub use transactions::*;

@@ -1,7 +1,7 @@
 //! Snapshots of every fully populated message, at each version that changes its layout.
 //!
 //! Unlike round trips, snapshots detect swapped fields. Each line of `layouts.txt` was decoded and
-//! re-encoded to identical bytes by kafka-python 3.0 or, for KIP-848 and KIP-932, the Java client 4.4.
+//! re-encoded to identical bytes by kafka-python 3.0 or, for KIP-848, KIP-932 and transactions, the Java client 4.4.
 //! Both use Kafka's own schemas. ApiVersions responses were checked with error code 0, because
 //! kafka-python otherwise decodes them as version 0. After changing a message, verify the line printed by
 //! the failing test in the same way. No other client implements corelog's extensions, so their lines only

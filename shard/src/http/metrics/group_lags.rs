@@ -229,6 +229,8 @@ mod tests {
                 log_end_offset: Offset(end),
                 log_bytes: 0,
                 remote: None,
+                compaction: None,
+                last_stable_offset: None,
             })
         };
         let ranges = Logs::from([

@@ -31,6 +31,7 @@ pub(super) struct TopicTotals {
     log_bytes: u64,
     remote_bytes: u64,
     records: u64,
+    unstable_records: u64,
 }
 
 /// Collects per-topic totals and, below [`PARTITIONS_MAX`] partitions, per-partition values.
@@ -60,6 +61,11 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
             .get()
             .saturating_sub(log_state.log_start_offset.get());
         totals.records = totals.records.saturating_add(records);
+        let unstable = log_state
+            .high_watermark
+            .get()
+            .saturating_sub(log_state.stable_end().get());
+        totals.unstable_records = totals.unstable_records.saturating_add(unstable);
         if exports_partitions {
             let labels = vec![
                 ("tenant", topic.tenant.clone()),
@@ -128,6 +134,11 @@ impl Snapshot {
             topics(|totals| totals.records),
         )?;
         out.gauges(
+            "corelog_topic_unstable_records",
+            "High watermark minus last stable offset, summed over the topic's partitions",
+            topics(|totals| totals.unstable_records),
+        )?;
+        out.gauges(
             "corelog_topic_log_bytes",
             "Bytes of the topic's local logs",
             topics(|totals| totals.log_bytes),
@@ -150,6 +161,11 @@ impl Snapshot {
             "corelog_partition_high_watermark",
             "The high watermark: the first offset that is not readable yet",
             partitions(|log_state| log_state.high_watermark.get()),
+        )?;
+        out.gauges(
+            "corelog_partition_last_stable_offset",
+            "The first offset that read_committed consumers cannot read yet",
+            partitions(|log_state| log_state.stable_end().get()),
         )?;
         out.gauges(
             "corelog_partition_log_bytes",

@@ -53,6 +53,7 @@ fn snapshot() -> Snapshot {
         follower_lag: 8,
         share_stalls: Vec::new(),
         share_memory_bytes: 0,
+        open_transactions: (2, 7_500),
         tenant_cpu: Vec::new(),
         tenant_disk: Vec::new(),
         disk_operations: (128, 6),
@@ -72,6 +73,8 @@ fn snapshot() -> Snapshot {
         log_end_offset: Offset(30),
         log_bytes: 4_000,
         remote: None,
+        compaction: None,
+        last_stable_offset: None,
     };
     let topic = || ("topic", String::from("a\"b"));
     let mut view = ClusterView::default();
@@ -167,6 +170,7 @@ fn counters_gauges_and_labels_are_exposed() {
         "corelog_follower_lag_records{core=\"1\"} 8",
         "corelog_process_resident_bytes 1",
         "corelog_controller_id 2",
+        "corelog_oldest_open_transaction_seconds{core=\"0\"} 7",
         "corelog_disk_free_bytes 4",
         "# EOF",
     ] {

@@ -40,6 +40,21 @@ type ShareConsumer interface {
 	Share(brokers []string, topic, group string, renewal time.Duration, ended <-chan struct{}) error
 }
 
+// Transformer is a client that supports transactions.
+type Transformer interface {
+	// Transform copies records in upper case, in transactions that also commit the offsets. It returns only after an error.
+	Transform(brokers []string, source, destination, name string) error
+}
+
+// Step reports a completed step of a transaction, and returns the next instruction.
+func Step(name string) (instruction string) {
+	Emit("step", name)
+	if _, err := fmt.Scanln(&instruction); err != nil {
+		panic(err)
+	}
+	return instruction
+}
+
 // Call is an admin command.
 type Call func(words []string) (any, error)
 
@@ -122,6 +137,10 @@ func run(client Client, command string, brokers, words []string) error {
 	case "probe":
 		if prober, ok := client.(Prober); ok {
 			return prober.Probe(brokers, words[0], int32(Number(words[1])))
+		}
+	case "transform":
+		if transformer, ok := client.(Transformer); ok {
+			return transformer.Transform(brokers, words[0], words[1], words[2])
 		}
 	case "admin":
 		return administer(client, brokers)

@@ -3,7 +3,7 @@
 use corelog_engine::ids::{BrokerId, CoreIndex, LogId, TopicId};
 use corelog_engine::metadata::{
     MetadataRecord, OBJECTS_TOPIC, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
-    ReplicaAssignment, TopicCreated,
+    ReplicaAssignment, TRANSACTIONS_TOPIC, TopicCreated,
 };
 use corelog_engine::tenant::DEFAULT_TENANT;
 
@@ -30,6 +30,10 @@ impl World {
         if let Some(topic) = self.plan.objects.catalog.clone() {
             self.create_topic(&topic);
         }
+        if let Some(topic) = self.plan.transactions.coordinators.clone() {
+            self.create_topic(&topic);
+            self.ledger.permit_markers();
+        }
         self.add_clients();
         self.schedule(100_000, SimEvent::CheckController);
         let delay_us = self.rng.skewed(400_000);
@@ -48,7 +52,7 @@ impl World {
             name: String::from(topic.name),
             partitioner: Partitioner::Murmur2,
             slots: 64,
-            internal: [OFFSETS_TOPIC, OBJECTS_TOPIC].contains(&topic.name),
+            internal: [OFFSETS_TOPIC, OBJECTS_TOPIC, TRANSACTIONS_TOPIC].contains(&topic.name),
             settings: topic.settings.clone(),
             partitions,
         });

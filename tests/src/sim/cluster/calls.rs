@@ -8,9 +8,9 @@ use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::time::Monotonic;
 
 use super::clients::{BROKER_CLIENT, Route};
-use super::network::Payload;
+use super::network::{Envelope, Payload};
 use super::requests::{PendingRequest, RequestKind};
-use super::world::World;
+use super::world::{SimEvent, World};
 use crate::sim::violation::CheckResult;
 
 /// The return address of a call.
@@ -82,7 +82,14 @@ impl World {
             route,
             timeout_ms,
         };
-        self.send(broker, route.broker, Payload::Call(Box::new(call)));
+        let payload = Payload::Call(Box::new(call));
+        // The duplicate is often later than the next transaction, and is possible on a single broker too.
+        if !self.in_liveness_phase && self.rng.one_in(self.plan.transactions.late_call_one_in) {
+            let (from, to, payload) = (broker, route.broker, payload.clone());
+            let delay_us = self.rng.skewed(8_000_000);
+            self.schedule(delay_us, SimEvent::Message(Envelope { from, to, payload }));
+        }
+        self.send(broker, route.broker, payload);
     }
 
     pub(super) fn on_call(&mut self, call: Box<Call>) -> CheckResult {

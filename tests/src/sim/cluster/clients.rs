@@ -12,6 +12,7 @@ use super::delivery::{Worker, is_dead_letter_topic};
 use super::groups::Member;
 use super::readers::Reader;
 use super::requests::{Outcome, PendingRequest};
+use super::transactions::Instance;
 use super::world::{SimEvent, World};
 use crate::sim::ledger::BatchIndex;
 use crate::sim::producer_state::Producer;
@@ -34,6 +35,8 @@ pub(super) enum Client {
     Operator,
     Administrator,
     Uploader,
+    Instance(Box<Instance>),
+    Auditor,
 }
 
 /// All clients.
@@ -105,7 +108,7 @@ impl World {
         }
         for _ in 0..consumers {
             let (topic, partition) = self.random_partition();
-            let consumer = Consumer::new(topic, partition);
+            let consumer = Consumer::new(topic, partition, self.random_isolation());
             self.clients.all.push(Client::Consumer(consumer));
         }
         for number in 0..members {
@@ -130,6 +133,7 @@ impl World {
                 .all
                 .extend([Client::Uploader, Client::Uploader]);
         }
+        self.add_transactional_clients();
         for client in 0..self.clients.all.len() {
             self.schedule(1_000 + client as u64, SimEvent::ClientAction(client));
         }
@@ -194,6 +198,8 @@ impl World {
             Some(Client::Operator) => self.run_operator(client)?,
             Some(Client::Administrator) => self.run_administrator(client),
             Some(Client::Uploader) => _ = self.run_uploader(client),
+            Some(Client::Instance(_)) => self.run_instance(client)?,
+            Some(Client::Auditor) => self.run_auditor(client)?,
             None => {}
         }
         Ok(())
@@ -235,7 +241,9 @@ impl World {
                 worker.on_outcome(id, &outcome);
                 Ok(())
             }
-            Some(Client::Operator | Client::Administrator | Client::Uploader) | None => Ok(()),
+            Some(Client::Instance(_)) => self.on_instance_outcome(id, pending, outcome),
+            Some(Client::Operator | Client::Administrator | Client::Uploader | Client::Auditor)
+            | None => Ok(()),
         }
     }
 }

@@ -8,10 +8,12 @@ use corelog_engine::request::{
     Request, RequestId, Response,
 };
 use corelog_engine::time::Monotonic;
+use corelog_engine::transaction::Isolation;
 
 use super::clients::Route;
 use super::log_inspection;
 use super::requests::{Outcome, PendingRequest, RequestKind};
+use super::transactions::STABLE_OFFSET;
 use super::world::World;
 use crate::sim::mutants::Mutant;
 use crate::sim::violation::{CheckResult, ensure};
@@ -23,6 +25,8 @@ pub struct PendingFetch {
     pub partitions: Vec<FetchPartition>,
     /// Number of metadata records that the core had applied when the fetch arrived, if it has.
     pub applied_records: Option<usize>,
+    /// The isolation level.
+    pub isolation: Isolation,
 }
 
 /// A consumer of one partition.
@@ -30,6 +34,7 @@ pub struct PendingFetch {
 pub struct Consumer {
     topic: &'static str,
     partition_index: u32,
+    isolation: Isolation,
     target: Option<PartitionId>,
     position: u64,
     /// The highest leader epoch seen. Leaders of older epochs must reject requests that carry it.
@@ -40,10 +45,11 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn new(topic: &'static str, partition_index: u32) -> Self {
+    pub(super) fn new(topic: &'static str, partition_index: u32, isolation: Isolation) -> Self {
         Self {
             topic,
             partition_index,
+            isolation,
             target: None,
             position: 0,
             epoch: LeaderEpoch::ZERO,
@@ -74,10 +80,11 @@ impl World {
             return;
         };
         if consumer.target != Some(target) {
-            *consumer = Consumer::new(topic, partition_index);
+            *consumer = Consumer::new(topic, partition_index, consumer.isolation);
             consumer.target = Some(target);
         }
-        if self.plan.objects.is_enabled && !self.in_liveness_phase && self.rng.one_in(30) {
+        let rewinds = self.plan.objects.is_enabled || self.plan.transactions.is_enabled();
+        if rewinds && !self.in_liveness_phase && self.rng.one_in(30) {
             consumer.position = 0;
         }
         consumer.epoch = consumer.epoch.max(route.epoch);
@@ -97,6 +104,19 @@ impl World {
         }
     }
 
+    /// In a run with transactions, most reads are `read_committed`.
+    pub(super) fn random_isolation(&mut self) -> Isolation {
+        match self.plan.transactions.is_enabled() && !self.rng.one_in(4) {
+            true => Isolation::ReadCommitted,
+            false => Isolation::ReadUncommitted,
+        }
+    }
+
+    fn isolation_of(&mut self, client: usize) -> Isolation {
+        let own = self.clients.consumer(client).map(|it| it.isolation);
+        own.unwrap_or_else(|| self.random_isolation())
+    }
+
     fn request_latest_offset(
         &mut self,
         client: usize,
@@ -110,6 +130,7 @@ impl World {
             partition,
             query: OffsetQuery::Latest,
             leader_epoch: Some(epoch),
+            isolation: self.isolation_of(client),
         };
         self.send_request(pending, Request::FindOffset(find))
     }
@@ -147,6 +168,7 @@ impl World {
             leader_epoch: epoch,
             last_fetched_epoch: previous.and_then(|it| LeaderEpoch::from_wire(it.epoch)),
         };
+        let isolation = self.isolation_of(client);
         let target_broker = self.consensus.image.broker(route.broker);
         let reader_zone = target_broker.map(|metadata| metadata.zone.clone());
         let fetch = Fetch {
@@ -155,6 +177,7 @@ impl World {
             bytes_max,
             wait_until: Monotonic::default(),
             client_zone: reader_zone.filter(|_| epoch.is_none()),
+            isolation,
         };
         self.send_fetch(client, route, fetch, timeout_ms)
     }
@@ -170,6 +193,7 @@ impl World {
         let kind = RequestKind::Fetch(PendingFetch {
             partitions: fetch.partitions.clone(),
             applied_records: None,
+            isolation: fetch.isolation,
         });
         let mut pending = PendingRequest::new(client, route, first.partition, timeout_ms, kind);
         pending.epoch = first.leader_epoch;
@@ -197,7 +221,11 @@ impl World {
                 || format!("{pending:?}"),
             )?;
             match &part.result {
-                Ok(fetched) => self.check_fetched(pending, requested, fetched)?,
+                Ok(fetched) => {
+                    self.check_fetched(pending, requested, fetched)?;
+                    let replica = (pending.broker, requested.partition);
+                    self.check_visibility(replica, fetch.isolation, fetched)?;
+                }
                 Err(error) => self.check_fetch_error(pending, requested, error)?,
             }
         }
@@ -293,9 +321,18 @@ impl World {
                 let latest = found.offset.map_or(0, Offset::get);
                 let previous = consumer.latest.max(consumer.position);
                 consumer.latest = consumer.latest.max(latest);
+                let mut invariant =
+                    "the latest offset never decreases for a client that sends its leader epoch";
+                if consumer.isolation == Isolation::ReadCommitted {
+                    invariant = STABLE_OFFSET;
+                    let start = self
+                        .describe(pending)
+                        .map_or(latest, |it| it.log_start_offset.get());
+                    self.check_stable_offset(pending.partition, start, latest)?;
+                }
                 ensure(
                     latest >= previous || !self.ledger.is_intact(pending.partition),
-                    "the latest offset never decreases for a client that sends its leader epoch",
+                    invariant,
                     || format!("{pending:?}: {latest} after {previous}"),
                 )
             }

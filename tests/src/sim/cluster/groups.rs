@@ -21,6 +21,7 @@ use corelog_wire::consumer_protocol::{
 };
 
 use super::requests::{Outcome, PendingRequest, RequestKind};
+use super::transactions::INPUT_PARTITIONS;
 use super::world::World;
 use crate::sim::group_ledger::RejectReason;
 use crate::sim::rng::Rng;
@@ -122,6 +123,13 @@ impl Member {
             sleeps_until_us: 0,
             served_at_us: 0,
         }
+    }
+
+    /// The current identity and an earlier one, if it has them.
+    pub(super) fn fences(&self) -> impl Iterator<Item = &MemberFence> {
+        let current = (self.state == MemberState::Stable).then_some(&self.fence);
+        let all = current.into_iter().chain(&self.stale_fence);
+        all.filter(|it| !it.member_id.is_empty())
     }
 
     fn uses_member_heartbeats(&self) -> bool {
@@ -231,7 +239,10 @@ fn commit(fence: Option<MemberFence>, partition: PartitionId) -> GroupAction {
 impl World {
     /// Runs one action of a group member.
     pub(super) fn run_member(&mut self, client: usize) -> CheckResult {
-        let partitions = self.user_partitions();
+        let mut partitions = self.user_partitions();
+        if self.plan.transactions.is_enabled() {
+            partitions.drain(..INPUT_PARTITIONS.min(partitions.len()));
+        }
         let Some(member) = self.clients.member(client) else {
             return Ok(());
         };
@@ -262,6 +273,7 @@ impl World {
             (_, 0..3) => GroupAction::FetchOffsets(OffsetFetch {
                 fence: None,
                 partitions: None,
+                requires_stable: false,
             }),
             (_, 3..9) if member.group == SIMPLE_GROUP => return Ok(()),
             _ if member.group == SIMPLE_GROUP => commit(None, self.rng.pick(&partitions)),

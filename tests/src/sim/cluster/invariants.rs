@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //! 1. A committed batch is byte-identical on all replicas, including its epoch, and never changes.
+//!    In a compacted partition, it may only lose records, and empty batches of an epoch may be merged.
 //! 2. At most one broker incarnation leads each epoch.
 //! 3. A new leader has every batch committed in earlier epochs.
 //! 4. A replica's high watermark lies within its log and never decreases while the log is open.
@@ -12,7 +13,7 @@
 //! 7. A replica responds to an election only when its promise is durable and it has no writes in
 //!    flight.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use corelog_engine::log::LogPhase;
@@ -21,6 +22,7 @@ use corelog_engine::partition::protocol::{EpochStart, PeerBody, PeerMessage, Rep
 
 use super::log_inspection::{self, StoredBatch};
 use super::requests::PendingRequest;
+use super::transactions::{COMPACTED_COPIES, is_compacted_copy};
 use super::world::World;
 use crate::sim::violation::{CheckResult, ensure};
 
@@ -53,6 +55,10 @@ pub struct InvariantChecker {
     leaders: BTreeMap<(PartitionId, LeaderEpoch), (BrokerId, IncarnationId, u64)>,
     promises: BTreeMap<LogId, LeaderEpoch>,
     newly_committed: Vec<(PartitionId, StoredBatch)>,
+    compacted: BTreeSet<PartitionId>,
+    /// The batches that leaders have sent, by partition, base offset and epoch. A replica can commit and
+    /// compact a batch that its corrupted files do not show. Only runs with transactions record them.
+    appended: BTreeMap<(PartitionId, u64, i32), StoredBatch>,
 }
 
 const INVARIANT_COMMITTED_PREFIX: &str = "committed batches are identical on all replicas";
@@ -108,6 +114,21 @@ impl InvariantChecker {
         leader.map(|(broker, ..)| *broker)
     }
 
+    /// Permits the replicas of a partition to have compacted copies of committed batches.
+    pub fn permit_compaction(&mut self, partition: PartitionId) {
+        self.compacted.insert(partition);
+    }
+
+    /// Whether `copy` is the committed batch at its offset, or a permitted result of compaction.
+    fn is_committed_copy(&self, partition: PartitionId, copy: &StoredBatch) -> bool {
+        let originals = self
+            .committed_from(partition, copy.base)
+            .map(|it| &it.batch);
+        let originals: Vec<_> = originals.take_while(|it| it.base < copy.end).collect();
+        originals == [copy]
+            || (self.compacted.contains(&partition) && is_compacted_copy(copy, &originals))
+    }
+
     /// Records a batch that a broker considers committed.
     ///
     /// # Errors
@@ -119,6 +140,14 @@ impl InvariantChecker {
         commit_epoch: LeaderEpoch,
         broker: BrokerId,
     ) -> CheckResult {
+        let known = self.batch_at(partition, batch.base);
+        if self.compacted.contains(&partition) && known.is_some_and(|it| it != batch) {
+            return ensure(
+                self.is_committed_copy(partition, batch),
+                COMPACTED_COPIES,
+                || format!("{partition} on broker {broker}: {batch:?} for {known:?}"),
+            );
+        }
         let batches = self.committed.entry(partition).or_default();
         if let Some(existing) = batches.get_mut(&batch.base) {
             existing.commit_epoch = existing.commit_epoch.min(commit_epoch);
@@ -172,8 +201,32 @@ impl InvariantChecker {
 }
 
 impl World {
+    /// Records the batches that a core has newly committed in the form in which their leader sent them.
+    fn record_originals(&mut self, id: BrokerId, core: usize) -> CheckResult {
+        let cores = self.brokers[id.0 as usize - 1].running_cores();
+        for replica in cores[core].state.replicas() {
+            let (partition, log) = (replica.partition(), replica.log());
+            let end = replica.high_watermark().get();
+            while let base = self.invariants.committed_end(partition)
+                && base < end
+                && let Some(epoch) = log.epoch_of(Offset(base))
+                && let key = (partition, base, epoch.0.cast_signed())
+                && let Some(batch) = self.invariants.appended.remove(&key)
+            {
+                self.invariants
+                    .record_committed(partition, &batch, log.promised(), id)?;
+                self.ledger
+                    .check_read(partition, base, end, &[batch.bytes])?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks invariants 1 and 4 for the replicas of a core.
     pub(super) fn check_core(&mut self, id: BrokerId, core: usize) -> CheckResult {
+        if !self.invariants.appended.is_empty() {
+            self.record_originals(id, core)?;
+        }
         let broker = &self.brokers[id.0 as usize - 1];
         let Some(incarnation) = &broker.incarnation else {
             return Ok(());
@@ -236,6 +289,9 @@ impl World {
             let is_corrupted = disk.corrupted.contains(&partition);
             let batches = match is_corrupted {
                 true => log_inspection::in_memory(replica, from, end),
+                false if self.ledger.is_compacted(partition) => {
+                    log_inspection::read_compacted_range(replica, disk, from, end)
+                }
                 false => log_inspection::read_range(replica, disk, from, end),
             };
             let Some(batches) = batches else {
@@ -255,9 +311,14 @@ impl World {
             for batch in &batches {
                 self.invariants
                     .record_committed(partition, batch, epoch, id)?;
+                // A placeholder that a follower has copied can extend beyond its high watermark.
                 let bytes = std::slice::from_ref(&batch.bytes);
-                self.ledger
-                    .check_read(partition, batch.base, high_watermark, bytes)?;
+                self.ledger.check_read(
+                    partition,
+                    batch.base,
+                    high_watermark.max(batch.end),
+                    bytes,
+                )?;
             }
         }
         Ok(())
@@ -268,6 +329,16 @@ impl World {
         let partition = message.partition;
         match &message.body {
             PeerBody::Append(append) => {
+                if self.plan.transactions.is_enabled() && !self.ledger.is_internal(partition) {
+                    for batch in append
+                        .batches
+                        .iter()
+                        .flat_map(log_inspection::parse_batches)
+                    {
+                        let key = (partition, batch.base, batch.epoch);
+                        self.invariants.appended.entry(key).or_insert(batch);
+                    }
+                }
                 self.check_promise(message.from, append.epoch, false)?;
                 self.check_leader(id, partition, append.epoch)
             }
@@ -279,8 +350,10 @@ impl World {
                 self.check_promise(message.from, acknowledge.epoch, true)
             }
             PeerBody::Diverge(diverge) => self.check_promise(message.from, diverge.epoch, true),
-            PeerBody::RepairRequest { .. } => Ok(()),
-            PeerBody::RepairResponse { batch } => {
+            PeerBody::RepairRequest { .. }
+            | PeerBody::CopyRequest { .. }
+            | PeerBody::Compaction(_) => Ok(()),
+            PeerBody::RepairResponse { batch } | PeerBody::CopyResponse { batches: batch, .. } => {
                 let epoch = self.consensus.image.partition(partition);
                 let epoch = epoch.map_or(LeaderEpoch::ZERO, |metadata| metadata.leader_epoch);
                 let mut repair_batches = log_inspection::parse_batches(batch).into_iter();
@@ -488,7 +561,10 @@ impl World {
             .batch_boundary(partition, replica.log().start().get());
         let mut committed = self.invariants.committed_from(partition, start);
         // Batches that are not yet on disk may be in memory.
-        let mut actual = log_inspection::on_disk(disk, partition, start);
+        let mut actual = match self.ledger.is_compacted(partition) {
+            true => log_inspection::compacted_on_disk(replica, disk, start),
+            false => log_inspection::on_disk(disk, partition, start),
+        };
         let next = actual.last().map_or(start, |last| last.end);
         actual.extend(
             log_inspection::in_memory(replica, next, replica.log().end().get()).unwrap_or_default(),
@@ -497,8 +573,14 @@ impl World {
             .into_iter()
             .map(|entry| (entry.base, entry))
             .collect();
-        let missing = committed
-            .find(|entry| predicate(entry) && actual.get(&entry.batch.base) != Some(&entry.batch));
+        let is_stored = |batch: &StoredBatch| {
+            let copy = actual.range(..=batch.base).next_back();
+            copy.is_some_and(|(_, it)| {
+                it == batch
+                    || (batch.end <= it.end && self.invariants.is_committed_copy(partition, it))
+            })
+        };
+        let missing = committed.find(|entry| predicate(entry) && !is_stored(&entry.batch));
         ensure(missing.is_none(), INVARIANT_LEADER_COMPLETENESS, || {
             let missing = missing.map(|entry| {
                 (

@@ -37,6 +37,7 @@ impl World {
         self.in_liveness_phase = true;
         self.clear_faults()?;
         self.clear_store_faults()?;
+        self.clear_producer_faults();
         if self.plan.is_standalone() && self.rng.one_in(2) {
             self.kill(BrokerId(1));
         }
@@ -57,6 +58,7 @@ impl World {
             })?;
         }
         self.check_still_uncommitted(&uncommitted)?;
+        self.drain_compaction()?;
         self.drain_store()
     }
 
@@ -67,7 +69,9 @@ impl World {
     pub fn finish_scenario(&mut self) -> CheckResult {
         self.in_liveness_phase = true;
         self.clear_faults()?;
+        self.clear_producer_faults();
         self.await_convergence()?;
+        self.drain_compaction()?;
         self.drain_store()
     }
 
@@ -132,7 +136,7 @@ impl World {
         Ok(())
     }
 
-    fn eventually(
+    pub(super) fn eventually(
         &mut self,
         description: &'static str,
         is_done: impl FnMut(&mut Self) -> bool,
@@ -142,7 +146,7 @@ impl World {
 
     /// Waits until every partition is available and its replicas are in sync, then verifies their
     /// contents.
-    fn await_convergence(&mut self) -> CheckResult {
+    pub(super) fn await_convergence(&mut self) -> CheckResult {
         if self.plan.is_standalone() {
             self.await_ready()?;
         }
@@ -163,6 +167,7 @@ impl World {
         })?;
         self.eventually("all publishes complete", |world| world.publishes_complete())?;
         self.drain_share_groups()?;
+        self.drain_transactions()?;
         let partitions = self.consensus.image.partitions();
         let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
         for partition in partitions {
@@ -249,7 +254,7 @@ impl World {
     }
 
     /// Waits before retrying a request that has failed since `since_us`, if a retry is permitted.
-    fn back_off(&mut self, since_us: u64, failure: &str) -> CheckResult {
+    pub(super) fn back_off(&mut self, since_us: u64, failure: &str) -> CheckResult {
         ensure(
             !self.must_be_available && self.now_us < since_us + self.plan.liveness_timeout_us,
             INVARIANT_LIVENESS,

@@ -74,6 +74,37 @@ pub fn on_disk(disk: &Volume, partition: PartitionId, from: u64) -> Vec<StoredBa
     batches
 }
 
+/// Like [`on_disk`], but starts with the batch that contains `from`, because compaction merges batches.
+pub fn compacted_on_disk(replica: &Replica, disk: &Volume, from: u64) -> Vec<StoredBatch> {
+    let (partition, start) = (replica.partition(), replica.log().start());
+    // A later segment may be left over from a merge.
+    let files = disk.files(partition).into_iter().flatten();
+    let bases = files.filter_map(|(file, _)| match file {
+        LogFile::Segment(base) if *base <= start => Some(base.get()),
+        _ => None,
+    });
+    let mut batches = on_disk(disk, partition, bases.max().unwrap_or(0));
+    batches.retain(|batch| batch.end > from);
+    batches
+}
+
+/// Like [`read_range`] for a compacted log. The first and last batch can extend beyond the range.
+pub fn read_compacted_range(
+    replica: &Replica,
+    disk: &Volume,
+    from: u64,
+    to: u64,
+) -> Option<Vec<StoredBatch>> {
+    in_memory(replica, from, to).or_else(|| {
+        if replica.log().durable_end().get() < to {
+            return None;
+        }
+        let mut batches = compacted_on_disk(replica, disk, from);
+        batches.retain(|batch| batch.base < to);
+        (batches.first()?.base <= from && batches.last()?.end >= to).then_some(batches)
+    })
+}
+
 /// Returns the batches in `from..to` if the entire range is in memory.
 pub fn in_memory(replica: &Replica, from: u64, to: u64) -> Option<Vec<StoredBatch>> {
     let tail = replica.read_tail(Offset(from), usize::MAX, Offset(to))?;

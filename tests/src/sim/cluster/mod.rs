@@ -22,6 +22,7 @@ mod process;
 mod producers;
 mod consumers;
 pub mod scenarios;
+pub mod transactions;
 pub mod log_inspection;
 mod bootstrap;
 pub mod invariants;

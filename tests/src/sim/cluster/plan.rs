@@ -14,6 +14,7 @@ use super::groups::{
 };
 use super::network::NetworkConditions;
 use super::objects::ObjectPlan;
+use super::transactions::TransactionPlan;
 use crate::sim::batches::BatchSizes;
 use crate::sim::mutants::Mutant;
 use crate::sim::rng::Rng;
@@ -123,6 +124,8 @@ pub struct Plan {
     pub delivery: DeliveryPlan,
     /// The workload of object storage.
     pub objects: ObjectPlan,
+    /// The workload of transactions and compaction.
+    pub transactions: TransactionPlan,
 }
 
 const TOPIC_NAMES: [&str; 3] = ["orders", "events", "clicks"];
@@ -178,6 +181,7 @@ impl Plan {
             batches_per_publish: &[1, 1, 2],
             delivery: DeliveryPlan::default(),
             objects: ObjectPlan::default(),
+            transactions: TransactionPlan::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use corelog_engine::controller::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::core_state::CoreState;
+use corelog_engine::disk::LogFile;
 use corelog_engine::effect::{Effects, Event};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
@@ -180,6 +181,10 @@ impl World {
                 let timestamp_type = settings.timestamp_type;
                 self.ledger
                     .track_partition(id, is_internal, has_retention, timestamp_type);
+                if settings.is_compacted() && !is_internal {
+                    self.ledger.permit_compaction(id);
+                    self.invariants.permit_compaction(id);
+                }
             }
         }
     }
@@ -301,6 +306,17 @@ impl World {
         let broker = &mut self.brokers[id.0 as usize - 1];
         for disk in &mut broker.disks {
             disk.crash(&mut self.rng);
+            for file in disk
+                .directories
+                .values()
+                .flat_map(|it| it.files.iter().flatten())
+            {
+                match file.0 {
+                    LogFile::StagedSegment(_) => self.trace.cover("crash during a rewrite"),
+                    LogFile::StagedSeal(_) => self.trace.cover("crash during a swap"),
+                    _ => {}
+                }
+            }
         }
         broker.stopped_cleanly = false;
         broker.has_disk_pressure = false;

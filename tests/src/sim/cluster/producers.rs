@@ -123,6 +123,9 @@ impl World {
         let wall_ms = self.brokers[0].now(self.now_us).wall.0;
         let sizes = self.plan.sizes;
         let built = match self.plan.delivery.groups {
+            _ if self.plan.transactions.is_enabled() => {
+                self.build_keyed_batch(producer_sequence, false)
+            }
             [] => batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng),
             _ => self
                 .plan
@@ -169,6 +172,8 @@ impl World {
             deadline: Monotonic::default(),
             follows_rejected: false,
             ignores_min_insync: false,
+            transaction: self.transactions.reference_of(sent[0]),
+            serial: None,
         });
         self.send_request(pending, request)
     }

@@ -9,6 +9,7 @@ use corelog_engine::request::{
     Response,
 };
 use corelog_engine::time::Monotonic;
+use corelog_engine::transaction::Isolation;
 
 use super::clients::Route;
 use super::consumers::next_position;
@@ -79,6 +80,7 @@ impl World {
             partition,
             query: self.random_time_query(partition),
             leader_epoch: None,
+            isolation: Isolation::ReadUncommitted,
         };
         let kind = RequestKind::TimestampLookup(None);
         let pending = PendingRequest::new(client, route, partition, 1_000, kind);
@@ -86,6 +88,7 @@ impl World {
     }
 
     fn fetch_randomly(&mut self, client: usize, route: Route, partitions: &[PartitionId]) {
+        let isolation = self.random_isolation();
         let Some(reader) = self.clients.reader(client) else {
             return;
         };
@@ -109,6 +112,7 @@ impl World {
             bytes_max: self.rng.pick(&[4_000, 500_000]),
             wait_until: Monotonic::default(),
             client_zone: None,
+            isolation,
         };
         let wait_ms = self.rng.pick(&[0, 0, 100, 2_000]);
         let id = self.send_fetch(client, route, fetch, wait_ms);
@@ -180,6 +184,19 @@ impl World {
             || !ledger.covers_with_timestamps(partition, expected.start, end)
         {
             return Ok(());
+        }
+        if ledger.is_compacted(partition) {
+            // Any record may have been removed, but the result must be one of them.
+            let mut records = ledger.timestamps(partition, 0, end);
+            let is_valid = found.is_none_or(|it| {
+                records.any(|record| record == it)
+                    && scan([it].into_iter(), expected.query) == found
+            });
+            return ensure(
+                is_valid,
+                "a timestamp lookup finds a matching record",
+                || format!("{partition}: found {found:?} for {expected:?}"),
+            );
         }
         let scan = |from, to| scan(ledger.timestamps(partition, from, to), expected.query);
         let matches_from = |from| (expected.end..=end).any(|to| scan(from, to) == found);

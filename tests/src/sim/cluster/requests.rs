@@ -19,6 +19,7 @@ use super::objects::{ObjectRequest, is_upload_error};
 use super::producers::is_sequence_error;
 use super::readers::ReferenceScan;
 use super::trace_format;
+use super::transactions::PendingTransactionRequest;
 use super::world::{SimEvent, World};
 use crate::sim::ledger::BatchIndex;
 use crate::sim::mutants::Mutant;
@@ -43,6 +44,8 @@ pub enum RequestKind {
     Share(PendingShareRequest),
     /// A request of the workload of object storage.
     Object(ObjectRequest),
+    /// A request of the workload of transactions.
+    Transaction(PendingTransactionRequest),
     /// A request from a core.
     Call(Box<Call>),
 }
@@ -156,6 +159,7 @@ impl World {
                     .and_then(|it| self.reference_scan(find, it));
             }
             (Request::ShareFetch(fetch), _) => fetch.wait_until.0 += now.0,
+            (_, RequestKind::Transaction(expected)) => self.on_transaction_request(expected),
             (Request::Group(group), _) => pending.kind = self.on_group_request(&pending, group),
             _ => {}
         }
@@ -243,6 +247,9 @@ impl World {
             RequestKind::Share(share) => self.on_share_response(id, &pending, share, &response)?,
             RequestKind::Object(purpose) => {
                 self.on_object_response(&pending, purpose, &response)?
+            }
+            RequestKind::Transaction(expected) => {
+                self.on_transaction_response(&pending, expected, &response)?
             }
             RequestKind::Call(call) => {
                 self.observe_call(&pending, call, &response)?;
@@ -417,6 +424,7 @@ impl World {
             | Rejection::StorageFull => is_publish,
             Rejection::OffsetNotAvailable if is_replicated => true,
             Rejection::PolicyViolation | Rejection::NotEnoughReplicas(_) => is_replicated,
+            _ if self.is_expected_transaction_error(pending, rejection) => true,
             _ => self.is_expected_object_error(pending, partition, rejection),
         };
         ensure(

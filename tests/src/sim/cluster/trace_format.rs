@@ -71,6 +71,10 @@ pub(super) fn payload(payload: &Payload) -> String {
             acknowledge.epoch, acknowledge.end, acknowledge.history_epoch
         ),
         PeerBody::RepairResponse { batch } => format!("repair batch, {} bytes", batch.len()),
+        PeerBody::CopyResponse {
+            clean_offset,
+            batches,
+        } => format!("copy, {} bytes, clean up to {clean_offset}", batches.len()),
         other => format!("{other:?}"),
     };
     format!("{partition}: {description}")
@@ -151,11 +155,12 @@ pub(super) fn response(response: &RequestResult) -> String {
         Ok(Response::Fetched(parts)) => {
             let parts = parts.iter().map(|part| match &part.result {
                 Ok(fetched) => format!(
-                    "({}: {} bytes, {}..{})",
+                    "({}: {} bytes, {}..{}, stable up to {})",
                     part.partition,
                     fetched.batches.iter().map(Bytes::len).sum::<usize>(),
                     fetched.log_start_offset,
-                    fetched.high_watermark
+                    fetched.high_watermark,
+                    fetched.stable_end()
                 ),
                 Err(rejection) => format!("({}: {rejection:?})", part.partition),
             });

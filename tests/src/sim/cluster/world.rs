@@ -25,6 +25,7 @@ use super::objects::{Objects, StoreOperation};
 use super::plan::Plan;
 use super::requests::PendingRequest;
 use super::trace_format;
+use super::transactions::Transactions;
 use crate::sim::group_ledger::GroupLedger;
 use crate::sim::ledger::Ledger;
 use crate::sim::mutants::Mutant;
@@ -105,6 +106,7 @@ pub struct World {
     pub(super) groups: GroupLedger,
     pub(super) shares: ShareGroups,
     pub(super) objects: Objects,
+    pub(super) transactions: Transactions,
     pub(super) invariants: InvariantChecker,
     pub(super) fault_budget: FaultBudget,
     pub(super) requests: BTreeMap<RequestId, PendingRequest>,
@@ -146,6 +148,7 @@ impl World {
             groups: GroupLedger::default(),
             shares: ShareGroups::default(),
             objects: Objects::default(),
+            transactions: Transactions::default(),
             invariants: InvariantChecker::default(),
             fault_budget: FaultBudget::default(),
             requests: BTreeMap::new(),
@@ -404,6 +407,7 @@ impl World {
             incarnation.shutdown.is_none() && incarnation.cores.len() == broker.disks.len();
         self.check_core(id, core)?;
         self.check_objects(id, core)?;
+        self.check_logs(id, core)?;
         if !should_exit {
             self.apply_effects(id, core, effects)?;
             self.poll_shutdown(id)
@@ -545,6 +549,15 @@ impl World {
                 ..
             } if is_standalone && self.broker(id).stopped_cleanly => {
                 (partition, "recovery scans no data after a clean shutdown")
+            }
+            Report::CompactionFailed(partition, _) if !self.is_corrupted(id, partition) => {
+                (partition, "compaction fails only after a disk fault")
+            }
+            Report::BatchRepaired(partition, _) => {
+                let is_compacted = self.ledger.is_compacted(partition);
+                self.trace
+                    .cover_if(is_compacted, "repair of a compacted log");
+                return Ok(());
             }
             Report::ObjectLost(partition, _) => {
                 let invariant = "an intact object is not reported as lost";

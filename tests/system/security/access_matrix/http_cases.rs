@@ -50,6 +50,24 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "get_object" => (Nothing, Null),
         "read_message" => (Acls(&[("topic", "read")]), Null),
         "init_producer" => (Acls(&[("topic", "write")]), json!({})),
+        "run_transaction" => (
+            Acls(&[
+                ("transactional_id", "write"),
+                ("topic", "write"),
+                ("group", "read"),
+                ("topic", "read"),
+            ]),
+            json!({
+                "messages": [{ "topic": "orders", "payload": "x" }],
+                "group": "transacting",
+                "offsets": [{ "topic": "orders", "partition": 0, "offset": 2 }],
+            }),
+        ),
+        "list_transactions" => (Listing(("transactional_id", "describe")), Null),
+        "describe_transaction" => (Acls(&[("transactional_id", "describe")]), Null),
+        "abort_transaction" => (Acls(&[("transactional_id", "write")]), Null),
+        "list_open_transactions" => (Acls(&[("topic", "read")]), Null),
+        "abort_hanging_transaction" => (Acls(&[("cluster", "alter"), ("topic", "read")]), Null),
         "list_groups" => (Listing(("group", "describe")), Null),
         "describe_group" => (Acls(&[("group", "describe")]), Null),
         "describe_group_settings" => (Acls(&[("group", "describe_configs")]), Null),
@@ -140,6 +158,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             }
             ("dead-letters", _) => "dead-letters?topic=failing",
             ("{group}", _) => "billing",
+            ("{transactional_id}", _) => "by-http",
             ("{tenant}", "delete_tenant") => "spare",
             ("{tenant}", _) => "shop",
             ("{user}", _) => "target",

@@ -1,5 +1,6 @@
 //! Requests for each Kafka API.
 
+use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::access::Login as Credentials;
 use corelog_wire::*;
 
@@ -26,6 +27,44 @@ fn send<R: Request<Response: std::fmt::Debug> + 'static>(
 const SHARE_GROUP: &str = "queue";
 
 const READER: Needs = Acls(&[("group", "read"), ("topic", "read")]);
+
+const TRANSACTOR: Needs = Acls(&[("transactional_id", "write")]);
+const TRANSACTIONAL_WRITER: Needs = Acls(&[("transactional_id", "write"), ("topic", "write")]);
+const TRANSACTION_OBSERVER: Needs = Acls(&[("transactional_id", "describe")]);
+
+pub(super) fn init_transactions(id: &str) -> InitProducerIdRequest {
+    message!(InitProducerIdRequest {
+        transactional_id: WireString::from(id),
+        transaction_timeout_ms: 900_000
+    })
+}
+
+pub(super) fn transactional_produce(
+    id: &str,
+    topic: &str,
+    (producer_id, producer_epoch): (i64, i16),
+) -> ProduceRequest {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer_id,
+        producer_epoch,
+        base_sequence: 0,
+        transactional: true,
+        ..BatchOptions::default()
+    });
+    builder.append(1, None, Some(b"v"), &[]).unwrap();
+    let partition = message!(PartitionProduceData {
+        records: builder.build().unwrap().freeze()
+    });
+    message!(ProduceRequest {
+        transactional_id: WireString::from(id),
+        acks: -1_i16,
+        timeout_ms: 30_000,
+        topic_data: [message!(TopicProduceData {
+            name: topic,
+            partition_data: [partition]
+        })]
+    })
+}
 
 /// Subscribes [`SHARE_GROUP`] to `orders` from its start.
 pub(super) fn share_reset() -> AlterShareGroupOffsetsRequest {
@@ -69,6 +108,7 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
     let (member, describe) = (Acls(&[("group", "read")]), Acls(&[("topic", "describe")]));
     let subscriber = Acls(&[("group", "read"), ("topic", "describe")]);
     let principal = || Some(WireString::from("User:target"));
+    let [payer, ending] = target.producers;
     let mut cases = Vec::new();
     let case = match api {
         ApiKey::ApiVersions => send(Nothing, 0, ApiVersionsRequest::default()),
@@ -108,6 +148,11 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
             }),
         ),
         ApiKey::Produce => {
+            cases.push(send(
+                TRANSACTIONAL_WRITER,
+                12,
+                transactional_produce("payer", "orders", payer),
+            ));
             let partition = message!(PartitionProduceData {
                 records: batch(1, 1)
             });
@@ -194,10 +239,93 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 message!(DescribeProducersRequest { topics: [topic] }),
             )
         }
-        ApiKey::InitProducerId => send(
-            Acls(&[("topic", "write")]),
-            4,
-            InitProducerIdRequest::default(),
+        ApiKey::InitProducerId => {
+            cases.push(send(TRANSACTOR, 4, init_transactions("new")));
+            send(
+                Acls(&[("topic", "write")]),
+                4,
+                InitProducerIdRequest::default(),
+            )
+        }
+        ApiKey::AddPartitionsToTxn => send(
+            TRANSACTIONAL_WRITER,
+            3,
+            message!(AddPartitionsToTxnRequest {
+                transactional_id: "payer",
+                producer_id: payer.0,
+                producer_epoch: payer.1,
+                topics: [message!(AddPartitionsToTxnTopic {
+                    name: "orders",
+                    partitions: [0]
+                })]
+            }),
+        ),
+        ApiKey::AddOffsetsToTxn => send(
+            Acls(&[("transactional_id", "write"), ("group", "read")]),
+            3,
+            message!(AddOffsetsToTxnRequest {
+                transactional_id: "payer",
+                producer_id: payer.0,
+                producer_epoch: payer.1,
+                group_id: "paying"
+            }),
+        ),
+        ApiKey::TxnOffsetCommit => {
+            let topic = message!(TxnOffsetCommitRequestTopic {
+                name: "orders",
+                partitions: [TxnOffsetCommitRequestPartition::default()]
+            });
+            send(
+                Acls(&[
+                    ("transactional_id", "write"),
+                    ("group", "read"),
+                    ("topic", "read"),
+                ]),
+                5,
+                message!(TxnOffsetCommitRequest {
+                    transactional_id: "payer",
+                    producer_id: payer.0,
+                    producer_epoch: payer.1,
+                    group_id: "paying",
+                    topics: [topic]
+                }),
+            )
+        }
+        ApiKey::EndTxn => send(
+            TRANSACTOR,
+            5,
+            message!(EndTxnRequest {
+                transactional_id: "ending",
+                producer_id: ending.0,
+                producer_epoch: ending.1
+            }),
+        ),
+        ApiKey::WriteTxnMarkers => {
+            let marker = message!(WritableTxnMarker {
+                producer_id: ending.0,
+                producer_epoch: ending.1,
+                topics: [message!(WritableTxnMarkerTopic {
+                    name: "hanging",
+                    partition_indexes: [0]
+                })]
+            });
+            send(
+                Acls(&[("cluster", "alter"), ("topic", "describe")]),
+                1,
+                message!(WriteTxnMarkersRequest { markers: [marker] }),
+            )
+        }
+        ApiKey::DescribeTransactions => send(
+            TRANSACTION_OBSERVER,
+            0,
+            message!(DescribeTransactionsRequest {
+                transactional_ids: [WireString::from("payer")]
+            }),
+        ),
+        ApiKey::ListTransactions => send(
+            Listing(("transactional_id", "describe")),
+            2,
+            ListTransactionsRequest::default(),
         ),
         ApiKey::OffsetCommit => {
             let topic = message!(OffsetCommitRequestTopic {
@@ -249,11 +377,18 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
                 }),
             )
         }
-        ApiKey::FindCoordinator => send(
-            Acls(&[("group", "describe")]),
-            3,
-            message!(FindCoordinatorRequest { key: "billing" }),
-        ),
+        ApiKey::FindCoordinator => {
+            let request = message!(FindCoordinatorRequest {
+                key: "payer",
+                key_type: 1_i8
+            });
+            cases.push(send(TRANSACTION_OBSERVER, 3, request));
+            send(
+                Acls(&[("group", "describe")]),
+                3,
+                message!(FindCoordinatorRequest { key: "billing" }),
+            )
+        }
         ApiKey::JoinGroup => {
             let protocol = message!(JoinGroupRequestProtocol { name: "range" });
             send(

@@ -67,6 +67,7 @@ impl Case {
     fn denial(&self, resource_type: &str) -> i32 {
         match (&self.call, resource_type) {
             (Call::Http(..), _) => 403,
+            (_, "transactional_id") => 53,
             (Call::Kafka(ApiKey::InitProducerId, _), _) | (_, "cluster") => 31,
             (_, "group") => 30,
             _ => 29,
@@ -180,6 +181,8 @@ struct Target {
     object: String,
     upload_token: String,
     download_token: String,
+    /// The producers of the transactional ids `payer` and `ending`. The latter has an open transaction in `hanging`.
+    producers: [(i64, i16); 2],
     /// A request to restore a topic of another cluster.
     restore: Value,
     /// The data directory of the first broker.
@@ -294,6 +297,33 @@ impl Target {
             .unwrap()
             .node_id;
         let leader = secured.leader(OWNER, "orders", 0);
+        let [producers @ .., _, _] =
+            ["payer", "ending", "by-http", "hidden-transaction"].map(|id| {
+                let request = kafka_cases::init_transactions(id);
+                wait::for_value("the transactional id has a producer", || {
+                    (0..3).find_map(|broker| {
+                        let mut connection = secured.kafka(broker, &secured.user(OWNER));
+                        let it = connection.request(&request, 4).unwrap();
+                        it.error_code
+                            .is_none()
+                            .then_some((it.producer_id, it.producer_epoch))
+                    })
+                })
+            });
+        if is_missing("/v1/topics/hanging") {
+            secured.create_topic(OWNER, "hanging", 1);
+        }
+        let write = kafka_cases::transactional_produce("ending", "hanging", producers[1]);
+        wait::until("the transaction is open", || {
+            (0..3).any(|broker| {
+                let response = secured
+                    .kafka(broker, &secured.user(OWNER))
+                    .request(&write, 12);
+                response.unwrap().responses[0].partition_responses[0]
+                    .error_code
+                    .is_none()
+            })
+        });
         Self {
             topic_id: secured.get(OWNER, "/v1/topics/orders")["id"]
                 .as_str()
@@ -309,6 +339,7 @@ impl Target {
             object: session["upload_id"].as_str().unwrap().into(),
             upload_token: token(&session["url"]),
             download_token: token(&download["url"]),
+            producers,
             restore,
             log_dir: secured.broker(0).data_directory().display().to_string(),
             forwarder: (0..3)
@@ -332,6 +363,7 @@ impl Target {
             "hidden",
             "__consumer_offsets",
             "__corelog_objects",
+            "__transaction_state",
             HIDDEN_NUMBER,
             &quota_bits,
             &self.topic_id,
@@ -502,7 +534,13 @@ fn call_with_other_permissions(secured: &Secured, target: &Target) -> Vec<String
         // Some permissions on the cluster would replace the one on a topic.
         set_acls(
             secured,
-            &[("topic", "all"), ("group", "all"), (grant.0, "all")],
+            &[
+                ("topic", "all"),
+                ("group", "all"),
+                ("transactional_id", "all"),
+                ("cluster", "alter"),
+                (grant.0, "all"),
+            ],
             &[grant],
         );
         for case in cases {
@@ -561,6 +599,10 @@ fn call_with_permission(secured: &Secured, mut target: Target) {
                 if response.error != 0 && !errors.contains(&response.error) {
                     errors.push(response.error);
                     eprintln!("{}: {:.400}", case.name, response.text);
+                }
+                // The partition has no hanging transaction, which only a permitted caller learns.
+                if case.name == "abort_hanging_transaction" {
+                    return response.text.contains("no open transaction");
                 }
                 response.error == 0
                     && (!matches!(case.needs, Needs::Listing(_))
@@ -632,6 +674,7 @@ fn every_api_and_route_enforces_its_permission() {
             "delete_offsets",
             "reset_offsets",
             "skip_message",
+            "abort_transaction",
             "create_redrive",
             "reassign",
             "cordon",

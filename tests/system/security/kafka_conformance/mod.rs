@@ -188,7 +188,8 @@ fn corelog_matches_the_transcript() {
 fn apache_kafka_matches_the_transcript() {
     let arguments = format!(
         "--user {OPERATOR}:{} --user {USER}:{} --super-user {OPERATOR} \
-         --set connections.max.reauth.ms=3600000 --set offsets.topic.num.partitions=1",
+         --set connections.max.reauth.ms=3600000 --set offsets.topic.num.partitions=1 \
+         --set transaction.state.log.num.partitions=1",
         password(OPERATOR),
         password(USER)
     );

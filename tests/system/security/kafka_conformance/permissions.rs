@@ -23,7 +23,9 @@ const OTHER_GROUP: WireString = WireString::from_static("other");
 const GRANTS: &str = "topic:describe topic:read topic:write topic:create topic:delete topic:alter \
     topic:describe-configs topic:alter-configs group:describe group:read group:delete \
     group:describe+topic:describe group:read+topic:read group:delete+topic:read cluster:describe \
-    cluster:create cluster:alter cluster:describe-configs cluster:alter-configs cluster:idempotent-write";
+    cluster:create cluster:alter cluster:describe-configs cluster:alter-configs cluster:idempotent-write \
+    transactional-id:describe transactional-id:write transactional-id:write+topic:write \
+    transactional-id:write+group:read transactional-id:write+group:read+topic:read";
 
 /// Builds a message whose other fields have their defaults.
 macro_rules! message {
@@ -101,6 +103,7 @@ pub fn run(scenario: &mut Scenario) {
         data_apis(&mut probe, topic_id);
         topic_apis(&mut probe);
         group_apis(&mut probe);
+        transaction_apis(&mut probe);
         cluster_apis(&mut probe);
         std::mem::take(&mut probe.outcomes)
     };
@@ -236,6 +239,38 @@ fn group_apis(probe: &mut Probe) {
     probe.call(
         0,
         message!(OffsetDeleteRequest, group_id: GROUP, topics: vec![topic]),
+    );
+}
+
+fn transaction_apis(probe: &mut Probe) {
+    const ID: WireString = WireString::from_static("payer");
+    let case = " of a transactional id";
+    probe.call_case(
+        case,
+        3,
+        message!(FindCoordinatorRequest, key: ID, key_type: 1),
+    );
+    probe.call_case(
+        case,
+        4,
+        message!(InitProducerIdRequest, transactional_id: Some(ID)),
+    );
+    let topic = message!(AddPartitionsToTxnTopic, name: TOPIC, partitions: vec![0]);
+    probe.call(
+        3,
+        message!(AddPartitionsToTxnRequest, transactional_id: ID, topics: vec![topic]),
+    );
+    probe.call(
+        3,
+        message!(AddOffsetsToTxnRequest, transactional_id: ID, group_id: GROUP),
+    );
+    let topic =
+        message!(TxnOffsetCommitRequestTopic, name: TOPIC, partitions: vec![Default::default()]);
+    probe.call(3, message!(TxnOffsetCommitRequest, transactional_id: ID, group_id: GROUP, topics: vec![topic]));
+    probe.call(3, message!(EndTxnRequest, transactional_id: ID));
+    probe.call(
+        0,
+        message!(DescribeTransactionsRequest, transactional_ids: vec![ID]),
     );
 }
 

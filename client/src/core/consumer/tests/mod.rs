@@ -159,6 +159,24 @@ fn control_batch_is_skipped() {
 }
 
 #[test]
+fn position_passes_invisible_batches_with_the_last_record_before_them() {
+    let mut consumer = consumer_at(0);
+    let batches = [batch(0, 1, true), batch(1, 2, false), batch(3, 97, true)];
+    fetch(&mut consumer, fetch_response(0, ErrorCode::NONE, &batches));
+    let lags = |consumer: &ConsumerCore| Vec::from_iter(consumer.lags().map(|it| it.2));
+    assert_eq!(lags(&consumer), [99]);
+    assert!(
+        consumer
+            .next_records_with(|_, _| Some(1))
+            .unwrap()
+            .is_some()
+    );
+    assert_eq!(lags(&consumer), [98]);
+    assert!(consumer.next_records().unwrap().is_some());
+    assert!(consumer.is_at_end());
+}
+
+#[test]
 fn empty_compacted_batch_is_skipped() {
     let mut consumer = consumer_at(0);
     let mut header = BatchHeader::parse(&batch(0, 4, false)).unwrap();

@@ -109,6 +109,7 @@ impl Cluster {
             partition: orders(),
             query: OffsetQuery::Latest,
             leader_epoch: None,
+            isolation: Default::default(),
         });
         match self.call(broker, request)? {
             Response::OffsetFound(found) => Ok(found.offset.unwrap()),
@@ -130,6 +131,7 @@ fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) -> Req
         bytes_max: 1 << 20,
         wait_until,
         client_zone,
+        isolation: Default::default(),
     })
 }
 
@@ -157,5 +159,7 @@ pub fn publish_as(producer_id: i64, to: PartitionId, sequence: i32) -> Request {
         deadline: Monotonic(u64::MAX),
         follows_rejected: false,
         ignores_min_insync: false,
+        transaction: None,
+        serial: None,
     })
 }

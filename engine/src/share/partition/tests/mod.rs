@@ -5,6 +5,7 @@ mod leases;
 mod ordering;
 mod limits;
 mod replay;
+mod gaps;
 
 use self::world::*;
 use super::*;

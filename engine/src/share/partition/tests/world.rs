@@ -1,6 +1,6 @@
 //! Runs a share partition on logs in memory.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use core::mem;
 
@@ -16,6 +16,7 @@ use crate::share::{
     DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareEffect, Subscription,
 };
 use crate::time::{Now, Wall};
+use crate::transaction::aborted_in;
 
 #[derive(Default)]
 pub struct Log {
@@ -23,6 +24,9 @@ pub struct Log {
     pub batches: Vec<(Range<u64>, Bytes)>,
     pub start: u64,
     pub end: u64,
+    /// The first offset of the open transaction.
+    pub open_from: Option<u64>,
+    pub aborted: BTreeSet<u64>,
 }
 
 impl Log {
@@ -41,11 +45,14 @@ impl Log {
     /// Returns `None` while the fetch waits.
     fn fetch(&self, fetch: &Fetch, now: Monotonic) -> Option<RequestResult> {
         let (part, mut bytes) = (fetch.partitions[0], 0);
+        let is_committed = !fetch.isolation.is_uncommitted();
+        let unstable = self.open_from.filter(|_| is_committed);
         let batches = self.batches[self.index_of(part.offset.0)..]
             .iter()
             .take_while(|it| {
                 bytes += it.1.len();
                 bytes <= part.bytes_max.max(it.1.len())
+                    && unstable.is_none_or(|from| it.0.start < from)
             });
         let batches = Vec::from_iter(batches.map(|it| it.1.clone()));
         let (log_start_offset, high_watermark) = (Offset(self.start), Offset(self.end));
@@ -59,11 +66,15 @@ impl Log {
             return None;
         } else {
             Ok(Fetched {
+                aborted: aborted_in(&batches, |_, it| {
+                    is_committed && self.aborted.contains(&it.0)
+                }),
                 high_watermark,
                 log_start_offset,
                 batches,
                 diverging: None,
                 preferred_replica: None,
+                last_stable_offset: self.open_from.map(Offset),
             })
         };
         Some(Ok(Response::Fetched(vec![FetchedPartition {
@@ -151,6 +162,7 @@ impl World {
                 dead_letters_per_minute_max: None,
                 dead_letter_topic: "dlq".into(),
                 creates_dead_letter_topic: false,
+                isolation: Default::default(),
             },
             now: Now {
                 monotonic: Monotonic(1),
@@ -200,6 +212,18 @@ impl World {
             is_congested: self.is_congested,
             effects,
         }
+    }
+
+    pub fn enable_compaction(&mut self) {
+        let source = self.image.topic(self.subscription.source).unwrap();
+        let policy = [("cleanup.policy".into(), Some("compact".into()))];
+        let record = crate::metadata::MetadataRecord::TopicChanged {
+            topic: source.id,
+            expected: source.tag(),
+            settings: source.settings.with_configs(&policy).unwrap().0,
+            added: Vec::new(),
+        };
+        self.image.apply(&record).unwrap();
     }
 
     /// Replays these batches of the retry log.

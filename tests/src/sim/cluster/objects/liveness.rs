@@ -113,7 +113,10 @@ impl World {
     }
 
     /// Runs until `check` passes.
-    fn poll(&mut self, check: impl Fn(&mut Self) -> CheckResult) -> CheckResult {
+    pub(in crate::sim::cluster) fn poll(
+        &mut self,
+        check: impl Fn(&mut Self) -> CheckResult,
+    ) -> CheckResult {
         let deadline_us = self.now_us + self.plan.liveness_timeout_us;
         loop {
             self.check_remote_logs()?;

@@ -86,6 +86,18 @@ impl Plan {
         };
         plan
     }
+
+    /// Makes the first topic tiered, on a store that is slow and fails at times.
+    pub(in crate::sim::cluster) fn add_remote_tier(&mut self, rng: &mut Rng) {
+        self.topics[0].settings = random_settings(&self.topics[0].settings, true, rng);
+        self.core.store = store_settings(rng);
+        self.objects = ObjectPlan {
+            is_enabled: true,
+            latency_us: rng.pick(&[2_000, 50_000]),
+            failed_one_in: rng.pick(&[0, 30]),
+            ..ObjectPlan::default()
+        };
+    }
 }
 
 /// Returns the settings with these values.

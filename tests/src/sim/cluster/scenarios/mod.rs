@@ -15,6 +15,7 @@ pub mod rules;
 pub mod schedules;
 mod script;
 pub mod support;
+pub mod transactions;
 
 pub use script::PublishHandle;
 
@@ -49,6 +50,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     producers::SCENARIOS,
     support::SCENARIOS,
     objects::SCENARIOS,
+    transactions::SCENARIOS,
     regressions::SCENARIOS,
 ];
 

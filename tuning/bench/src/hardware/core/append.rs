@@ -110,7 +110,7 @@ impl LogOnDisk {
             self.operations.finish(operation);
             self.call(|log, queue| {
                 let now = clock::now();
-                log.on_disk(operation, result, now, &mut |_| {}, queue, &mut progress);
+                log.on_disk(operation, result, now, &mut |_, _| {}, queue, &mut progress);
             });
             for event in progress.drain(..) {
                 if let LogProgress::Failed(error) = event {

@@ -1,9 +1,10 @@
-//! Runs a [`Catalog`] for each partition of the object catalog that this core leads.
+//! Runs a [`StateMachine`] for each partition of the object catalog and of the transaction topic that this core leads.
 //!
 //! Invariants:
-//! 1. A catalog serves requests only after its entire log is committed and replayed. An unreadable log is unavailable.
+//! 1. A machine serves requests only after its entire log is committed and replayed. An unreadable log is unavailable.
 //! 2. No response, call or store request leaves before the transitions that precede it are committed.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -13,28 +14,31 @@ use super::writer::{COMMIT_TIMEOUT_MS, Writer};
 use crate::context::{Context, Environment};
 use crate::effect::{CallId, Report};
 use crate::ids::{Offset, PartitionId, TenantId};
-use crate::objects::{Catalog, CatalogContext, CatalogEffect, ObjectAction, ObjectResponse};
+use crate::objects::{Catalog, ObjectAction};
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
-use crate::request::{RequestId, RequestResult, Response};
+use crate::request::{Request, RequestId, RequestResult};
 use crate::share::CallToken;
+use crate::state_log::{StateContext, StateEffect, StateMachine};
 use crate::store::{StoreId, StoreResult};
+use crate::time::{Monotonic, Now};
+use crate::transaction::{Coordinator, TransactionAction};
 
-/// The partitions of the catalog on one core.
+/// The state logs of one core.
 #[derive(Debug, Default)]
-pub(super) struct Catalogs {
-    logs: BTreeMap<PartitionId, CatalogLog>,
+pub(super) struct StateLogs {
+    logs: BTreeMap<PartitionId, StateLog>,
     calls: Calls,
     requests: BTreeMap<StoreId, (PartitionId, u64)>,
-    /// Tokens are never reused, so a reloaded catalog ignores the results for its predecessor.
+    /// Tokens are never reused, so a reloaded machine ignores the results for its predecessor.
     last_token: u64,
 }
 
 #[derive(Debug)]
-struct CatalogLog {
+struct StateLog {
     phase: Phase,
-    catalog: Catalog,
-    writer: Writer<CatalogEffect>,
+    machine: Box<dyn StateMachine>,
+    writer: Writer<StateEffect>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,35 +51,39 @@ enum Phase {
     Invalid,
 }
 
-impl Catalogs {
-    /// Starts the replay if `id` is a partition of the catalog that this core leads.
-    pub fn load(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
+impl StateLogs {
+    /// Starts the replay if `id` is a state log that this core leads.
+    pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
         let is_catalog = cx.env.image.objects_topic().map(|it| it.id) == Some(id.topic);
         let is_usable = |it: &&Replica| it.is_ready_leader() && !it.store.has_failed();
-        if is_catalog
+        let is_coordinator = cx.env.image.transactions_topic().map(|it| it.id) == Some(id.topic);
+        if (is_catalog || is_coordinator)
             && !cx.env.is_stopping
             && let Some(replica) = partitions.get(id).filter(is_usable)
         {
-            self.logs.entry(id).or_insert_with(|| CatalogLog {
+            self.logs.entry(id).or_insert_with(|| StateLog {
                 phase: Phase::Replaying(replica.log().start()),
-                catalog: Catalog::new(&cx.env.settings.store),
+                machine: match is_catalog {
+                    true => Box::new(Catalog::new(&cx.env.settings.store)),
+                    false => Box::new(Coordinator::new()),
+                },
                 writer: Writer::new(replica.log().end()),
             });
             self.replay_next(id, partitions, cx);
         }
     }
 
-    /// Drops a catalog. Its uncommitted transitions may still be committed later.
+    /// Drops a machine. Its uncommitted transitions may still be committed later.
     pub fn unload(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) {
-        let Some(log) = self.logs.remove(&id) else {
+        let Some(mut log) = self.logs.remove(&id) else {
             return;
         };
         self.calls.cancel_all_of(id);
         let replies = log.writer.into_withheld().filter_map(|it| match it {
-            CatalogEffect::Reply(request, _) => Some(request),
+            StateEffect::Reply(request, _) => Some(request),
             _ => None,
         });
-        for request in replies.chain(log.catalog.close()) {
+        for request in replies.chain(log.machine.close()) {
             cx.reply(request, Err(rejection));
         }
     }
@@ -86,7 +94,7 @@ impl Catalogs {
         }
     }
 
-    fn replay_next(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
+    fn replay_next(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
         if let Some((log, replica)) = self.logs.get_mut(&id).zip(partitions.get(id))
             && let Phase::Replaying(next) = log.phase
         {
@@ -96,20 +104,30 @@ impl Catalogs {
                 let read = replay_read(replica, next, cx.now);
                 self.calls.send(id, CallToken(0), id, read, cx);
             }
+            self.run(id, partitions, cx, |it, cx| it.start(cx));
         }
     }
 
     pub fn handle(
         &mut self,
-        request: RequestId,
-        (id, action): (PartitionId, ObjectAction),
+        request_id: RequestId,
+        (id, request): (PartitionId, Request),
         partitions: &mut Partitions,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         // Consumers must be able to read payloads while the catalog lacks replicas for a write.
-        let writes = !matches!(action, ObjectAction::Find(_));
+        let writes = match &request {
+            Request::Object(_, action) => !matches!(**action, ObjectAction::Find(_)),
+            Request::Transaction(_, it) => !matches!(
+                it.action,
+                TransactionAction::Describe | TransactionAction::List(_)
+            ),
+            _ => true,
+        };
         self.check_active(id, writes, partitions, cx.env)?;
-        self.run(id, partitions, cx, |it, cx| it.handle(request, action, cx));
+        self.run(id, partitions, cx, |it, cx| {
+            it.handle(request_id, request, cx)
+        });
         Ok(())
     }
 
@@ -133,13 +151,13 @@ impl Catalogs {
         }
     }
 
-    /// Calls an active catalog, appends its transitions and releases the effects that are committed.
+    /// Calls an active machine, appends its transitions and releases the effects that are committed.
     fn run(
         &mut self,
         id: PartitionId,
         partitions: &mut Partitions,
         cx: &mut Context,
-        operation: impl FnOnce(&mut Catalog, &mut CatalogContext),
+        operation: impl FnOnce(&mut dyn StateMachine, &mut StateContext),
     ) {
         let log = self
             .logs
@@ -149,42 +167,45 @@ impl Catalogs {
             return;
         };
         let mut effects = Vec::new();
-        let context = &mut CatalogContext {
+        let context = &mut StateContext {
             log: id,
             epoch: replica.epoch(),
             log_start: replica.log().start(),
             log_end: replica.log().end(),
             now: cx.env.now,
+            expiry_time: replica.retention_time(cx.env).wall,
             image: &cx.env.image,
             settings: &cx.env.settings.store,
-            counters: &mut cx.counters.store,
+            counters: cx.counters,
             effects: &mut effects,
             last_token: &mut self.last_token,
         };
-        operation(&mut log.catalog, context);
-        while let Some(batch) = log.catalog.next_batch(cx.env.now) {
+        operation(log.machine.as_mut(), context);
+        while let Some(batch) = log.machine.next_batch(cx.env.now) {
             log.writer.append(batch, cx.now);
         }
+        let mut immediate = Vec::new();
         for effect in effects {
             match effect {
-                CatalogEffect::Found(request) => {
-                    cx.reply(request, Ok(Response::Object(ObjectResponse::Done)))
-                }
+                StateEffect::Immediate(effect) => immediate.push(*effect),
                 effect => log.writer.withhold(effect),
             }
         }
         log.writer.flush(replica, cx);
-        while let Some(effect) = log.writer.release() {
+        for effect in immediate
+            .into_iter()
+            .chain(core::iter::from_fn(|| log.writer.release()))
+        {
             match effect {
-                CatalogEffect::Reply(request, it) => cx.reply(request, it.map(Response::Object)),
-                CatalogEffect::Found(_) => unreachable!("the response was withheld"),
-                CatalogEffect::Call(token, target, request) => {
+                StateEffect::Reply(request, it) => cx.reply(request, it),
+                StateEffect::Immediate(_) => unreachable!("an immediate effect is nested"),
+                StateEffect::Call(token, target, request) => {
                     self.calls.send(id, CallToken(token), target, request, cx)
                 }
-                CatalogEffect::Store(token, request) => {
+                StateEffect::Store(token, request) => {
                     self.requests.insert(cx.store(request), (id, token));
                 }
-                CatalogEffect::AdvanceLogStart(offset) => {
+                StateEffect::AdvanceLogStart(offset) => {
                     let offset = offset.min(replica.high_watermark());
                     replica.store.delete_before(offset, cx)
                 }
@@ -249,7 +270,7 @@ impl Catalogs {
             let replayed = batch
                 .map_err(|it| it.to_string())
                 .and_then(|(header, bytes)| {
-                    log.catalog.replay(&header, &bytes)?;
+                    log.machine.replay(&header, &bytes)?;
                     Ok(Offset::from_wire(header.next_offset()).unwrap_or_default())
                 });
             match replayed {
@@ -280,7 +301,7 @@ impl Catalogs {
         }
     }
 
-    /// Times out calls and appends, and collects garbage. Called once a second.
+    /// Times out calls and appends, and maintains the machines. Called once a second.
     pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         for call in self.calls.overdue(cx) {
             self.on_response(call, Err(Rejection::RequestTimedOut), partitions, cx);
@@ -301,6 +322,30 @@ impl Catalogs {
 
     /// The size of sessions and payloads in bytes, once for each catalog and tenant.
     pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
-        self.logs.values().flat_map(|it| it.catalog.usage())
+        self.logs.values().flat_map(|it| it.machine.object_usage())
+    }
+
+    /// See [`StateMachine::open_transactions`].
+    pub fn open_transactions(&self, now: Now) -> impl Iterator<Item = (TenantId, u64)> {
+        self.logs
+            .values()
+            .flat_map(move |it| it.machine.open_transactions(now))
+    }
+
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        self.logs
+            .values()
+            .filter_map(|it| it.machine.next_deadline())
+            .min()
+    }
+
+    pub fn tick(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        let due = self
+            .logs
+            .iter()
+            .filter(|it| it.1.machine.next_deadline().is_some_and(|at| at <= cx.now));
+        for id in Vec::from_iter(due.map(|it| *it.0)) {
+            self.run(id, partitions, cx, |it, cx| it.tick(cx));
+        }
     }
 }

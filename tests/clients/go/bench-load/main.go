@@ -1,4 +1,4 @@
-// Generates the load of benches/delivery.py with franz-go, and prints the result as one JSON line.
+// Generates the load of benches/delivery.py and benches/transactions.py with franz-go, and prints the result as one JSON line.
 package main
 
 import (
@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -20,7 +21,7 @@ import (
 const deliverAt = "corelog.deliver-at"
 
 var (
-	mode       = flag.String("mode", "", "publish, fetch, accept or reject")
+	mode       = flag.String("mode", "", "publish, fetch, accept, reject, commit or first")
 	bootstrap  = flag.String("bootstrap", "", "address of a broker")
 	topic      = flag.String("topic", "", "topic")
 	group      = flag.String("group", "", "share group")
@@ -31,6 +32,8 @@ var (
 	keyPrefix  = flag.String("key-prefix", "", "prefix of the keys")
 	delayMs    = flag.Int("delay-ms", 0, "spread delivery times between this delay and twice this delay")
 	fetchMax   = flag.Int("fetch-records", 500, "records per share fetch")
+	producers  = flag.Int("producers", 1, "number of transactional producers")
+	duration   = flag.Duration("duration", time.Second, "how long to commit transactions")
 	ctx        = context.Background()
 )
 
@@ -66,6 +69,52 @@ func publish() {
 		client.Produce(ctx, record, func(_ *kgo.Record, err error) { check(err) })
 	}
 	check(client.Flush(ctx))
+}
+
+// commit runs transactions of two records, which go to different partitions. It excludes each producer's first one.
+func commit() map[string]any {
+	value := make([]byte, *size)
+	rand.Read(value)
+	var ready, finished sync.WaitGroup
+	ready.Add(*producers)
+	rates := make([]float64, *producers)
+	for index := range *producers {
+		finished.Go(func() {
+			// Kafka rejects a transaction until the previous one's markers are written, so retry sooner than by default.
+			// A rejected batch also waits for a metadata refresh, which by default takes up to 5 s.
+			client := connect(kgo.TransactionalID("load-"+strconv.Itoa(index)), kgo.ConcurrentTransactionsBackoff(time.Millisecond),
+				kgo.MetadataMinAge(10*time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration { return time.Millisecond }),
+				kgo.DefaultProduceTopic(*topic), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
+				kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+			defer client.Close()
+			transact := func() {
+				check(client.BeginTransaction())
+				check(client.ProduceSync(ctx, &kgo.Record{Value: value}, &kgo.Record{Value: value}).FirstErr())
+				check(client.EndTransaction(ctx, kgo.TryCommit))
+			}
+			transact()
+			ready.Done()
+			ready.Wait()
+			start, count := time.Now(), 0
+			for ; time.Since(start) < *duration; count++ {
+				transact()
+			}
+			rates[index] = float64(count) / time.Since(start).Seconds()
+		})
+	}
+	finished.Wait()
+	total := 0.0
+	for _, rate := range rates {
+		total += rate
+	}
+	return map[string]any{"commits_per_s": total}
+}
+
+// first returns the offset of the oldest record in a topic with one partition.
+func first() map[string]any {
+	fetches := connect(kgo.ConsumeTopics(*topic), kgo.FetchMaxPartitionBytes(1<<16)).PollRecords(ctx, 1)
+	check(fetches.Err())
+	return map[string]any{"offset": fetches.Records()[0].Offset}
 }
 
 func joinShareGroup() *kgo.Client {
@@ -129,6 +178,10 @@ func main() {
 		result = consume(joinShareGroup(), kgo.AckAccept)
 	case "reject":
 		result = consume(joinShareGroup(), kgo.AckReject)
+	case "commit":
+		result = commit()
+	case "first":
+		result = first()
 	default:
 		log.Fatalf("unknown mode %q", *mode)
 	}

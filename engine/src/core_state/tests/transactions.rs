@@ -1,0 +1,535 @@
+//! Transactions on one broker.
+
+use std::boxed::Box;
+use std::vec::Vec;
+
+use corelog_batch::{BatchBuilder, BatchOptions};
+
+use super::harness::{BILLS, Broker, ORDERS, partition};
+use crate::batch_validation::VerifiedBatches;
+use crate::ids::{
+    Offset, PartitionId, Producer, ProducerEpoch, ProducerId, TenantId, TransactionSerial,
+};
+use crate::operation::PartitionOperation;
+use crate::rejection::Rejection;
+use crate::request::{Fetch, FetchPartition, FindOffset, OffsetQuery, Publish, Request, Response};
+use crate::time::Monotonic;
+use crate::transaction::Outcome::{Abort, Commit};
+use crate::transaction::Protocol::{V1, V2};
+use crate::transaction::*;
+
+const LOGS: [PartitionId; 2] = [partition(ORDERS, 0), partition(BILLS, 1)];
+const ID: &str = "billing";
+const TIMEOUT_MS: u32 = 5_000;
+
+fn broker() -> Broker {
+    let mut broker = Broker::new();
+    broker.create_coordinators();
+    broker
+}
+
+fn request<T: TransactionOperation>(broker: &Broker, operation: T) -> Request {
+    let (tenant, id) = (TenantId::ZERO, ID.into());
+    let coordinator = coordinator_of(broker.core.image(), tenant, ID).unwrap();
+    ToCoordinator {
+        coordinator,
+        tenant,
+        id,
+        operation,
+    }
+    .into_request()
+    .1
+}
+
+fn call<T: TransactionOperation>(
+    broker: &mut Broker,
+    operation: T,
+) -> Result<T::Response, Rejection> {
+    Ok(ToCoordinator::<T>::response(broker.call(request(broker, operation))?).unwrap())
+}
+
+fn init(broker: &mut Broker, current: Option<Producer>) -> Result<Producer, Rejection> {
+    call(
+        broker,
+        InitProducer {
+            timeout_ms: TIMEOUT_MS,
+            current,
+            unused_id: ProducerId(7),
+            is_exclusive: false,
+        },
+    )
+}
+
+fn ending(producer: Producer, outcome: Outcome, protocol: Protocol) -> EndTransaction {
+    EndTransaction {
+        producer,
+        outcome,
+        protocol,
+        unused_id: Some(ProducerId(8)),
+    }
+}
+
+fn add(broker: &mut Broker, producer: Producer) -> Result<(), Rejection> {
+    let participants = LOGS
+        .map(|partition| Participant {
+            partition,
+            group: None,
+        })
+        .into();
+    call(
+        broker,
+        AddParticipants {
+            producer,
+            participants,
+        },
+    )
+}
+
+fn publish(
+    partition: PartitionId,
+    producer: Producer,
+    sequence: i32,
+    protocol: Protocol,
+) -> Request {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer_id: producer.id.0 as i64,
+        producer_epoch: producer.epoch.0 as i16,
+        base_sequence: sequence,
+        transactional: true,
+        ..BatchOptions::default()
+    });
+    builder
+        .append(1, Some(&sequence.to_be_bytes()), Some(b"value"), &[])
+        .unwrap();
+    Request::Publish(Publish {
+        partition,
+        batches: VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
+        leader_epoch: None,
+        deadline: Monotonic(u64::MAX),
+        follows_rejected: false,
+        ignores_min_insync: false,
+        transaction: Some(Box::new(TransactionRef {
+            id: ID.into(),
+            protocol,
+        })),
+        serial: None,
+    })
+}
+
+fn write(
+    broker: &mut Broker,
+    producer: Producer,
+    sequence: i32,
+    protocol: Protocol,
+) -> Result<(), Rejection> {
+    LOGS.iter().try_for_each(|it| {
+        broker
+            .call(publish(*it, producer, sequence, protocol))
+            .map(drop)
+    })
+}
+
+/// The visible offsets and the last stable offset, which must be the same in both partitions.
+fn read(broker: &mut Broker) -> (Vec<i64>, u64) {
+    let [first, second] = LOGS.map(|partition| {
+        let (offset, bytes_max) = (Offset::ZERO, 1 << 20);
+        let fetch = Fetch {
+            partitions: std::vec![FetchPartition {
+                partition,
+                offset,
+                bytes_max,
+                leader_epoch: None,
+                last_fetched_epoch: None
+            }],
+            bytes_min: 0,
+            bytes_max,
+            wait_until: Monotonic(0),
+            client_zone: None,
+            isolation: Isolation::ReadCommitted,
+        };
+        let Ok(Response::Fetched(mut partitions)) = broker.call(Request::Fetch(fetch)) else {
+            panic!("the fetch failed");
+        };
+        let fetched = partitions.remove(0).result.unwrap();
+        let mut visibility = fetched.visibility();
+        let batches = fetched
+            .batches
+            .iter()
+            .cloned()
+            .flat_map(corelog_batch::batches)
+            .flatten();
+        let visible =
+            batches.filter(|it| visibility.is_visible(&it.0, &it.1) && it.0.record_count > 0);
+        (
+            Vec::from_iter(visible.map(|it| it.0.base_offset)),
+            fetched.stable_end().0,
+        )
+    });
+    assert_eq!(first, second);
+    first
+}
+
+#[test]
+fn only_committed_records_are_visible_after_any_restart() {
+    for (protocol, is_clean) in [(V1, false), (V1, true), (V2, false), (V2, true)] {
+        let mut broker = broker();
+        let mut producer = init(&mut broker, None).unwrap();
+        let mut visible = Vec::new();
+        for (index, outcome) in (0..).zip([Commit, Abort, Abort, Commit, Abort]) {
+            if protocol == V1 {
+                add(&mut broker, producer).unwrap();
+            }
+            write(
+                &mut broker,
+                producer,
+                if protocol == V1 { index } else { 0 },
+                protocol,
+            )
+            .unwrap();
+            match is_clean && index % 2 == 0 {
+                true => broker.stop_and_restart(|_| {}),
+                false => broker.restart(|_| {}),
+            }
+            let first = 2 * index as u64;
+            assert_eq!(read(&mut broker), (visible.clone(), first));
+            producer = call(&mut broker, ending(producer, outcome, protocol)).unwrap();
+            visible.extend((outcome == Commit).then_some(first as i64));
+            broker.restart(|_| {});
+            assert_eq!(read(&mut broker), (visible.clone(), first + 2));
+        }
+    }
+}
+
+#[test]
+fn commit_is_atomic_whenever_the_broker_crashes() {
+    for steps in 0..12 {
+        let mut broker = broker();
+        let producer = init(&mut broker, None).unwrap();
+        write(&mut broker, producer, 0, V2).unwrap();
+        let id = broker.send(request(&broker, ending(producer, Commit, V2)));
+        (0..steps).for_each(|_| _ = broker.run_once());
+        let is_acknowledged = broker.take_response(id).is_some();
+        broker.restart(|_| {});
+        broker.advance_ms(u64::from(TIMEOUT_MS) + 2_000);
+        let (visible, stable) = read(&mut broker);
+        assert!(stable == 2 && (visible == [0] || !is_acknowledged));
+        assert_eq!(
+            call(&mut broker, ending(producer, Commit, V2)).is_ok(),
+            visible == [0]
+        );
+    }
+}
+
+#[test]
+fn fenced_producer_and_illegal_transitions_change_nothing() {
+    let mut broker = broker();
+    let zombie = init(&mut broker, None).unwrap();
+    assert_eq!(
+        write(&mut broker, zombie, 0, V1),
+        Err(Rejection::InvalidTxnState)
+    );
+    assert_eq!(
+        call(&mut broker, ending(zombie, Commit, V2)),
+        Err(Rejection::InvalidTxnState)
+    );
+    write(&mut broker, zombie, 0, V2).unwrap();
+    let producer = init(&mut broker, None).unwrap();
+    let fenced = Rejection::ProducerFenced;
+    for protocol in [V1, V2] {
+        assert_eq!(write(&mut broker, zombie, 1, protocol), Err(fenced));
+        assert_eq!(
+            call(&mut broker, ending(zombie, Commit, protocol)),
+            Err(fenced)
+        );
+    }
+    assert_eq!(init(&mut broker, Some(zombie)), Err(fenced));
+    let other = Producer {
+        id: ProducerId(9),
+        ..producer
+    };
+    assert_eq!(
+        add(&mut broker, other),
+        Err(Rejection::InvalidProducerIdMapping)
+    );
+    assert_eq!(read(&mut broker), (Vec::new(), 2));
+    assert_eq!(
+        call(&mut broker, DescribeTransaction).unwrap().state,
+        TransactionState::Empty
+    );
+}
+
+#[test]
+fn timed_out_producer_cannot_commit_but_can_continue() {
+    let mut broker = broker();
+    let producer = init(&mut broker, None).unwrap();
+    write(&mut broker, producer, 0, V2).unwrap();
+    broker.advance_ms(u64::from(TIMEOUT_MS) + 2_000);
+    assert_eq!(read(&mut broker), (Vec::new(), 2));
+    assert_eq!(
+        call(&mut broker, ending(producer, Commit, V2)),
+        Err(Rejection::InvalidTxnState)
+    );
+    let next = init(&mut broker, Some(producer)).unwrap();
+    assert_eq!(init(&mut broker, Some(producer)), Ok(next));
+    write(&mut broker, next, 0, V2).unwrap();
+}
+
+#[test]
+fn only_one_exclusive_caller_gets_the_next_epoch() {
+    let mut broker = broker();
+    let current = init(&mut broker, None).ok();
+    let [first, second, retry] = [8, 9, 8].map(|id| {
+        call(
+            &mut broker,
+            InitProducer {
+                timeout_ms: TIMEOUT_MS,
+                current,
+                unused_id: ProducerId(id),
+                is_exclusive: true,
+            },
+        )
+    });
+    assert_eq!(
+        (second, retry),
+        (Err(Rejection::ProducerFenced), Ok(first.unwrap()))
+    );
+}
+
+#[test]
+fn tenant_cannot_exhaust_the_coordinator_with_group_names() {
+    let mut broker = broker();
+    let producer = init(&mut broker, None).unwrap();
+    let participants = std::vec![Participant {
+        partition: LOGS[0],
+        group: Some("g".repeat(1 << 20))
+    }];
+    assert_eq!(
+        call(
+            &mut broker,
+            AddParticipants {
+                producer,
+                participants
+            }
+        ),
+        Err(Rejection::InvalidGroupId)
+    );
+}
+
+#[test]
+fn delayed_marker_does_not_end_the_next_transaction() {
+    let mut broker = broker();
+    let producer = init(&mut broker, None).unwrap();
+    add(&mut broker, producer).unwrap();
+    call(&mut broker, ending(producer, Commit, V1)).unwrap();
+    add(&mut broker, producer).unwrap();
+    write(&mut broker, producer, 0, V1).unwrap();
+    broker.restart(|_| {});
+    let mut marker = Marker {
+        producer,
+        serial: Some(TransactionSerial(1)),
+        outcome: Commit,
+    };
+    LOGS.iter()
+        .for_each(|it| _ = broker.call(Request::Marker(*it, marker)).unwrap());
+    assert_eq!(read(&mut broker), (Vec::new(), 1));
+    // An administrator may abort, but not commit.
+    marker.serial = None;
+    assert_eq!(
+        broker.call(Request::Marker(LOGS[0], marker)).err(),
+        Some(Rejection::InvalidTxnState)
+    );
+    marker.outcome = Abort;
+    LOGS.iter()
+        .for_each(|it| _ = broker.call(Request::Marker(*it, marker)).unwrap());
+    assert_eq!(read(&mut broker), (Vec::new(), 3));
+}
+
+#[test]
+fn pipelined_batches_wait_for_the_verification_of_the_first() {
+    let mut broker = broker();
+    let producer = init(&mut broker, None).unwrap();
+    let ids = [0, 1, 2].map(|sequence| broker.send(publish(LOGS[0], producer, sequence, V2)));
+    broker.run();
+    for (offset, id) in (0..).zip(ids) {
+        let response = broker.take_response(id);
+        assert!(
+            matches!(response, Some(Ok(Response::Published(it))) if it.first_offset.0 == offset)
+        );
+    }
+}
+
+#[test]
+fn exhausted_epochs_lead_to_a_new_id_and_the_log_is_truncated() {
+    let mut broker = broker();
+    let mut producer = init(&mut broker, None).unwrap();
+    while !needs_unused_id(producer) {
+        for _ in 0..1_000.min(ProducerEpoch::MAX.0 - 2 - producer.epoch.0) {
+            broker.send(request(&broker, ending(producer, Abort, V2)));
+            broker.send(request(&broker, ending(producer, Abort, V2)));
+            producer.epoch.0 += 1;
+        }
+        broker.run();
+    }
+    write(&mut broker, producer, 0, V2).unwrap();
+    let next = call(&mut broker, ending(producer, Commit, V2)).unwrap();
+    assert_eq!((next.id, next.epoch), (ProducerId(8), ProducerEpoch::ZERO));
+    write(&mut broker, next, 0, V2).unwrap();
+    broker.advance_ms(2_000);
+    let coordinator = coordinator_of(broker.core.image(), TenantId::ZERO, ID).unwrap();
+    assert!(broker.core.describe(coordinator).unwrap().log_start_offset > Offset(60_000));
+    broker.restart(|_| {});
+    call(&mut broker, ending(next, Commit, V2)).unwrap();
+    assert_eq!(read(&mut broker), (std::vec![0, 2], 4));
+}
+
+#[test]
+fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
+    let (mut broker, log) = (broker(), LOGS[0]);
+    let settings = [
+        ("remote.storage.enable", "true"),
+        ("segment.bytes", "65536"),
+        ("local.retention.bytes", "1"),
+    ];
+    broker.configure(ORDERS, &settings);
+    let mut producer = init(&mut broker, None).unwrap();
+    let remote_end = |broker: &Broker| broker.core.image().remote_log(log).unwrap().end;
+    let mut expected = Vec::new();
+    for outcome in [Abort, Commit, Abort, Abort, Commit] {
+        let first = broker.core.describe(log).unwrap().log_end_offset;
+        // Each transaction spans several segments.
+        for sequence in 0..3 {
+            let offset = first.to_wire() + 2 * i64::from(sequence);
+            broker.call(publish(log, producer, sequence, V2)).unwrap();
+            broker.append(log, &[2], 40_000).unwrap();
+            expected.extend(
+                (outcome == Commit)
+                    .then_some(offset)
+                    .into_iter()
+                    .chain([offset + 1]),
+            );
+        }
+        broker.advance_ms(3_000);
+        assert!(remote_end(&broker) <= first);
+        producer = call(&mut broker, ending(producer, outcome, V2)).unwrap();
+    }
+    broker.append(log, &[2], 65_000).unwrap();
+    broker.advance_ms(5_000);
+    broker.stop_and_restart(|_| {});
+    assert_eq!(
+        broker
+            .core
+            .describe(log)
+            .unwrap()
+            .remote
+            .unwrap()
+            .local_start
+            .0,
+        35
+    );
+
+    for (start, bytes_max) in (0..35).flat_map(|start| [(start, 1), (start, 1 << 20)]) {
+        let (mut offset, mut visible) = (Offset(start), Vec::new());
+        while offset < remote_end(&broker) {
+            let fetch = Fetch {
+                partitions: std::vec![FetchPartition {
+                    partition: log,
+                    offset,
+                    bytes_max,
+                    leader_epoch: None,
+                    last_fetched_epoch: None
+                }],
+                bytes_min: 0,
+                bytes_max,
+                wait_until: Monotonic(0),
+                client_zone: None,
+                isolation: Isolation::ReadCommitted,
+            };
+            let Ok(Response::Fetched(mut partitions)) = broker.call(Request::Fetch(fetch)) else {
+                panic!("the fetch failed");
+            };
+            let fetched = partitions.remove(0).result.unwrap();
+            let mut visibility = fetched.visibility();
+            for (header, batch) in fetched
+                .batches
+                .into_iter()
+                .flat_map(corelog_batch::batches)
+                .flatten()
+            {
+                visible.extend(
+                    visibility
+                        .is_visible(&header, &batch)
+                        .then_some(header.base_offset),
+                );
+                offset = Offset(header.next_offset() as u64);
+            }
+        }
+        assert_eq!(
+            visible,
+            expected[expected.partition_point(|it| *it < start as i64)..]
+        );
+    }
+
+    // Only the markers have later timestamps, in both tiers.
+    write(&mut broker, producer, 0, V2).unwrap();
+    call(&mut broker, ending(producer, Commit, V2)).unwrap();
+    for (query, offset) in [
+        (OffsetQuery::AtOrAfterMs(3), None),
+        (OffsetQuery::MaxTimestamp, Some(Offset(1))),
+    ] {
+        let find = FindOffset {
+            partition: log,
+            query,
+            leader_epoch: None,
+            isolation: Isolation::ReadCommitted,
+        };
+        let found = broker.call(Request::FindOffset(find));
+        assert!(
+            matches!(found, Ok(Response::OffsetFound(it)) if it.offset == offset),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn compaction_removes_aborted_records_and_stops_at_an_open_transaction() {
+    let mut broker = broker();
+    let eager = [
+        ("cleanup.policy", "compact"),
+        ("max.compaction.lag.ms", "1"),
+        ("delete.retention.ms", "0"),
+    ];
+    LOGS.iter()
+        .for_each(|it| broker.configure(it.topic, &eager));
+    let mut producer = init(&mut broker, None).unwrap();
+    // All records have the same key.
+    for outcome in [Commit, Abort] {
+        write(&mut broker, producer, 0, V2).unwrap();
+        producer = call(&mut broker, ending(producer, outcome, V2)).unwrap();
+    }
+    broker.advance_ms(1_000);
+    write(&mut broker, producer, 0, V2).unwrap();
+    broker.advance_ms(4_000);
+    assert_eq!(read(&mut broker), (std::vec![0], 4));
+    assert_eq!(
+        broker
+            .core
+            .describe(LOGS[0])
+            .unwrap()
+            .compaction
+            .unwrap()
+            .clean_offset,
+        Offset(4)
+    );
+    call(&mut broker, ending(producer, Commit, V2)).unwrap();
+    broker.advance_ms(8_000);
+    broker.restart(|_| {});
+    let batches = broker.read(LOGS[0], 0, 1 << 20).unwrap();
+    let batches = Vec::from_iter(batches.iter().map(|it| {
+        (
+            it.0.base_offset,
+            it.0.record_count,
+            it.0.attributes.is_transactional(),
+        )
+    }));
+    assert_eq!(batches, [(0, 0, false), (4, 1, false), (5, 1, true)]);
+}

@@ -1,0 +1,196 @@
+//! A replica's part in transactions ([`crate::transaction`]): their first write, their markers and isolated reads.
+
+use corelog_batch::transaction::EndMarker;
+
+use super::Replica;
+use super::produce::Waiter;
+use super::protocol::mutations::{Rule, holds};
+use super::store::Store;
+use crate::batch_validation::VerifiedBatches;
+use crate::context::Context;
+use crate::ids::{Offset, Producer};
+use crate::producer::SequenceCheck;
+use crate::rejection::Rejection;
+use crate::request::{Fetched, Publish, Published, RequestId, Response};
+use crate::transaction::{Isolation, Marker, Outcome, aborted_in};
+
+/// How long a marker waits for its commit, in milliseconds. The coordinator then repeats it.
+const MARKER_TIMEOUT_MS: u64 = 5_000;
+
+impl Store {
+    /// The offset below which every transaction has a committed marker.
+    pub fn last_stable_offset(&self) -> Offset {
+        let (transactions, high_watermark) =
+            (self.producers().transactions(), self.high_watermark());
+        match transactions.last_stable_offset(high_watermark) {
+            stable if stable == high_watermark => stable,
+            stable => stable.max(self.log_start()).min(high_watermark),
+        }
+    }
+
+    /// The last stable offset, if it is below the high watermark.
+    pub(super) fn unstable_from(&self) -> Option<Offset> {
+        Some(self.last_stable_offset()).filter(|it| *it < self.high_watermark())
+    }
+
+    /// The first offset that a read with this isolation does not return.
+    pub(crate) fn readable_end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadUncommitted => self.high_watermark(),
+            Isolation::ReadCommitted => self.last_stable_offset(),
+        }
+    }
+
+    /// Restricts the result of a local read from `offset` to decided transactions, and lists the aborted ones.
+    pub(crate) fn isolate(&self, offset: Offset, fetched: &mut Fetched) {
+        // The log start has overtaken the read, so its aborted ranges may be gone.
+        if offset < self.log.start() {
+            return fetched.batches.clear();
+        }
+        let end = fetched.stable_end().to_wire();
+        if fetched.last_stable_offset.is_some() {
+            fetched.batches.retain_mut(|chunk| {
+                let stable = corelog_batch::batches(chunk.clone())
+                    .flatten()
+                    .take_while(|it| it.0.base_offset < end);
+                chunk.truncate(stable.map(|it| it.1.len()).sum());
+                !chunk.is_empty()
+            });
+        }
+        let transactions = self.producers().transactions();
+        if !transactions.is_empty() {
+            fetched.aborted = aborted_in(&fetched.batches, |id, offset| {
+                transactions.is_aborted(id, offset)
+            });
+        }
+    }
+}
+
+impl Replica {
+    /// The offset below which every transaction has a committed marker.
+    pub fn last_stable_offset(&self) -> Offset {
+        self.store.last_stable_offset()
+    }
+
+    /// The producer of a publish that would be the first write of a transaction to this partition.
+    pub(crate) fn opens_transaction(&self, publish: &Publish) -> Option<Producer> {
+        let header = &publish.batches.batches().first()?.header;
+        if !header.attributes.is_transactional() {
+            return None;
+        }
+        let (producers, producer) = (self.producers(), publish.batches.start()?.producer);
+        let is_appended = matches!(
+            producers.check(header),
+            SequenceCheck::Next | SequenceCheck::UnknownProducer
+        );
+        (is_appended && producers.transactions().open_epoch(producer.id) != Some(producer.epoch))
+            .then_some(producer)
+    }
+
+    /// Checks that the publish does not leave records without a marker.
+    pub(crate) fn check_transaction(&self, publish: &Publish) -> Result<(), Rejection> {
+        let Some(start) = publish.batches.start() else {
+            return Ok(());
+        };
+        let (transactions, header) = (
+            self.producers().transactions(),
+            &publish.batches.batches()[0].header,
+        );
+        let is_open = transactions.open_epoch(start.producer.id).is_some();
+        if self.opens_transaction(publish).is_none() {
+            let leaves_transaction = is_open && !header.attributes.is_transactional();
+            return if leaves_transaction {
+                Err(Rejection::InvalidTxnState)
+            } else {
+                Ok(())
+            };
+        }
+        if publish.transaction.is_none() {
+            return Err(Rejection::TransactionalIdAuthorizationFailed);
+        }
+        // The marker may have arrived during the verification.
+        let has_ended = |serial| transactions.marker_of(start.producer.id, serial).is_some();
+        if holds(Rule::WriteVerified)
+            && publish
+                .serial
+                .is_none_or(|it| has_ended(it) && holds(Rule::LateWriteRejected))
+        {
+            return Err(Rejection::TransactionUnverified);
+        }
+        match (is_open, transactions.admits_transaction()) {
+            (true, _) => Err(Rejection::InvalidTxnState),
+            (false, false) => Err(Rejection::TooManyTransactions),
+            (false, true) => Ok(()),
+        }
+    }
+
+    /// Appends a marker unless it is a duplicate, and responds once it is committed. Quotas, disk space and
+    /// `min.insync.replicas` do not apply, because consumers wait for the marker.
+    pub(crate) fn write_marker(
+        &mut self,
+        id: RequestId,
+        marker: Marker,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let (producer, high_watermark) = (marker.producer, self.high_watermark());
+        self.store
+            .producers_mut()
+            .transactions_mut()
+            .settle(high_watermark);
+        let transactions = self.producers().transactions();
+        let open_epoch = transactions.open_epoch(producer.id);
+        let original = marker
+            .serial
+            .and_then(|it| transactions.marker_of(producer.id, it));
+        // A later transaction opens only after the original is committed.
+        if let Some(first_offset) =
+            original.filter(|it| *it < high_watermark || open_epoch.is_some())
+            && holds(Rule::LateMarkerIgnored)
+        {
+            cx.counters.transactions.duplicate_markers += 1;
+            let published = Published {
+                first_offset,
+                log_start_offset: self.store.log_start(),
+                append_time_ms: None,
+                leader_epoch: self.epoch(),
+                durability: self.publishes.durability(),
+                is_duplicate: true,
+            };
+            cx.reply(id, Ok(Response::Published(published)));
+            return Ok(());
+        }
+        match (marker.serial, marker.outcome, open_epoch) {
+            (Some(_), ..) => {}
+            (None, Outcome::Commit, _) | (None, _, None) => return Err(Rejection::InvalidTxnState),
+            (None, _, Some(epoch)) if producer.epoch < epoch => {
+                return Err(Rejection::InvalidProducerEpoch(None));
+            }
+            (None, ..) => {}
+        }
+        if !transactions.admits_marker() {
+            return Err(Rejection::Overloaded);
+        }
+        match self.check_remote_tier(cx.env) {
+            Ok(()) | Err(Rejection::UploadBacklog) => {}
+            Err(rejection) => return Err(rejection),
+        }
+        let content = EndMarker {
+            is_commit: marker.outcome == Outcome::Commit,
+            serial: marker.serial.map(|it| it.0),
+        };
+        let timestamp_ms = i64::try_from(cx.env.now.wall.0).unwrap_or(0);
+        let ids = i64::try_from(producer.id.0)
+            .ok()
+            .zip(i16::try_from(producer.epoch.0).ok());
+        let batch = ids.and_then(|(id, epoch)| content.to_batch(id, epoch, timestamp_ms));
+        let batches = VerifiedBatches::from_internal(batch.ok_or(Rejection::InvalidRequest)?);
+        self.append_as_leader(
+            batches,
+            Waiter::Request(id),
+            cx.now.plus_ms(MARKER_TIMEOUT_MS),
+            cx,
+        )?;
+        cx.counters.transactions.markers += 1;
+        Ok(())
+    }
+}

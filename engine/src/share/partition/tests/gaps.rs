@@ -1,0 +1,138 @@
+//! Sources with transactions and compaction.
+
+use corelog_batch::transaction::EndMarker;
+use corelog_batch::{BatchHeader, Codec, Compression, HEADER_BYTES, recompress, record_refs};
+
+use super::*;
+use crate::transaction::Isolation;
+
+impl World {
+    /// Publishes one batch in a transaction of producer 7.
+    fn publish_in_transaction(&mut self, keys: &str) {
+        let plain = self.batch_options;
+        let options = &mut self.batch_options;
+        (options.producer_id, options.producer_epoch) = (7, 0);
+        (options.base_sequence, options.transactional) = (0, true);
+        self.source.open_from.get_or_insert(self.source.end);
+        self.publish(keys);
+        self.batch_options = plain;
+    }
+
+    fn end_transaction(&mut self, is_commit: bool) {
+        let (log, serial) = (&mut self.source, None);
+        let offsets = log.open_from.take().unwrap()..log.end;
+        log.aborted.extend(offsets.filter(|_| !is_commit));
+        log.append(&EndMarker { is_commit, serial }.to_batch(7, 0, 1).unwrap());
+    }
+
+    /// Removes the record at `offset` from its batch.
+    fn compact(&mut self, offset: u64) {
+        let index = self.source.index_of(offset);
+        let batch = &mut self.source.batches[index].1;
+        let (mut header, body) = (BatchHeader::parse(batch).unwrap(), &batch[HEADER_BYTES..]);
+        let (mut records, mut start, mut kept) = (record_refs(&header, body), 0, Vec::new());
+        while let Some(record) = records.next() {
+            let end = body.len() - records.remaining_bytes();
+            if record.unwrap().offset(&header) != offset as i64 {
+                kept.extend_from_slice(&body[start..end]);
+            }
+            start = end;
+        }
+        header.record_count -= 1;
+        *batch = uncompressed(header, &kept);
+    }
+}
+
+fn uncompressed(header: BatchHeader, body: &[u8]) -> Bytes {
+    let (codec, level) = (Codec::None, None);
+    recompress(header, body, Compression { codec, level })
+        .unwrap()
+        .freeze()
+}
+
+#[test]
+fn read_committed_waits_for_open_transactions_and_skips_aborted_ones() {
+    for contract in [Contract::DeadLetter, Contract::PauseKey] {
+        let mut world = World::new(contract);
+        world.policy.isolation = Isolation::ReadCommitted;
+        world.publish("a");
+        world.publish_in_transaction("bc");
+        assert_eq!(world.drain(Outcome::Ack), [0]);
+        assert_eq!(world.status().stall, None);
+        world.end_transaction(false);
+        world.publish_in_transaction("de");
+        world.end_transaction(true);
+        assert_eq!(world.drain(reject()), [4, 5]);
+        assert_eq!(world.dead_offsets(), [4, 5]);
+        let status = world.status();
+        assert_eq!((status.read_offset.0, status.totals.expired), (7, 0));
+    }
+}
+
+#[test]
+fn isolation_level_applies_to_the_reads_after_its_change() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish_in_transaction("a");
+    assert_eq!(world.drain(Outcome::Ack), [0]);
+    world.policy.isolation = Isolation::ReadCommitted;
+    world.publish_in_transaction("b");
+    world.expect([]);
+    world.end_transaction(false);
+    world.publish("c");
+    world.expect([3]);
+}
+
+#[test]
+fn compacted_offsets_are_neither_delivered_nor_counted() {
+    for contract in CONTRACTS {
+        let mut world = World::new(contract);
+        world.publish("abcde");
+        [0, 2, 4].into_iter().for_each(|it| world.compact(it));
+        let mut header = BatchHeader::parse(&world.source.batches[0].1).unwrap();
+        (header.record_count, header.last_offset_delta) = (0, i32::MAX - 1);
+        world.source.append(&uncompressed(header, &[]));
+        world.publish("f");
+        assert_eq!(world.drain(Outcome::Ack), [1, 3, 4 + (1 << 31)]);
+        let status = world.status();
+        assert_eq!((status.unfinished, status.totals.expired), (0, 0));
+    }
+}
+
+#[test]
+fn compaction_skips_only_messages_that_have_no_lease_or_copy() {
+    for contract in [Contract::DeadLetter, Contract::PauseKey] {
+        let mut world = World::new(contract);
+        world.enable_compaction();
+        world.publish("abcde");
+        world.publish_delayed([("f".into(), 2_000)]);
+        let leased = world.fetch(3);
+        world.settle([&leased[0]], release());
+        [0, 1, 2, 3, 5].into_iter().for_each(|it| world.compact(it));
+        world.fail_over();
+        world.settle([&leased[1]], Outcome::Ack);
+        world.settle([&leased[2]], reject());
+        world.sleep(2_000);
+        let mut delivered = world.drain(Outcome::Ack);
+        delivered.sort_unstable();
+        assert_eq!((delivered, world.dead_offsets()), (vec![0, 4, 5], vec![]));
+        let status = world.status();
+        assert_eq!((status.unfinished, status.totals.skipped), (0, 2));
+    }
+}
+
+#[test]
+fn backlog_of_a_key_ends_when_compaction_has_removed_it() {
+    let mut world = World::new(Contract::PauseKey);
+    world.enable_compaction();
+    world.settings.key_queue_max = 2;
+    world.publish("aaaaaaaa");
+    let [first] = world.expect([0]);
+    (0..7).for_each(|it| world.compact(it));
+    world.fail_over();
+    world.settle([&first], Outcome::Ack);
+    assert_eq!(world.drain(Outcome::Ack), [7]);
+    let ShareStatus {
+        unfinished, totals, ..
+    } = world.status();
+    assert_eq!((unfinished, totals.skipped, totals.expired), (0, 6, 0));
+}

@@ -1,0 +1,151 @@
+//! The interface of a state machine that keeps its state in a partition of an internal topic: the object catalog and the
+//! transaction coordinator.
+//!
+//! A transition takes effect in memory immediately. The core appends [`StateMachine::next_batch`], and withholds every
+//! effect until the log is committed up to that point. If an append fails or leadership ends, it drops the machine.
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, record_refs};
+
+use crate::context::Counters;
+use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId};
+use crate::metadata::Image;
+use crate::request::{Request, RequestId, RequestResult};
+use crate::store::{StoreRequest, StoreResult, StoreSettings};
+use crate::time::{Monotonic, Now, Wall};
+
+/// The size at which a batch of records is closed, in bytes.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// An output of a [`StateMachine`]. A number is the token with which the result is returned.
+#[derive(Debug)]
+pub(crate) enum StateEffect {
+    Reply(RequestId, RequestResult),
+    Call(u64, PartitionId, Box<Request>),
+    Store(u64, StoreRequest),
+    AdvanceLogStart(Offset),
+    /// An effect that need not wait for a commit.
+    Immediate(Box<Self>),
+}
+
+/// The inputs and outputs of one call.
+pub(crate) struct StateContext<'a> {
+    pub log: PartitionId,
+    pub epoch: LeaderEpoch,
+    pub log_start: Offset,
+    /// The offset of the next record.
+    pub log_end: Offset,
+    pub now: Now,
+    /// The time that retention uses, which a step of one clock does not advance.
+    pub expiry_time: Wall,
+    pub image: &'a Image,
+    pub settings: &'a StoreSettings,
+    pub counters: &'a mut Counters,
+    pub effects: &'a mut Vec<StateEffect>,
+    pub last_token: &'a mut u64,
+}
+
+impl StateContext<'_> {
+    pub fn reply(&mut self, id: RequestId, result: RequestResult) {
+        self.effects.push(StateEffect::Reply(id, result));
+    }
+
+    pub fn call(&mut self, target: PartitionId, request: Request) -> u64 {
+        *self.last_token += 1;
+        self.effects.push(StateEffect::Call(
+            *self.last_token,
+            target,
+            Box::new(request),
+        ));
+        *self.last_token
+    }
+
+    pub fn store(&mut self, request: StoreRequest) -> u64 {
+        *self.last_token += 1;
+        self.effects
+            .push(StateEffect::Store(*self.last_token, request));
+        *self.last_token
+    }
+}
+
+/// The state of one partition.
+pub(crate) trait StateMachine: core::fmt::Debug + Send {
+    /// Applies the next batch of the log. The error is the reason why it is invalid.
+    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String>;
+
+    /// Resumes the work of the previous leader, once the whole log is replayed.
+    fn start(&mut self, _: &mut StateContext) {}
+
+    /// The next batch of transitions to append.
+    fn next_batch(&mut self, now: Now) -> Option<Bytes>;
+
+    fn handle(&mut self, id: RequestId, request: Request, cx: &mut StateContext);
+
+    fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext);
+
+    fn on_store(&mut self, _token: u64, _: StoreResult, _: &mut StateContext) {}
+
+    /// When [`Self::tick`] is due.
+    fn next_deadline(&self) -> Option<Monotonic> {
+        None
+    }
+
+    fn tick(&mut self, _: &mut StateContext) {}
+
+    /// Called once a second while the log is writable.
+    fn maintain(&mut self, cx: &mut StateContext);
+
+    /// Returns the requests that have no response yet.
+    fn close(&mut self) -> Vec<RequestId>;
+
+    /// The size of each tenant's upload sessions and payloads, in bytes.
+    fn object_usage(&self) -> Vec<(TenantId, u64)> {
+        Vec::new()
+    }
+
+    /// The tenant and the age in milliseconds of each transaction that is not complete.
+    fn open_transactions(&self, _: Now) -> Vec<(TenantId, u64)> {
+        Vec::new()
+    }
+}
+
+/// Builds a batch from the next record values, if there are any.
+pub(crate) fn next_batch(
+    now_ms: u64,
+    mut next_value: impl FnMut() -> Option<Vec<u8>>,
+) -> Option<Bytes> {
+    let mut value = next_value()?;
+    let mut builder = BatchBuilder::new(BatchOptions {
+        batch_bytes_max: usize::MAX,
+        ..BatchOptions::default()
+    });
+    loop {
+        let appended = builder.append(i64::try_from(now_ms).unwrap_or(0), None, Some(&value), &[]);
+        assert!(appended.is_ok(), "a record of a state log was rejected");
+        match (builder.bytes() < BATCH_BYTES)
+            .then(&mut next_value)
+            .flatten()
+        {
+            Some(next) => value = next,
+            None => return Some(builder.build().ok()?.freeze()),
+        }
+    }
+}
+
+/// The record values of a batch from [`next_batch`].
+pub(crate) fn values<'a>(
+    header: &BatchHeader,
+    batch: &'a [u8],
+) -> impl Iterator<Item = Result<&'a [u8], String>> + use<'a> {
+    let records = record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default());
+    records.map(|it| {
+        Ok(it
+            .map_err(|error| error.to_string())?
+            .value
+            .unwrap_or_default())
+    })
+}

@@ -1,0 +1,642 @@
+//! The state machine of one transaction coordinator.
+//!
+//! A transition takes effect in memory immediately, and every effect is withheld until the log is committed up to it
+//! ([`crate::state_log`]). A request that has to wait for markers is held, so that the client need not back off.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+
+use super::TransactionState::{Complete, Empty, Ongoing, Prepare};
+use super::journal::{Journal, Key, Transaction};
+use super::{
+    AddParticipants, EndTransaction, InitProducer, LISTED_MAX, Marker, Outcome, PARTICIPANTS_MAX,
+    Participant, Protocol, TIMEOUT_MS_MAX, TransactionAction, TransactionDescription,
+    TransactionResponse, is_valid_id, needs_unused_id,
+};
+use crate::group::NAME_BYTES_MAX;
+use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::rejection::Rejection;
+use crate::request::{GroupAction, GroupRequest, Request, RequestId, RequestResult, Response};
+use crate::state_log::{StateContext, StateEffect, StateMachine};
+use crate::time::{Monotonic, Now};
+
+/// An id is removed after this long without a change, in milliseconds (Kafka's `transactional.id.expiration.ms`).
+const EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
+/// How long a request waits for the markers of the previous transaction, in milliseconds.
+const HOLD_MS: u64 = 1_000;
+/// Maximum number of held requests.
+const HELD_MAX: usize = 4_096;
+/// The delay before a rejected marker is sent again, in milliseconds.
+const MARKER_RETRY_MS: u64 = 50;
+/// Maximum number of markers in flight for one transaction.
+const MARKERS_MAX: usize = 128;
+/// Maximum number of ids that one maintenance pass visits.
+const SWEPT_MAX: usize = 2_048;
+
+/// The transactional ids of one partition of the coordinators' topic.
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    journal: Journal,
+    /// When each open transaction times out.
+    deadlines: BTreeMap<Key, Monotonic>,
+    endings: BTreeMap<Key, Ending>,
+    markers: BTreeMap<u64, (Key, Participant)>,
+    held: usize,
+    /// The ids whose completion is not in the log yet.
+    completed: BTreeSet<Key>,
+    /// When the next rejected marker or held request is due.
+    wake_at: Option<Monotonic>,
+    /// The last id that the sweep has visited.
+    cursor: Option<Key>,
+    /// If the sweep rewrites the ids, the log end offset at its start.
+    rewriting_from: Option<Offset>,
+}
+
+/// A transaction whose markers are being written.
+#[derive(Debug, Default)]
+struct Ending {
+    unsent: Vec<Participant>,
+    rejected: Vec<Participant>,
+    in_flight: usize,
+    held: Vec<(RequestId, TransactionAction, Monotonic)>,
+}
+
+/// The result of a request, or `None` if it must wait for markers.
+type Handled = Result<Option<TransactionResponse>, Rejection>;
+
+impl Coordinator {
+    pub fn new() -> Self {
+        Self {
+            journal: Journal::new(),
+            deadlines: BTreeMap::new(),
+            endings: BTreeMap::new(),
+            markers: BTreeMap::new(),
+            held: 0,
+            completed: BTreeSet::new(),
+            wake_at: None,
+            cursor: None,
+            rewriting_from: None,
+        }
+    }
+
+    fn serve(
+        &mut self,
+        id: RequestId,
+        key: &Key,
+        action: TransactionAction,
+        until: Monotonic,
+        cx: &mut StateContext,
+    ) {
+        let handled = match &action {
+            TransactionAction::List(list) => Ok(Some(
+                self.list(&(key.0, list.after.clone().unwrap_or_default())),
+            )),
+            _ if !is_valid_id(&key.1) => Err(Rejection::InvalidRequest),
+            TransactionAction::Describe => self.describe(key),
+            TransactionAction::Init(init) => self.init(key, init, cx),
+            TransactionAction::Add(add) => self.add(key, add, cx),
+            TransactionAction::Verify(producer, participant) => {
+                self.verify(key, *producer, participant)
+            }
+            TransactionAction::End(end) => self.end(key, end, cx),
+        };
+        let result = match (handled.transpose(), self.endings.get_mut(key)) {
+            (Some(result), _) => result,
+            (None, Some(ending)) if self.held < HELD_MAX => {
+                self.held += 1;
+                ending.held.push((id, action, until));
+                return self.wake(until);
+            }
+            (None, _) => Err(Rejection::ConcurrentTransactions),
+        };
+        // A deposed coordinator must not report a fatal error. Nor may it confirm a transaction to a group, which does not
+        // remember markers as a partition does.
+        let needs_confirmation = match (&action, &result) {
+            (TransactionAction::Describe | TransactionAction::List(_), _) => false,
+            (_, Err(error)) => !error.is_retriable() && holds(Rule::FatalErrorConfirmed),
+            (TransactionAction::Verify(_, participant), _) => participant.group.is_some(),
+            (TransactionAction::Add(add), _) => {
+                add.participants.iter().any(|it| it.group.is_some())
+            }
+            _ => true,
+        };
+        if needs_confirmation {
+            self.journal.confirm();
+        }
+        cx.reply(id, result.map(Response::Transaction));
+    }
+
+    fn init(&mut self, key: &Key, init: &InitProducer, cx: &mut StateContext) -> Handled {
+        if !(1..=TIMEOUT_MS_MAX).contains(&init.timeout_ms) {
+            return Err(Rejection::InvalidTransactionTimeout);
+        }
+        let (producer, serial) = match self.journal.get(key) {
+            None if !self.journal.admits_id(key) => return Err(Rejection::TooManyTransactions),
+            None => (first_epoch(init.unused_id), TransactionSerial::ZERO),
+            Some(old) => {
+                let is_previous = init.current.is_some() && init.current == old.previous;
+                if init.current.is_some_and(|it| it != old.producer) && !is_previous {
+                    return Err(Rejection::ProducerFenced);
+                }
+                match old.state {
+                    Empty
+                        if is_previous
+                            && init.is_exclusive
+                            && init.unused_id != old.initializer =>
+                    {
+                        return Err(Rejection::ProducerFenced);
+                    }
+                    Empty if is_previous => {
+                        return Ok(Some(TransactionResponse::Producer(old.producer)));
+                    }
+                    Prepare(_) => return Ok(None),
+                    Ongoing => {
+                        cx.counters.transactions.fenced += 1;
+                        self.decide(
+                            key,
+                            Outcome::Abort,
+                            next_epoch(old.producer),
+                            init.current,
+                            cx,
+                        );
+                        return Ok(None);
+                    }
+                    Empty | Complete(_) => {
+                        (successor(old.producer, Some(init.unused_id))?, old.serial)
+                    }
+                }
+            }
+        };
+        let transaction = Transaction {
+            producer,
+            previous: init.current,
+            timeout_ms: init.timeout_ms,
+            state: Empty,
+            serial,
+            marker_producer: producer,
+            started_ms: None,
+            updated_ms: cx.now.wall.0,
+            participants: BTreeSet::new(),
+            initializer: init.unused_id,
+        };
+        self.write(key, Some(transaction));
+        Ok(Some(TransactionResponse::Producer(producer)))
+    }
+
+    /// Looks up the id of a producer that is not fenced.
+    fn current(&self, key: &Key, producer: Producer) -> Result<&Transaction, Rejection> {
+        let transaction = self
+            .journal
+            .get(key)
+            .ok_or(Rejection::InvalidProducerIdMapping)?;
+        if transaction.producer.id != producer.id {
+            return Err(Rejection::InvalidProducerIdMapping);
+        }
+        match transaction.producer.epoch == producer.epoch || !holds(Rule::ZombieFenced) {
+            true => Ok(transaction),
+            false => Err(Rejection::ProducerFenced),
+        }
+    }
+
+    fn add(&mut self, key: &Key, add: &AddParticipants, cx: &mut StateContext) -> Handled {
+        let old = self.current(key, add.producer)?;
+        if let Prepare(_) = old.state {
+            return Ok(None);
+        }
+        let new = BTreeSet::from_iter(
+            add.participants
+                .iter()
+                .filter(|it| !old.participants.contains(it)),
+        );
+        let new = Vec::from_iter(new.into_iter().cloned());
+        if new
+            .iter()
+            .filter_map(|it| it.group.as_ref())
+            .any(|it| !(1..=NAME_BYTES_MAX).contains(&it.len()))
+        {
+            return Err(Rejection::InvalidGroupId);
+        }
+        // Such a participant would later count as deleted, although this core's metadata may only be behind.
+        if new
+            .iter()
+            .any(|it| cx.image.partition(it.partition).is_none())
+        {
+            return Err(Rejection::UnknownTopicOrPartition);
+        }
+        if old.participants.len() + new.len() > PARTICIPANTS_MAX
+            || !self.journal.admits_participants(key, &new)
+        {
+            return Err(Rejection::TooManyTransactions);
+        }
+        let mut serial = old.serial;
+        if old.state == Ongoing {
+            if !new.is_empty() {
+                self.journal.add(key, new);
+            }
+        } else if old.producer.epoch == ProducerEpoch::MAX {
+            // A timeout could not fence the producer.
+            return Err(Rejection::ProducerFenced);
+        } else if !new.is_empty() {
+            // The leader epoch keeps the numbers increasing even if `unsafe-recover` has lost records.
+            serial = TransactionSerial(serial.0.saturating_add(1).max(u64::from(cx.epoch.0) << 32));
+            let transaction = Transaction {
+                previous: None,
+                state: Ongoing,
+                serial,
+                started_ms: Some(cx.now.wall.0),
+                updated_ms: cx.now.wall.0,
+                participants: new.into_iter().collect(),
+                ..old.clone()
+            };
+            self.deadlines
+                .insert(key.clone(), cx.now.monotonic.plus_ms(old.timeout_ms.into()));
+            self.write(key, Some(transaction));
+        }
+        Ok(Some(TransactionResponse::Added(serial)))
+    }
+
+    fn verify(&self, key: &Key, producer: Producer, participant: &Participant) -> Handled {
+        let transaction = self.current(key, producer)?;
+        match transaction.state == Ongoing && transaction.participants.contains(participant) {
+            true => Ok(Some(TransactionResponse::Added(transaction.serial))),
+            false => Err(Rejection::InvalidTxnState),
+        }
+    }
+
+    fn end(&mut self, key: &Key, end: &EndTransaction, cx: &mut StateContext) -> Handled {
+        let respond = |producer| Ok(Some(TransactionResponse::Producer(producer)));
+        let is_v2 = end.protocol == Protocol::V2;
+        // The response to an earlier request was lost, or the transaction has timed out.
+        if let Some(old) = self
+            .journal
+            .get(key)
+            .filter(|it| it.previous == Some(end.producer))
+            && let Prepare(outcome) | Complete(outcome) = old.state
+            && (is_v2 || outcome == Outcome::Commit)
+        {
+            return if outcome == end.outcome {
+                respond(old.producer)
+            } else {
+                Err(Rejection::InvalidTxnState)
+            };
+        }
+        let old = self.current(key, end.producer)?;
+        let next = if is_v2 {
+            successor(old.producer, end.unused_id)?
+        } else {
+            old.producer
+        };
+        match old.state {
+            Ongoing => {}
+            Prepare(_) if is_v2 => return Ok(None),
+            // The producer cannot know whether a failed write has started a transaction.
+            Empty | Complete(_) if is_v2 && end.outcome == Outcome::Abort => {}
+            Prepare(outcome) | Complete(outcome) if !is_v2 && outcome == end.outcome => {
+                return respond(next);
+            }
+            _ => return Err(Rejection::InvalidTxnState),
+        }
+        self.decide(key, end.outcome, next, is_v2.then_some(end.producer), cx);
+        respond(next)
+    }
+
+    /// Records the outcome and the producer's next identity, and starts writing markers.
+    fn decide(
+        &mut self,
+        key: &Key,
+        outcome: Outcome,
+        next: Producer,
+        previous: Option<Producer>,
+        cx: &mut StateContext,
+    ) {
+        let old = self
+            .journal
+            .get(key)
+            .expect("unknown transactional id")
+            .clone();
+        assert!(
+            !matches!(old.state, Prepare(_)),
+            "invariant 2: the outcome is already decided"
+        );
+        let counters = &mut cx.counters.transactions;
+        match outcome {
+            Outcome::Commit => counters.committed += 1,
+            Outcome::Abort => counters.aborted += 1,
+        }
+        let transaction = Transaction {
+            producer: next,
+            previous,
+            state: if old.participants.is_empty() {
+                Complete(outcome)
+            } else {
+                Prepare(outcome)
+            },
+            marker_producer: if next == old.producer {
+                next
+            } else {
+                next_epoch(old.producer)
+            },
+            updated_ms: cx.now.wall.0,
+            ..old
+        };
+        self.deadlines.remove(key);
+        self.write(key, Some(transaction));
+        self.start_markers(key, cx);
+    }
+
+    fn write(&mut self, key: &Key, transaction: Option<Transaction>) {
+        self.completed.remove(key);
+        self.journal.write(key, transaction);
+    }
+
+    fn start_markers(&mut self, key: &Key, cx: &mut StateContext) {
+        if let Some(transaction) = self
+            .journal
+            .get(key)
+            .filter(|it| matches!(it.state, Prepare(_)))
+        {
+            let unsent = transaction.participants.iter().cloned().collect();
+            self.endings.insert(
+                key.clone(),
+                Ending {
+                    unsent,
+                    ..Ending::default()
+                },
+            );
+            self.send_markers(key, cx);
+        }
+    }
+
+    fn send_markers(&mut self, key: &Key, cx: &mut StateContext) {
+        let Some((ending, transaction)) = self.endings.get_mut(key).zip(self.journal.get(key))
+        else {
+            return;
+        };
+        let Prepare(outcome) = transaction.state else {
+            let held = core::mem::take(&mut ending.held);
+            self.endings.remove(key);
+            self.completed.insert(key.clone());
+            self.held -= held.len();
+            return held
+                .into_iter()
+                .for_each(|(id, action, until)| self.serve(id, key, action, until, cx));
+        };
+        let marker = Marker {
+            producer: transaction.marker_producer,
+            serial: Some(transaction.serial),
+            outcome,
+        };
+        while ending.in_flight < MARKERS_MAX
+            && let Some(participant) = ending.unsent.pop()
+        {
+            let request = match participant.group.clone() {
+                None => Request::Marker(participant.partition, marker),
+                Some(group) => Request::Group(GroupRequest {
+                    coordinator: participant.partition,
+                    group,
+                    action: GroupAction::EndTransaction(marker),
+                    tenant: Some(key.0),
+                }),
+            };
+            ending.in_flight += 1;
+            let token = cx.call(participant.partition, request);
+            if !holds(Rule::DecisionCommitted)
+                && let Some(call) = cx.effects.pop()
+            {
+                cx.effects.push(StateEffect::Immediate(Box::new(call)));
+            }
+            self.markers.insert(token, (key.clone(), participant));
+        }
+    }
+
+    fn describe(&self, key: &Key) -> Handled {
+        let transaction = self
+            .journal
+            .get(key)
+            .ok_or(Rejection::TransactionalIdNotFound)?;
+        let mut description = description(key, transaction);
+        description
+            .participants
+            .extend(transaction.participants.iter().cloned());
+        Ok(Some(TransactionResponse::Described(Vec::from([
+            description,
+        ]))))
+    }
+
+    fn list(&self, after: &Key) -> TransactionResponse {
+        let own = self
+            .journal
+            .after(Some(after))
+            .take_while(|(key, _)| key.0 == after.0);
+        TransactionResponse::Described(
+            own.take(LISTED_MAX)
+                .map(|(key, it)| description(key, it))
+                .collect(),
+        )
+    }
+
+    fn wake(&mut self, at: Monotonic) {
+        self.wake_at = Some(self.wake_at.map_or(at, |it| it.min(at)));
+    }
+
+    /// Visits the next ids, to remove the expired ones and to write the others again if the log has grown.
+    fn sweep(&mut self, cx: &mut StateContext) {
+        if self.cursor.is_none() && self.journal.start_rewrite() {
+            self.rewriting_from = Some(cx.log_end);
+        }
+        let (mut changes, mut last) = (Vec::new(), None);
+        for (key, transaction) in self.journal.after(self.cursor.as_ref()).take(SWEPT_MAX) {
+            let is_expired = transaction.updated_ms.saturating_add(EXPIRY_MS) <= cx.expiry_time.0
+                || cx.image.registry().tenant(key.0).is_none();
+            if is_expired && matches!(transaction.state, Empty | Complete(_)) {
+                cx.counters.transactions.ids_expired += 1;
+                changes.push((key.clone(), None));
+            } else if self.rewriting_from.is_some() {
+                changes.push((key.clone(), Some(transaction.clone())));
+            }
+            last = Some(key);
+        }
+        self.cursor = last
+            .filter(|it| self.journal.after(Some(it)).next().is_some())
+            .cloned();
+        for (key, transaction) in changes {
+            self.write(&key, transaction);
+        }
+        if self.cursor.is_none() {
+            cx.effects
+                .extend(self.rewriting_from.take().map(StateEffect::AdvanceLogStart));
+        }
+    }
+}
+
+impl StateMachine for Coordinator {
+    fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+        self.journal.replay(header, batch)
+    }
+
+    fn start(&mut self, cx: &mut StateContext) {
+        let mut decided = Vec::new();
+        for (key, transaction) in self.journal.after(None) {
+            match transaction.state {
+                Ongoing => {
+                    let elapsed_ms = cx
+                        .now
+                        .wall
+                        .0
+                        .saturating_sub(transaction.started_ms.unwrap_or(0));
+                    let left_ms = u64::from(transaction.timeout_ms).saturating_sub(elapsed_ms);
+                    self.deadlines
+                        .insert(key.clone(), cx.now.monotonic.plus_ms(left_ms));
+                }
+                Prepare(_) if holds(Rule::MarkersResumed) => decided.push(key.clone()),
+                _ => {}
+            }
+        }
+        decided.iter().for_each(|key| self.start_markers(key, cx));
+    }
+
+    fn next_batch(&mut self, now: Now) -> Option<Bytes> {
+        self.journal.next_batch(now.wall.0)
+    }
+
+    fn handle(&mut self, id: RequestId, request: Request, cx: &mut StateContext) {
+        let Request::Transaction(_, request) = request else {
+            return cx.reply(id, Err(Rejection::InvalidRequest));
+        };
+        // The sweep would take the tenant for deleted, although this core's metadata may only be behind.
+        if cx.image.registry().tenant(request.tenant).is_none() {
+            return cx.reply(id, Err(Rejection::CoordinatorLoading));
+        }
+        let until = cx.now.monotonic.plus_ms(HOLD_MS);
+        self.serve(id, &(request.tenant, request.id), request.action, until, cx);
+    }
+
+    fn on_response(&mut self, token: u64, result: RequestResult, cx: &mut StateContext) {
+        let Some((key, participant)) = self.markers.remove(&token) else {
+            return;
+        };
+        let ending = self
+            .endings
+            .get_mut(&key)
+            .expect("invariant 3: a marker outlived its transaction");
+        ending.in_flight -= 1;
+        if result.is_ok()
+            || cx.image.partition(participant.partition).is_none()
+            || !holds(Rule::MarkerRepeated)
+        {
+            self.journal.acknowledge(&key, &participant);
+        } else {
+            cx.counters.transactions.marker_retries += 1;
+            ending.rejected.push(participant);
+            self.wake(cx.now.monotonic.plus_ms(MARKER_RETRY_MS));
+        }
+        self.send_markers(&key, cx);
+    }
+
+    fn next_deadline(&self) -> Option<Monotonic> {
+        self.wake_at
+    }
+
+    fn tick(&mut self, cx: &mut StateContext) {
+        let (mut retried, mut next, now) = (Vec::new(), None, cx.now.monotonic);
+        for (key, ending) in &mut self.endings {
+            for (id, ..) in ending.held.extract_if(.., |it| it.2 <= now) {
+                self.held -= 1;
+                cx.reply(id, Err(Rejection::ConcurrentTransactions));
+            }
+            next = ending.held.iter().map(|it| it.2).chain(next).min();
+            if !ending.rejected.is_empty() {
+                ending.unsent.append(&mut ending.rejected);
+                retried.push(key.clone());
+            }
+        }
+        self.wake_at = next;
+        retried.iter().for_each(|key| self.send_markers(key, cx));
+    }
+
+    fn maintain(&mut self, cx: &mut StateContext) {
+        let overdue = self
+            .deadlines
+            .iter()
+            .filter(|it| *it.1 <= cx.now.monotonic && holds(Rule::TransactionTimesOut));
+        for key in Vec::from_iter(overdue.map(|it| it.0.clone())) {
+            let producer = self
+                .journal
+                .get(&key)
+                .expect("unknown transactional id")
+                .producer;
+            cx.counters.transactions.timed_out += 1;
+            self.decide(
+                &key,
+                Outcome::Abort,
+                next_epoch(producer),
+                Some(producer),
+                cx,
+            );
+        }
+        for key in core::mem::take(&mut self.completed) {
+            self.journal.write(&key, self.journal.get(&key).cloned());
+        }
+        self.sweep(cx);
+    }
+
+    fn close(&mut self) -> Vec<RequestId> {
+        self.endings
+            .values()
+            .flat_map(|it| &it.held)
+            .map(|it| it.0)
+            .collect()
+    }
+
+    fn open_transactions(&self, now: Now) -> Vec<(crate::ids::TenantId, u64)> {
+        let age = |key: &Key| {
+            Some((
+                key.0,
+                now.wall
+                    .0
+                    .saturating_sub(self.journal.get(key)?.started_ms?),
+            ))
+        };
+        self.deadlines
+            .keys()
+            .chain(self.endings.keys())
+            .filter_map(age)
+            .collect()
+    }
+}
+
+fn first_epoch(id: ProducerId) -> Producer {
+    Producer {
+        id,
+        epoch: ProducerEpoch::ZERO,
+    }
+}
+
+fn next_epoch(producer: Producer) -> Producer {
+    let epoch = ProducerEpoch(producer.epoch.0.saturating_add(1)).min(ProducerEpoch::MAX);
+    Producer { epoch, ..producer }
+}
+
+fn successor(producer: Producer, unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
+    match needs_unused_id(producer) {
+        true => unused_id.map(first_epoch).ok_or(Rejection::InvalidRequest),
+        false => Ok(next_epoch(producer)),
+    }
+}
+
+fn description(key: &Key, transaction: &Transaction) -> TransactionDescription {
+    TransactionDescription {
+        id: key.1.clone(),
+        state: transaction.state,
+        producer: transaction.producer,
+        timeout_ms: transaction.timeout_ms,
+        started_ms: transaction.started_ms,
+        participants: Vec::new(),
+    }
+}

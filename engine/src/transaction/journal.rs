@@ -1,0 +1,207 @@
+//! The transactional ids of one coordinator, and their log format.
+//!
+//! A record replaces or removes the state of one id, or adds participants to it. The log can therefore be truncated once
+//! every id has been written again.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+use minicbor::{Decode, Encode};
+
+use super::{Participant, TransactionState};
+use crate::encoding::{decode, encode};
+use crate::fairness::SharedLimit;
+use crate::ids::{Producer, ProducerId, TenantId, TransactionSerial};
+use crate::state_log::{next_batch, values};
+
+/// The memory for the ids of one coordinator, in bytes.
+const MEMORY_BYTES: usize = 16 << 20;
+/// The estimated memory of an id and of a participant, without their names, in bytes.
+const ID_BYTES: usize = 256;
+const PARTICIPANT_BYTES: usize = 96;
+/// The log is rewritten once it exceeds twice the state by this many bytes.
+const OBSOLETE_BYTES_MAX: usize = 4 << 20;
+/// The size of a batch with one empty record, in bytes.
+const RECORD_BYTES: usize = 68;
+
+/// A transactional id within its tenant.
+pub(super) type Key = (TenantId, String);
+
+/// The durable state of a transactional id.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Transaction {
+    #[n(0)]
+    pub producer: Producer,
+    /// The same producer before its last change of epoch, until it starts a transaction. It may repeat its last request.
+    #[n(1)]
+    pub previous: Option<Producer>,
+    #[n(2)]
+    pub timeout_ms: u32,
+    #[n(3)]
+    pub state: TransactionState,
+    /// The serial number of the latest transaction.
+    #[n(4)]
+    pub serial: TransactionSerial,
+    /// The producer that the markers name. Its id differs from that of `producer` after the last epoch.
+    #[n(5)]
+    pub marker_producer: Producer,
+    #[n(6)]
+    pub started_ms: Option<u64>,
+    #[n(7)]
+    pub updated_ms: u64,
+    #[n(8)]
+    pub participants: BTreeSet<Participant>,
+    /// The `unused_id` of the request that initialized the producer.
+    #[n(9)]
+    pub initializer: ProducerId,
+}
+
+#[derive(Debug, Encode, Decode)]
+enum Entry {
+    #[n(0)]
+    Replace(#[n(0)] Key, #[n(1)] Option<Transaction>),
+    #[n(1)]
+    Add(#[n(0)] Key, #[n(1)] Vec<Participant>),
+    /// Changes nothing. Its commit proves that the coordinator was the leader.
+    #[n(2)]
+    Confirm,
+}
+
+/// The ids, with the records that are not in the log yet.
+#[derive(Debug)]
+pub(super) struct Journal {
+    ids: BTreeMap<Key, Transaction>,
+    unwritten: VecDeque<Vec<u8>>,
+    memory: SharedLimit,
+    /// The size of the records since the last rewrite started, in bytes.
+    log_bytes: usize,
+}
+
+impl Journal {
+    pub fn new() -> Self {
+        Self {
+            ids: BTreeMap::new(),
+            unwritten: VecDeque::new(),
+            memory: SharedLimit::new(MEMORY_BYTES),
+            log_bytes: 0,
+        }
+    }
+
+    /// Whether the log has grown enough to write every id again. The caller must then do so.
+    pub fn start_rewrite(&mut self) -> bool {
+        let is_due = self.log_bytes > OBSOLETE_BYTES_MAX + 2 * self.memory.capped_total();
+        if is_due {
+            self.log_bytes = 0;
+        }
+        is_due
+    }
+
+    pub fn get(&self, key: &Key) -> Option<&Transaction> {
+        self.ids.get(key)
+    }
+
+    pub fn after(&self, key: Option<&Key>) -> impl Iterator<Item = (&Key, &Transaction)> {
+        self.ids.range::<Key, _>((
+            key.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ))
+    }
+
+    /// A tenant's new ids leave a quarter of the memory to participants, so that its existing producers can continue.
+    pub fn admits_id(&self, key: &Key) -> bool {
+        self.memory.used(key.0) < MEMORY_BYTES / 4 * 3
+            && self.memory.fits(key.0, ID_BYTES + key.1.len())
+    }
+
+    pub fn admits_participants(&self, key: &Key, participants: &[Participant]) -> bool {
+        self.memory
+            .fits(key.0, participants.iter().map(participant_bytes).sum())
+    }
+
+    /// Replaces or removes the state of an id.
+    pub fn write(&mut self, key: &Key, transaction: Option<Transaction>) {
+        self.append(Entry::Replace(key.clone(), transaction));
+    }
+
+    pub fn add(&mut self, key: &Key, participants: Vec<Participant>) {
+        self.append(Entry::Add(key.clone(), participants));
+    }
+
+    /// Ensures that the next batch is not empty.
+    pub fn confirm(&mut self) {
+        if self.unwritten.is_empty() {
+            self.append(Entry::Confirm);
+        }
+    }
+
+    /// Removes a participant that has its marker, and completes the transaction after the last one. This is not written,
+    /// because the next coordinator can repeat the markers.
+    pub fn acknowledge(&mut self, key: &Key, participant: &Participant) {
+        if let Some(transaction) = self.ids.get_mut(key)
+            && let TransactionState::Prepare(outcome) = transaction.state
+            && transaction.participants.remove(participant)
+        {
+            self.memory.release(key.0, participant_bytes(participant));
+            if transaction.participants.is_empty() {
+                transaction.state = TransactionState::Complete(outcome);
+            }
+        }
+    }
+
+    fn append(&mut self, entry: Entry) {
+        let record = encode(&entry, 0);
+        self.log_bytes += RECORD_BYTES + record.len();
+        self.unwritten.push_back(record);
+        self.apply(entry);
+    }
+
+    fn apply(&mut self, entry: Entry) {
+        let size = |key: &Key, it: &Transaction| {
+            ID_BYTES + key.1.len() + it.participants.iter().map(participant_bytes).sum::<usize>()
+        };
+        match entry {
+            Entry::Replace(key, new) => {
+                if let Some(old) = self.ids.remove(&key) {
+                    self.memory.release(key.0, size(&key, &old));
+                }
+                if let Some(new) = new {
+                    self.memory.add(key.0, size(&key, &new));
+                    self.ids.insert(key, new);
+                }
+            }
+            // If the state of the id was truncated, a later record has it again.
+            Entry::Add(key, participants) => {
+                if let Some(transaction) = self.ids.get_mut(&key) {
+                    for participant in participants {
+                        let bytes = participant_bytes(&participant);
+                        if transaction.participants.insert(participant) {
+                            self.memory.add(key.0, bytes);
+                        }
+                    }
+                }
+            }
+            Entry::Confirm => {}
+        }
+    }
+
+    pub fn next_batch(&mut self, now_ms: u64) -> Option<Bytes> {
+        next_batch(now_ms, || self.unwritten.pop_front())
+    }
+
+    pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), String> {
+        values(header, batch).try_for_each(|value| {
+            let value = value?;
+            self.log_bytes += RECORD_BYTES + value.len();
+            self.apply(decode(value).map_err(|error| error.to_string())?);
+            Ok(())
+        })
+    }
+}
+
+fn participant_bytes(participant: &Participant) -> usize {
+    PARTICIPANT_BYTES + participant.group.as_ref().map_or(0, String::len)
+}

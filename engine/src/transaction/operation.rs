@@ -1,0 +1,388 @@
+//! The requests of the transaction protocol, and their responses.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use minicbor::{Decode, Encode};
+
+use crate::ids::{Offset, PartitionId, Producer, ProducerId, TenantId, TransactionSerial};
+use crate::operation::PartitionOperation;
+use crate::request::{Commit, Request, Response};
+
+/// Which records a read returns (Kafka's `isolation.level`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Isolation {
+    /// All records below the high watermark, including those of open and aborted transactions.
+    #[default]
+    #[n(0)]
+    ReadUncommitted,
+    /// The records below the last stable offset, except those of aborted transactions.
+    #[n(1)]
+    ReadCommitted,
+}
+
+impl Isolation {
+    /// Whether this is [`Self::ReadUncommitted`], which is not encoded.
+    pub fn is_uncommitted(&self) -> bool {
+        *self == Self::ReadUncommitted
+    }
+}
+
+/// The two forms of Kafka's transaction protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Protocol {
+    /// The producer adds partitions and groups explicitly, and keeps its epoch (KIP-98).
+    #[n(0)]
+    V1,
+    /// The first write adds its partition or group, and each transaction has an epoch of its own (KIP-890).
+    #[n(1)]
+    V2,
+}
+
+/// How a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Outcome {
+    /// Its records and offsets are discarded.
+    #[n(0)]
+    Abort,
+    /// Its records and offsets take effect.
+    #[n(1)]
+    Commit,
+}
+
+/// Names the transaction of a write. The tenant is that of the topic or group.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct TransactionRef {
+    /// The transactional id.
+    #[n(0)]
+    pub id: String,
+    /// The protocol of the request.
+    #[n(1)]
+    pub protocol: Protocol,
+}
+
+/// A log that a transaction writes to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Participant {
+    /// The partition. For a group, its partition of the offsets topic.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The group whose offsets the transaction commits.
+    #[n(1)]
+    pub group: Option<String>,
+}
+
+/// The end of a transaction in one participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Marker {
+    /// The producer.
+    #[n(0)]
+    pub producer: Producer,
+    /// The transaction. `None` aborts any open transaction of the producer, on an administrator's request.
+    #[n(1)]
+    pub serial: Option<TransactionSerial>,
+    /// The outcome.
+    #[n(2)]
+    pub outcome: Outcome,
+}
+
+/// A request to a transaction coordinator.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct TransactionRequest {
+    /// The tenant.
+    #[n(0)]
+    pub tenant: TenantId,
+    /// The transactional id. Empty for a listing.
+    #[n(1)]
+    pub id: String,
+    /// The operation.
+    #[n(2)]
+    pub action: TransactionAction,
+}
+
+/// The operation of a [`TransactionRequest`].
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum TransactionAction {
+    /// See [`InitProducer`].
+    #[n(0)]
+    Init(#[n(0)] InitProducer),
+    /// See [`AddParticipants`].
+    #[n(1)]
+    Add(#[n(0)] AddParticipants),
+    /// Checks that the open transaction of the producer has the participant. Only for brokers.
+    #[n(2)]
+    Verify(#[n(0)] Producer, #[n(1)] Participant),
+    /// See [`EndTransaction`].
+    #[n(3)]
+    End(#[n(0)] EndTransaction),
+    /// See [`DescribeTransaction`].
+    #[n(4)]
+    Describe,
+    /// See [`ListTransactions`].
+    #[n(5)]
+    List(#[n(0)] ListTransactions),
+}
+
+/// Issues the next epoch of a transactional id, which fences the earlier ones and aborts their transaction.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct InitProducer {
+    /// The time after which a transaction is aborted, from 1 to [`super::TIMEOUT_MS_MAX`] milliseconds.
+    #[n(0)]
+    pub timeout_ms: u32,
+    /// The identity of a producer that recovers from an error (KIP-360).
+    #[n(1)]
+    pub current: Option<Producer>,
+    /// An unused producer id of the tenant, for a new transactional id or one whose epochs are exhausted.
+    #[n(2)]
+    pub unused_id: ProducerId,
+    /// Whether several callers may present `current` at once. Only the first gets the next epoch, and `unused_id`
+    /// identifies its retries.
+    #[n(3)]
+    pub is_exclusive: bool,
+}
+
+/// Adds participants to the producer's transaction, and starts one if none is open.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct AddParticipants {
+    /// The producer.
+    #[n(0)]
+    pub producer: Producer,
+    /// The participants.
+    #[n(1)]
+    pub participants: Vec<Participant>,
+}
+
+/// Commits or aborts the producer's transaction. Returns the producer's identity for its next one.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct EndTransaction {
+    /// The producer.
+    #[n(0)]
+    pub producer: Producer,
+    /// The outcome.
+    #[n(1)]
+    pub outcome: Outcome,
+    /// The protocol of the request.
+    #[n(2)]
+    pub protocol: Protocol,
+    /// An unused producer id of the tenant. Required if [`super::needs_unused_id`].
+    #[n(3)]
+    pub unused_id: Option<ProducerId>,
+}
+
+/// Describes a transactional id (KIP-664).
+#[derive(Clone, Debug)]
+pub struct DescribeTransaction;
+
+/// Lists up to [`super::LISTED_MAX`] transactional ids of the tenant in one coordinator, in order and without
+/// their participants.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct ListTransactions {
+    /// The last id of the previous page.
+    #[n(0)]
+    pub after: Option<String>,
+}
+
+/// The state of a transactional id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum TransactionState {
+    /// The producer has not started a transaction.
+    #[n(0)]
+    Empty,
+    /// A transaction is open.
+    #[n(1)]
+    Ongoing,
+    /// The outcome is decided, and markers are being written.
+    #[n(2)]
+    Prepare(#[n(0)] Outcome),
+    /// Every participant has its marker.
+    #[n(3)]
+    Complete(#[n(0)] Outcome),
+}
+
+impl TransactionState {
+    /// Kafka's name of the state.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::Ongoing => "Ongoing",
+            Self::Prepare(Outcome::Commit) => "PrepareCommit",
+            Self::Prepare(Outcome::Abort) => "PrepareAbort",
+            Self::Complete(Outcome::Commit) => "CompleteCommit",
+            Self::Complete(Outcome::Abort) => "CompleteAbort",
+        }
+    }
+}
+
+/// A transactional id, as described to administrators.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct TransactionDescription {
+    /// The transactional id.
+    #[n(0)]
+    pub id: String,
+    /// The state.
+    #[n(1)]
+    pub state: TransactionState,
+    /// The current producer.
+    #[n(2)]
+    pub producer: Producer,
+    /// The transaction timeout, in milliseconds.
+    #[n(3)]
+    pub timeout_ms: u32,
+    /// The start of the latest transaction, in milliseconds since the Unix epoch.
+    #[n(4)]
+    pub started_ms: Option<u64>,
+    /// The participants that have no marker yet.
+    #[n(5)]
+    pub participants: Vec<Participant>,
+}
+
+/// The response to a [`TransactionRequest`] or a marker.
+#[derive(Clone, Debug, Encode, Decode)]
+pub enum TransactionResponse {
+    /// The producer's identity from now on.
+    #[n(0)]
+    Producer(#[n(0)] Producer),
+    /// The open transaction, which has the requested participants.
+    #[n(1)]
+    Added(#[n(0)] TransactionSerial),
+    /// The requested transactional ids.
+    #[n(2)]
+    Described(#[n(0)] Vec<TransactionDescription>),
+}
+
+/// An operation of a transaction coordinator.
+pub trait TransactionOperation {
+    /// The result of a successful request.
+    type Response;
+
+    /// The request envelope.
+    fn into_action(self) -> TransactionAction;
+
+    /// Unwraps the response, or returns `None` if it belongs to another kind of request.
+    fn response(response: TransactionResponse) -> Option<Self::Response>;
+}
+
+macro_rules! transaction_operations {
+    ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
+        impl TransactionOperation for $name {
+            type Response = $response;
+
+            fn into_action(self) -> TransactionAction {
+                let $it = self;
+                $action
+            }
+
+            fn response(response: TransactionResponse) -> Option<$response> {
+                match response {
+                    $arm => $value,
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+transaction_operations! {
+    InitProducer => Producer, |it| TransactionAction::Init(it),
+        TransactionResponse::Producer(producer) => Some(producer);
+    AddParticipants => (), |it| TransactionAction::Add(it),
+        TransactionResponse::Added(_) => Some(());
+    EndTransaction => Producer, |it| TransactionAction::End(it),
+        TransactionResponse::Producer(producer) => Some(producer);
+    DescribeTransaction => TransactionDescription, |_| TransactionAction::Describe,
+        TransactionResponse::Described(mut ids) => ids.pop();
+    ListTransactions => Vec<TransactionDescription>, |it| TransactionAction::List(it),
+        TransactionResponse::Described(ids) => Some(ids);
+}
+
+/// A [`TransactionOperation`] with its address.
+#[derive(Clone, Debug)]
+pub struct ToCoordinator<T> {
+    /// The partition from [`super::coordinator_of`].
+    pub coordinator: PartitionId,
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The transactional id. Empty for a listing.
+    pub id: String,
+    /// The operation.
+    pub operation: T,
+}
+
+impl<T: TransactionOperation> PartitionOperation for ToCoordinator<T> {
+    type Response = T::Response;
+
+    fn into_request(self) -> (PartitionId, Request) {
+        let request = Box::new(TransactionRequest {
+            tenant: self.tenant,
+            id: self.id,
+            action: self.operation.into_action(),
+        });
+        (
+            self.coordinator,
+            Request::Transaction(self.coordinator, request),
+        )
+    }
+
+    fn response(response: Response) -> Option<T::Response> {
+        match response {
+            Response::Transaction(response) => T::response(response),
+            _ => None,
+        }
+    }
+}
+
+/// Writes a marker to a partition, and completes when it is committed.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteMarker(pub PartitionId, pub Marker);
+
+impl PartitionOperation for WriteMarker {
+    type Response = ();
+
+    fn into_request(self) -> (PartitionId, Request) {
+        (self.0, Request::Marker(self.0, self.1))
+    }
+
+    fn response(response: Response) -> Option<()> {
+        matches!(response, Response::Published(_)).then_some(())
+    }
+}
+
+/// Commits offsets as part of a transaction (TxnOffsetCommit). They take effect with its commit.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct TransactionalCommit {
+    /// The transaction.
+    #[n(0)]
+    pub transaction: TransactionRef,
+    /// The producer.
+    #[n(1)]
+    pub producer: Producer,
+    /// The offsets, and the member that fences them (KIP-447).
+    #[n(2)]
+    pub commit: Commit,
+    /// Set by the group's core once the transaction coordinator has confirmed the transaction.
+    #[cbor(skip)]
+    pub serial: Option<TransactionSerial>,
+}
+
+/// A transaction that has records in a partition and no marker yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OpenTransaction {
+    /// The producer.
+    #[n(0)]
+    pub producer: Producer,
+    /// The offset of its first record.
+    #[n(1)]
+    pub first_offset: Offset,
+}
+
+/// In a fetch response, the producer's records from this offset to its next marker are aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct AbortedTransaction {
+    /// The producer.
+    #[n(0)]
+    pub producer: ProducerId,
+    /// The base offset of the transaction's first batch in the response.
+    #[n(1)]
+    pub first_offset: Offset,
+}

@@ -1,0 +1,413 @@
+//! The transactions of one partition, as derived from its log.
+//!
+//! Invariants:
+//! 1. [`TransactionTable::record`] is called for every batch in log order, and [`TransactionTable::truncate`] reverts it.
+//! 2. A producer has at most one open transaction, which follows its last marker.
+//! 3. `unsettled` has every marker that may be uncommitted.
+//! 4. The aborted ranges of a producer are disjoint, and contain none of its committed records.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use corelog_batch::BatchHeader;
+use corelog_batch::transaction::EndMarker;
+use minicbor::{Decode, Encode};
+
+use super::{ABORTED_MAX, OpenTransaction, has_transactional_records};
+use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
+use crate::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::producer::batch_producer;
+
+/// Maximum number of uncommitted markers.
+const UNSETTLED_MAX: usize = 16_384;
+/// The number of aborted ranges or markers that take as much memory as one entry of the producer table.
+const ITEMS_PER_ENTRY: usize = 6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+struct Open {
+    #[n(0)]
+    epoch: ProducerEpoch,
+    #[n(1)]
+    first: Offset,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+struct LastMarker {
+    #[n(0)]
+    offset: Offset,
+    /// The highest serial number among the producer's markers.
+    #[n(1)]
+    serial: Option<TransactionSerial>,
+    /// Whether the producer has committed nothing since its last aborted range, which its next abort may then extend.
+    #[n(2)]
+    follows_abort: bool,
+}
+
+/// A marker, with the state that it has replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+struct Unsettled {
+    #[n(0)]
+    offset: Offset,
+    #[n(1)]
+    producer: ProducerId,
+    #[n(2)]
+    open: Option<Open>,
+    #[n(3)]
+    previous: Option<LastMarker>,
+}
+
+/// The open and the aborted transactions of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct TransactionTable {
+    #[n(0)]
+    open: BTreeMap<ProducerId, Open>,
+    #[n(1)]
+    markers: BTreeMap<ProducerId, LastMarker>,
+    #[n(2)]
+    unsettled: VecDeque<Unsettled>,
+    /// The first offset of each aborted range, by producer and exclusive end.
+    #[n(3)]
+    aborted: BTreeMap<(ProducerId, Offset), Offset>,
+    /// The first offsets of `open`.
+    #[cbor(skip)]
+    starts: BTreeSet<Offset>,
+    /// No aborted range ends below this offset.
+    #[cbor(skip)]
+    pruned_to: Offset,
+}
+
+impl TransactionTable {
+    /// Whether the table knows of no transaction.
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+            && self.markers.is_empty()
+            && self.aborted.is_empty()
+            && self.unsettled.is_empty()
+    }
+
+    /// The size of the table, in entries of [`crate::producer::ENTRY_BYTES`].
+    pub(crate) fn entries(&self) -> usize {
+        (self.open.len() + self.markers.len() + self.aborted.len()) / ITEMS_PER_ENTRY
+    }
+
+    /// Applies the batch at `offset`.
+    pub fn record(&mut self, header: &BatchHeader, batch: &[u8], offset: Offset) {
+        if has_transactional_records(header) {
+            if let Some(Producer { id, epoch }) = batch_producer(header) {
+                let first = match holds(Rule::TransactionStartsAtWrite) {
+                    true => offset,
+                    false => self.markers.get(&id).map_or(offset, |it| it.offset),
+                };
+                let open = self.open.entry(id).or_insert(Open { epoch, first });
+                self.starts.insert(open.first);
+            }
+        } else if let Some(marker) = EndMarker::parse(header, batch)
+            && let Ok(id) = u64::try_from(header.producer_id)
+        {
+            self.end(ProducerId(id), marker, offset);
+        }
+    }
+
+    fn end(&mut self, producer: ProducerId, marker: EndMarker, offset: Offset) {
+        let (open, previous) = (
+            self.open.remove(&producer),
+            self.markers.get(&producer).copied(),
+        );
+        let follows_abort = previous.is_some_and(|it| it.follows_abort);
+        if let Some(Open { mut first, .. }) = open {
+            self.starts.remove(&first);
+            if !marker.is_commit && holds(Rule::AbortIndexed) {
+                // A producer that fails repeatedly then needs only one entry.
+                let mut earlier = self
+                    .aborted
+                    .range((producer, Offset::ZERO)..(producer, offset));
+                if follows_abort && let Some((&key, &start)) = earlier.next_back() {
+                    self.aborted.remove(&key);
+                    first = start;
+                }
+                self.aborted.insert((producer, offset), first);
+            }
+        }
+        let last = LastMarker {
+            offset,
+            serial: marker
+                .serial
+                .map(TransactionSerial)
+                .max(previous.and_then(|it| it.serial)),
+            follows_abort: !marker.is_commit && (open.is_some() || follows_abort),
+        };
+        self.markers.insert(producer, last);
+        if self.markers.len() > 2 * PRODUCERS_PER_PARTITION_MAX {
+            let mut offsets = Vec::from_iter(self.markers.values().map(|it| it.offset));
+            let keep_from = *offsets
+                .select_nth_unstable(PRODUCERS_PER_PARTITION_MAX / 2)
+                .1;
+            self.forget_markers(keep_from, |_| false);
+        }
+        // The leader has appended this marker, so the oldest one was committed.
+        if self.unsettled.len() >= UNSETTLED_MAX {
+            self.unsettled.pop_front();
+        }
+        self.unsettled.push_back(Unsettled {
+            offset,
+            producer,
+            open,
+            previous,
+        });
+    }
+
+    /// Records that the log is committed below `high_watermark`.
+    pub(crate) fn settle(&mut self, high_watermark: Offset) {
+        while self
+            .unsettled
+            .pop_front_if(|it| it.offset < high_watermark)
+            .is_some()
+        {}
+    }
+
+    /// Reverts the batches at and above `end`.
+    pub(crate) fn truncate(&mut self, end: Offset) {
+        while let Some(marker) = self.unsettled.pop_back_if(|it| it.offset >= end) {
+            let producer = marker.producer;
+            self.markers.remove(&producer);
+            self.markers
+                .extend(marker.previous.map(|it| (producer, it)));
+            self.open.remove(&producer);
+            let Some(open) = marker.open.filter(|_| holds(Rule::TransactionReopened)) else {
+                continue;
+            };
+            self.open.insert(producer, open);
+            let later = (producer, marker.offset)..=(producer, Offset(u64::MAX));
+            let range = self.aborted.extract_if(later, |_, _| true).next();
+            if let Some((_, first)) = range
+                && first < open.first
+            {
+                let previous_end = marker.previous.map_or(open.first, |it| it.offset);
+                self.aborted.insert((producer, previous_end), first);
+            }
+        }
+        self.open.retain(|_, open| open.first < end);
+        // Only `unsafe-recover` truncates committed markers. Their outcome stands.
+        self.markers.retain(|_, marker| marker.offset < end);
+        let cut = Vec::from_iter(self.aborted.extract_if(.., |key, _| key.1 > end));
+        let cut = cut.into_iter().filter(|(_, first)| *first < end);
+        self.aborted
+            .extend(cut.map(|((producer, _), first)| ((producer, end), first)));
+        self.reindex();
+    }
+
+    /// Rebuilds the state that is not encoded.
+    pub(crate) fn reindex(&mut self) {
+        self.starts = self.open.values().map(|it| it.first).collect();
+        self.pruned_to = Offset::ZERO;
+    }
+
+    /// The table of a log that starts at the committed `offset`.
+    pub(crate) fn as_of(&self, offset: Offset) -> Self {
+        let mut table = Self {
+            open: self.open.clone(),
+            markers: self.markers.clone(),
+            unsettled: self.unsettled.clone(),
+            ..Self::default()
+        };
+        table.truncate(offset);
+        table.unsettled.clear();
+        table
+    }
+
+    /// The first offset of the oldest transaction without a committed marker, or else `high_watermark`.
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
+        let uncommitted = self
+            .unsettled
+            .iter()
+            .rev()
+            .take_while(|it| it.offset >= high_watermark);
+        let ending = uncommitted.filter_map(|it| Some(it.open?.first));
+        let ending = ending.filter(|_| holds(Rule::MarkerCommitted));
+        let open = self
+            .starts
+            .first()
+            .copied()
+            .filter(|_| holds(Rule::OpenTransactionHidden));
+        ending.chain(open).fold(high_watermark, Offset::min)
+    }
+
+    /// Whether the producer's transactional batch at `offset` is aborted.
+    pub fn is_aborted(&self, producer: ProducerId, offset: Offset) -> bool {
+        let later = (producer, offset.plus(1))..=(producer, Offset(u64::MAX));
+        self.aborted
+            .range(later)
+            .next()
+            .is_some_and(|(_, first)| *first <= offset)
+    }
+
+    /// The aborted ranges that overlap `offsets`, ordered by producer. One range may span several transactions.
+    pub fn aborted_between(
+        &self,
+        offsets: Range<Offset>,
+    ) -> impl Iterator<Item = (ProducerId, Range<Offset>)> {
+        let ranges = self
+            .aborted
+            .iter()
+            .map(|(&(producer, end), &first)| (producer, first..end));
+        ranges.filter(move |(_, it)| it.start < offsets.end && it.end > offsets.start)
+    }
+
+    /// Drops the aborted ranges that end below `offset`. The caller guarantees that their records cannot be read.
+    pub fn forget_aborted_below(&mut self, offset: Offset) {
+        if offset > self.pruned_to {
+            self.pruned_to = offset;
+            self.aborted.retain(|key, _| key.1 >= offset);
+        }
+    }
+
+    /// Drops the markers below `offset`, except those of producers that are tracked or have an open transaction.
+    pub(crate) fn forget_markers(
+        &mut self,
+        offset: Offset,
+        is_tracked: impl Fn(ProducerId) -> bool,
+    ) {
+        let is_needed = |id: &ProducerId| self.open.contains_key(id) || is_tracked(*id);
+        self.markers
+            .retain(|id, marker| marker.offset >= offset || is_needed(id));
+    }
+
+    /// Whether `offset` has the producer's last marker, which is needed to recognize delayed duplicates.
+    pub fn is_last_marker(&self, producer: ProducerId, offset: Offset) -> bool {
+        self.markers
+            .get(&producer)
+            .is_some_and(|it| it.offset == offset)
+    }
+
+    /// If the log has a marker of this or a later transaction, the offset of the producer's last marker.
+    pub(crate) fn marker_of(
+        &self,
+        producer: ProducerId,
+        serial: TransactionSerial,
+    ) -> Option<Offset> {
+        let marker = self.markers.get(&producer)?;
+        (marker.serial >= Some(serial)).then_some(marker.offset)
+    }
+
+    /// The epoch of the producer's open transaction.
+    pub(crate) fn open_epoch(&self, producer: ProducerId) -> Option<ProducerEpoch> {
+        Some(self.open.get(&producer)?.epoch)
+    }
+
+    /// The open transactions, ordered by producer id.
+    pub fn open(&self) -> impl Iterator<Item = OpenTransaction> {
+        self.open.iter().map(|(&id, open)| OpenTransaction {
+            producer: Producer {
+                id,
+                epoch: open.epoch,
+            },
+            first_offset: open.first,
+        })
+    }
+
+    /// Whether another transaction may start.
+    pub(crate) fn admits_transaction(&self) -> bool {
+        self.aborted.len() < ABORTED_MAX && self.open.len() < PRODUCERS_PER_PARTITION_MAX
+    }
+
+    /// Whether another marker may be appended (invariant 3).
+    pub(crate) fn admits_marker(&self) -> bool {
+        self.unsettled.len() < UNSETTLED_MAX
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use bytes::Bytes;
+    use corelog_batch::{BatchBuilder, BatchOptions};
+
+    use super::*;
+    use crate::log::tests::rng::Rng;
+
+    /// A producer and, for a marker, whether it commits.
+    type Step = (u64, Option<bool>);
+
+    fn batch((id, is_commit): Step, offset: usize) -> Bytes {
+        if let Some(is_commit) = is_commit {
+            let serial = Some(offset as u64);
+            return EndMarker { is_commit, serial }
+                .to_batch(id as i64, 0, 0)
+                .unwrap();
+        }
+        let mut builder = BatchBuilder::new(BatchOptions {
+            producer_id: id as i64,
+            producer_epoch: 0,
+            base_sequence: 0,
+            transactional: true,
+            ..BatchOptions::default()
+        });
+        builder.append(0, None, None, &[]).unwrap();
+        builder.build().unwrap().freeze()
+    }
+
+    #[test]
+    fn table_agrees_with_a_scan_of_the_log_after_truncations_and_snapshots() {
+        for seed in 0..200 {
+            let (mut rng, mut table) = (Rng::new(seed), TransactionTable::default());
+            let (mut log, mut committed) = (Vec::<Step>::new(), 0);
+            for _ in 0..80 {
+                let uncommitted = rng.between(committed as u64, log.len() as u64) as usize;
+                match rng.below(12) {
+                    0 => {
+                        log.truncate(uncommitted);
+                        table.truncate(Offset(uncommitted as u64));
+                    }
+                    1 => {
+                        committed = uncommitted;
+                        table.settle(Offset(committed as u64));
+                    }
+                    2 => {
+                        table =
+                            crate::encoding::decode(&crate::encoding::encode(&table, 0)).unwrap();
+                        table.reindex();
+                    }
+                    _ => {
+                        let step = (
+                            rng.below(2),
+                            rng.pick(&[None, None, Some(false), Some(false), Some(true)]),
+                        );
+                        let bytes = batch(step, log.len());
+                        table.record(
+                            &BatchHeader::parse(&bytes).unwrap(),
+                            &bytes,
+                            Offset(log.len() as u64),
+                        );
+                        log.push(step);
+                    }
+                }
+                let mut stable = committed;
+                for (offset, &(id, _)) in log.iter().enumerate().filter(|it| it.1.1.is_none()) {
+                    let end =
+                        (offset..log.len()).find(|it| log[*it].0 == id && log[*it].1.is_some());
+                    let is_aborted = end.is_some_and(|it| log[it].1 == Some(false));
+                    assert_eq!(
+                        table.is_aborted(ProducerId(id), Offset(offset as u64)),
+                        is_aborted,
+                        "{log:?}"
+                    );
+                    if end.is_none_or(|it| it >= committed) {
+                        stable = stable.min(offset);
+                    }
+                }
+                assert_eq!(
+                    table.last_stable_offset(Offset(committed as u64)),
+                    Offset(stable as u64),
+                    "{log:?}"
+                );
+                for id in 0..2 {
+                    let last = log.iter().rposition(|it| it.0 == id && it.1.is_some());
+                    let found = table.marker_of(ProducerId(id), TransactionSerial::ZERO);
+                    assert_eq!(found, last.map(|it| Offset(it as u64)), "{log:?}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! `/v1/transactions`: a whole transaction in one request, and the administration of transactions.
+//!
+//! Invariant: an error of a transaction has the `outcome` `aborted` only if none of its messages and offsets
+//! can take effect. Otherwise the outcome is `unknown`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::BytesMut;
+use corelog_batch::stamp_transactional;
+use corelog_engine::ids::{Offset, Producer};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::transaction::{OpenTransaction, TIMEOUT_MS_MAX, TransactionDescription};
+use serde::{Deserialize, Serialize};
+
+use super::body::bounded;
+use super::limits::{PARTITIONS_MAX, PUBLISH_MESSAGES_MAX, TOPICS_MAX};
+use super::offsets::{CommitBody, CommitRequest, OffsetEntry};
+#[cfg(test)]
+use super::openapi::schema;
+use super::problem::Problem;
+use super::publish::PublishMessage;
+use super::publish_plan::{PublishContext, PublishPlan, plan_messages};
+use super::query::Page;
+use super::response::HttpResponse;
+
+/// Kafka's default transaction timeout, in milliseconds.
+const TIMEOUT_MS_DEFAULT: u32 = 60_000;
+
+/// The messages and offsets of a transaction.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TransactionRequest))]
+#[serde(deny_unknown_fields)]
+pub struct TransactionBody<'a> {
+    #[serde(
+        borrow,
+        default,
+        deserialize_with = "bounded::<_, _, PUBLISH_MESSAGES_MAX>"
+    )]
+    #[cfg_attr(test, schema(schema_with = schema::list::<PublishMessage, 0, PUBLISH_MESSAGES_MAX>))]
+    messages: Vec<PublishMessage<'a>>,
+    /// The group whose offsets are committed.
+    #[cfg_attr(test, schema(min_length = 1))]
+    group: Option<String>,
+    #[serde(default, deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 0, PARTITIONS_MAX>))]
+    offsets: Vec<OffsetEntry>,
+    #[cfg_attr(test, schema(min_length = 1))]
+    member_id: Option<String>,
+    generation: Option<u32>,
+    instance_id: Option<String>,
+    /// From the previous response. The request then fails if the id has been used since.
+    producer_id: Option<u64>,
+    #[cfg_attr(test, schema(maximum = 32767))]
+    producer_epoch: Option<u16>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { TIMEOUT_MS_MAX as u64 }>))]
+    timeout_ms: Option<u32>,
+}
+
+/// A validated transaction, without its messages.
+#[derive(Debug)]
+pub struct TransactionRequest {
+    /// The topics of the messages, in ascending order.
+    pub topics: Vec<String>,
+    /// The group and its offsets.
+    pub commit: Option<(String, CommitRequest)>,
+    /// The producer that the id must still have.
+    pub current: Option<Producer>,
+    /// The transaction timeout, in milliseconds.
+    pub timeout_ms: u32,
+}
+
+impl TransactionBody<'_> {
+    /// Performs the validation that does not depend on broker state.
+    ///
+    /// # Errors
+    ///
+    /// 400 for a message without a topic, too many topics, an invalid timeout or producer, offsets without a
+    /// group, or any error of [`CommitBody::validate`].
+    pub fn validate(self) -> Result<TransactionRequest, Problem> {
+        let mut topics = BTreeSet::new();
+        for (index, message) in self.messages.iter().enumerate() {
+            let missing = || Problem::invalid(format!("message {index}: topic is required"));
+            topics.insert(message.topic.as_ref().ok_or_else(missing)?.0.as_ref());
+        }
+        if topics.len() > TOPICS_MAX {
+            return Err(Problem::invalid(format!(
+                "a transaction can publish to at most {TOPICS_MAX} topics"
+            )));
+        }
+        let timeout_ms = self.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
+        if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+            return Err(Rejection::InvalidTransactionTimeout.into());
+        }
+        let has_member =
+            self.member_id.is_some() || self.generation.is_some() || self.instance_id.is_some();
+        let commit = CommitBody {
+            topic: None,
+            offsets: self.offsets,
+            member_id: self.member_id,
+            generation: self.generation,
+            instance_id: self.instance_id,
+        };
+        let commit = match self.group {
+            Some(group) if group.is_empty() => return Err(Rejection::InvalidGroupId.into()),
+            Some(group) => Some((group, commit.validate()?)),
+            None if commit.offsets.is_empty() && !has_member => None,
+            None => return Err(Problem::invalid("offsets and a member require a group")),
+        };
+        Ok(TransactionRequest {
+            topics: topics.into_iter().map(str::to_owned).collect(),
+            commit,
+            current: super::producers::producer(self.producer_id, self.producer_epoch)?,
+            timeout_ms,
+        })
+    }
+
+    /// Builds the batches, which have no producer until [`assign_producer`]. `contexts` has an entry for each
+    /// of the validated `topics`.
+    ///
+    /// # Errors
+    ///
+    /// The error of the first message that is malformed or rejected.
+    pub fn plan(
+        &self,
+        topics: &[String],
+        contexts: &[PublishContext],
+    ) -> Result<PublishPlan, Problem> {
+        let messages = self.messages.iter().map(|message| {
+            let name = message.topic.as_ref().map_or("", |name| name.0.as_ref());
+            let topic = topics.partition_point(|it| it.as_str() < name);
+            (message, topic, &contexts[topic])
+        });
+        let plan = plan_messages(messages, None)?;
+        for (index, message) in plan.messages.iter().enumerate() {
+            if let Some(error) = &message.rejection {
+                let detail = format!("message {index}: {}", error.detail);
+                return Err(Problem::rejected(error.rejection).with_detail(detail));
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// Makes the batches the first ones of `producer`, in its transaction.
+pub fn assign_producer(plan: &mut PublishPlan, producer: Producer) {
+    let identity = (producer.id.get() as i64, producer.epoch.get() as i16);
+    let mut sequences = BTreeMap::new();
+    for batch in &mut plan.batches {
+        let sequence = sequences.entry((batch.topic, batch.partition)).or_insert(0);
+        let mut bytes = BytesMut::from(std::mem::take(&mut batch.bytes));
+        let stamped = stamp_transactional(&mut bytes, identity, *sequence);
+        assert!(stamped.is_ok(), "a planned batch must have a valid header");
+        batch.bytes = bytes.freeze();
+        *sequence += batch.messages.len() as i32;
+    }
+}
+
+/// Marks the error of a transaction that has no effect.
+pub fn aborted(problem: Problem) -> Problem {
+    problem.with_extension("outcome", &"aborted")
+}
+
+/// The error for a commit that may have taken effect.
+pub fn outcome_unknown(cause: Rejection) -> Problem {
+    let title = "the transaction may have committed; repeat the request with an empty body, then \
+                 resume from the group's committed offsets";
+    let problem = Problem::rejected(cause).with_kind("outcome_unknown", 504, title);
+    let problem = problem.with_detail(cause.to_string()).without_retry();
+    problem.with_extension("outcome", &"unknown")
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct TransactionResult<'a> {
+    outcome: TransactionOutcome,
+    producer_id: u64,
+    producer_epoch: u16,
+    messages: Vec<CommittedMessage<'a>>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum TransactionOutcome {
+    Committed,
+    Empty,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct CommittedMessage<'a> {
+    topic: &'a str,
+    partition: u32,
+    offset: u64,
+    message_id: &'a str,
+}
+
+/// Returns 200 with the producer for the next request and the position of each message. `first_offsets` has
+/// an entry for each batch.
+pub fn transaction_response(
+    request: &TransactionRequest,
+    plan: &PublishPlan,
+    first_offsets: &[Offset],
+    producer: Producer,
+) -> HttpResponse {
+    let mut messages = BTreeMap::new();
+    for (batch, first_offset) in plan.batches.iter().zip(first_offsets) {
+        for (offset, &index) in (first_offset.get()..).zip(&batch.messages) {
+            let message = CommittedMessage {
+                topic: &request.topics[batch.topic],
+                partition: batch.partition.get(),
+                offset,
+                message_id: &plan.messages[index as usize].message_id,
+            };
+            messages.insert(index, message);
+        }
+    }
+    let result = TransactionResult {
+        outcome: match messages.is_empty() && request.commit.is_none() {
+            true => TransactionOutcome::Empty,
+            false => TransactionOutcome::Committed,
+        },
+        producer_id: producer.id.get(),
+        producer_epoch: producer.epoch.get(),
+        messages: messages.into_values().collect(),
+    };
+    HttpResponse::json(200, &result)
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TransactionSummary))]
+struct TransactionView<'a> {
+    transactional_id: &'a str,
+    #[cfg_attr(test, schema(value_type = schema::TransactionState))]
+    state: &'static str,
+    producer_id: u64,
+    producer_epoch: u16,
+    timeout_ms: u32,
+    #[cfg_attr(test, schema(required))]
+    started_ms: Option<u64>,
+}
+
+impl<'a> From<&'a TransactionDescription> for TransactionView<'a> {
+    fn from(description: &'a TransactionDescription) -> Self {
+        Self {
+            transactional_id: &description.id,
+            state: description.state.name(),
+            producer_id: description.producer.id.get(),
+            producer_epoch: description.producer.epoch.get(),
+            timeout_ms: description.timeout_ms,
+            started_ms: description.started_ms,
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct TransactionList<'a> {
+    transactions: Vec<TransactionView<'a>>,
+    #[cfg_attr(test, schema(required))]
+    next_page_token: Option<String>,
+}
+
+/// Returns 200 with one page of the transactional ids, which must be sorted.
+pub fn list_transactions_response(
+    mut transactions: Vec<TransactionDescription>,
+    page: &Page,
+) -> HttpResponse {
+    let next_page_token = page.select(&mut transactions, |it| &it.id);
+    let list = TransactionList {
+        transactions: transactions.iter().map(Into::into).collect(),
+        next_page_token,
+    };
+    HttpResponse::json(200, &list)
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Transaction))]
+pub(super) struct TransactionDetails<'a> {
+    #[serde(flatten)]
+    #[cfg_attr(test, schema(inline))]
+    summary: TransactionView<'a>,
+    partitions: Vec<TransactionPartition>,
+    groups: Vec<&'a str>,
+}
+
+/// A partition that has no marker of a transaction yet.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct TransactionPartition {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+}
+
+/// Returns 200 with a transactional id and those participants that the client may see.
+pub fn describe_transaction_response(
+    description: &TransactionDescription,
+    partitions: Vec<TransactionPartition>,
+    groups: Vec<&str>,
+) -> HttpResponse {
+    let details = TransactionDetails {
+        summary: description.into(),
+        partitions,
+        groups,
+    };
+    HttpResponse::json(200, &details)
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct OpenTransactionList<'a> {
+    transactions: Vec<OpenTransactionView<'a>>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = OpenTransaction))]
+struct OpenTransactionView<'a> {
+    first_offset: u64,
+    producer_id: u64,
+    producer_epoch: u16,
+    /// Null if the transaction is hanging, or if the client may not describe its id.
+    #[cfg_attr(test, schema(required))]
+    transactional_id: Option<&'a str>,
+}
+
+/// Returns 200 with the open transactions of a partition, each given with its transactional id.
+pub fn open_transactions_response(open: &[(OpenTransaction, Option<String>)]) -> HttpResponse {
+    let transactions = open.iter().map(|(transaction, id)| OpenTransactionView {
+        first_offset: transaction.first_offset.get(),
+        producer_id: transaction.producer.id.get(),
+        producer_epoch: transaction.producer.epoch.get(),
+        transactional_id: id.as_deref(),
+    });
+    let transactions = transactions.collect();
+    HttpResponse::json(200, &OpenTransactionList { transactions })
+}

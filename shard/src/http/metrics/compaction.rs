@@ -1,0 +1,75 @@
+//! Metrics for log compaction.
+
+use std::fmt;
+
+use corelog_engine::partition::compaction::{CompactionCounters, CompactionDescription};
+
+use super::Snapshot;
+use super::exposition::Exposition;
+use crate::mesh::CoreReport;
+
+/// The name, help text and value of a counter.
+type Counter = (&'static str, &'static str, fn(&CompactionCounters) -> u64);
+
+const COUNTERS: [Counter; 6] = [
+    (
+        "corelog_compaction_passes",
+        "Completed compaction passes",
+        |it| it.passes,
+    ),
+    (
+        "corelog_compaction_full_maps",
+        "Compaction passes that ended early because the key map was full",
+        |it| it.full_maps,
+    ),
+    (
+        "corelog_compaction_failures",
+        "Compaction passes that failed and are retried",
+        |it| it.failures,
+    ),
+    (
+        "corelog_compaction_removed_records",
+        "Records and transaction markers that compaction has removed",
+        |it| it.records_removed,
+    ),
+    (
+        "corelog_compaction_read_bytes",
+        "Bytes that compaction has read",
+        |it| it.bytes_read,
+    ),
+    (
+        "corelog_compaction_written_bytes",
+        "Bytes that compaction has written",
+        |it| it.bytes_written,
+    ),
+];
+
+impl Snapshot {
+    pub(super) fn compaction(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        for (name, help, value) in COUNTERS {
+            out.counters(
+                name,
+                help,
+                self.by_core(move |core| value(&core.counters.compaction)),
+            )?;
+        }
+        out.gauges(
+            "corelog_compaction_dirty_bytes",
+            "Bytes that are not compacted yet, over the compacted partitions that the core leads",
+            self.by_core(|core| compacted(core).map(|it| it.dirty_bytes).sum()),
+        )?;
+        out.gauges(
+            "corelog_compaction_lagging_partitions",
+            "Partitions that the core leads and that another replica has not compacted as far",
+            self.by_core(|core| {
+                compacted(core)
+                    .filter(|it| it.horizon < it.clean_offset)
+                    .count() as u64
+            }),
+        )
+    }
+}
+
+fn compacted(core: &CoreReport) -> impl Iterator<Item = CompactionDescription> {
+    core.partitions.values().filter_map(|it| it.compaction)
+}

@@ -1,0 +1,76 @@
+//! Metrics for transaction coordinators and markers.
+
+use std::fmt;
+
+use corelog_engine::transaction::TransactionCounters;
+
+use super::Snapshot;
+use super::exposition::Exposition;
+
+/// The name, help text and value of a counter of the engine.
+type EngineCounter = (&'static str, &'static str, fn(&TransactionCounters) -> u64);
+
+const COUNTERS: [EngineCounter; 8] = [
+    (
+        "corelog_transactions_committed",
+        "Transactions that were committed",
+        |it| it.committed,
+    ),
+    (
+        "corelog_transactions_aborted",
+        "Transactions that were aborted, for any reason",
+        |it| it.aborted,
+    ),
+    (
+        "corelog_transactions_timed_out",
+        "Transactions that were aborted by their timeout",
+        |it| it.timed_out,
+    ),
+    (
+        "corelog_transactions_fenced",
+        "Transactions that were aborted because a new producer took over their id",
+        |it| it.fenced,
+    ),
+    (
+        "corelog_transactional_ids_expired",
+        "Transactional ids that were removed after seven idle days",
+        |it| it.ids_expired,
+    ),
+    (
+        "corelog_transaction_marker_retries",
+        "Markers that a coordinator had to send again",
+        |it| it.marker_retries,
+    ),
+    (
+        "corelog_transaction_markers",
+        "Markers that were appended to the partitions that the core leads",
+        |it| it.markers,
+    ),
+    (
+        "corelog_transaction_duplicate_markers",
+        "Markers that those partitions already had",
+        |it| it.duplicate_markers,
+    ),
+];
+
+impl Snapshot {
+    pub(super) fn transactions(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        for (name, help, value) in COUNTERS {
+            out.counters(
+                name,
+                help,
+                self.by_core(move |core| value(&core.counters.transactions)),
+            )?;
+        }
+        out.gauges(
+            "corelog_open_transactions",
+            "Transactions that the core coordinates and that are open or await markers",
+            self.by_core(|core| core.open_transactions.0),
+        )?;
+        out.gauges(
+            "corelog_oldest_open_transaction_seconds",
+            "Time since the start of the oldest such transaction",
+            self.by_core(|core| core.open_transactions.1 / 1_000),
+        )
+    }
+}

@@ -1,0 +1,327 @@
+//! `/v1/transactions`, and the open transactions of a partition.
+//!
+//! Invariants:
+//! 1. A transaction is validated and permitted completely before it fences an earlier one.
+//! 2. The commit is requested only after every batch and offset has been stored.
+//! 3. A transaction that fails, or whose client disconnects, is aborted without waiting for its timeout.
+
+use std::collections::BTreeSet;
+
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::operation::DescribeGroup;
+use corelog_engine::partition::query::DescribeOpenTransactions;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{Commit, OffsetToCommit};
+use corelog_engine::tenant::{GroupAccess, TopicAccess, TransactionAccess};
+use corelog_engine::transaction::{OpenTransaction, Outcome, Protocol, TransactionRef};
+use corelog_net::http::offsets::CommitRequest;
+use corelog_net::http::transactions::{
+    TransactionBody, TransactionPartition, TransactionRequest, aborted, assign_producer,
+    describe_transaction_response, list_transactions_response, open_transactions_response,
+    outcome_unknown, transaction_response,
+};
+use corelog_net::http::{HttpResponse, Page, Problem, PublishPlan, parse_body};
+use corelog_runtime::spawn_local;
+
+use super::context::{RequestContext, offload_if_large};
+use super::publish::{MEMORY_FACTOR, PUBLISH_TIMEOUT_MS, publish_context};
+use super::throttle;
+use crate::service::{Produce, Service, TransactionFilter};
+
+/// A transaction that is ready to start.
+struct Prepared {
+    request: TransactionRequest,
+    /// The ids of `request.topics`.
+    topics: Vec<TopicId>,
+    plan: PublishPlan,
+    commit: Option<(String, Commit)>,
+    /// `None` if there are no messages.
+    produce: Option<Produce>,
+}
+
+/// Aborts the producer's transaction when it is dropped.
+struct AbortGuard {
+    service: Service,
+    transaction: Option<(String, Producer)>,
+}
+
+impl Drop for AbortGuard {
+    fn drop(&mut self) {
+        if let Some((id, producer)) = self.transaction.take() {
+            let service = self.service.clone();
+            // If this fails, the timeout or the next request with the id aborts the transaction.
+            let abort = async move {
+                let ended = service.end_transaction(&id, producer, Outcome::Abort, Protocol::V2);
+                let _ = ended.await;
+            };
+            spawn_local(abort).detach();
+        }
+    }
+}
+
+/// `POST /v1/transactions/{transactional_id}`.
+pub(super) async fn run(context: &mut RequestContext, id: &str) -> Result<HttpResponse, Problem> {
+    let mut prepared = prepare(context, id).await.map_err(aborted)?;
+    let (service, request) = (&context.service, &prepared.request);
+    let producer = service.init_transactions(id, request.timeout_ms, request.current, true);
+    let producer = producer.await.map_err(|error| aborted(error.into()))?;
+    if prepared.plan.batches.is_empty() && prepared.commit.is_none() {
+        return Ok(transaction_response(request, &prepared.plan, &[], producer));
+    }
+    let mut guard = AbortGuard {
+        service: service.clone(),
+        transaction: Some((id.to_owned(), producer)),
+    };
+    let first_offsets = write(service, &mut prepared, id, producer).await;
+    let first_offsets = first_offsets.map_err(aborted)?;
+    let ended = service.end_transaction(id, producer, Outcome::Commit, Protocol::V2);
+    let next = ended.await.map_err(|rejection| match rejection {
+        // The transaction has timed out.
+        Rejection::InvalidTxnState => aborted(rejection.into()),
+        // Even a fenced commit may have been preceded by an attempt whose response was lost.
+        _ => outcome_unknown(rejection),
+    })?;
+    guard.transaction = None;
+    let Prepared { request, plan, .. } = &prepared;
+    Ok(transaction_response(request, plan, &first_offsets, next))
+}
+
+async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Problem> {
+    (context.service).require_transaction(TransactionAccess::Write, id)?;
+    let is_chunked = context.content_length().is_none();
+    let body = context.read_body(MEMORY_FACTOR).await?;
+    let (service, bytes) = (&context.service, body.len());
+    if is_chunked && bytes > 0 {
+        throttle::admit_chunked(service, bytes).await?;
+    }
+    // The body is parsed twice, because the settings of its topics are available only on this thread.
+    let text = body.clone();
+    let validate = move || parse_body::<TransactionBody<'_>>(&text)?.validate();
+    let request = offload_if_large(service, bytes, validate).await?;
+    let now = context.shard.now();
+    let topics = request.topics.iter();
+    let topics = topics.map(|name| publish_context(service, name, now.wall));
+    let (topics, contexts): (Vec<_>, Vec<_>) = topics.collect::<Result<_, _>>()?;
+    let names = request.topics.clone();
+    let plan = move || parse_body::<TransactionBody<'_>>(&body)?.plan(&names, &contexts);
+    let plan = offload_if_large(service, bytes, plan).await?;
+    let commit = match &request.commit {
+        Some((group, offsets)) => {
+            Some((group.clone(), check_commit(service, group, offsets).await?))
+        }
+        None => None,
+    };
+    // Fencing and committing offsets must be possible while publishes are not admitted.
+    let produce = match plan.batches.is_empty() {
+        true => None,
+        false => Some(service.produce(now, PUBLISH_TIMEOUT_MS, false)?),
+    };
+    Ok(Prepared {
+        request,
+        topics,
+        plan,
+        commit,
+        produce,
+    })
+}
+
+/// Applies the checks of `offsets:commit`, except that of the member's generation.
+async fn check_commit(
+    service: &Service,
+    group: &str,
+    request: &CommitRequest,
+) -> Result<Commit, Problem> {
+    service.require_group(GroupAccess::Read, group)?;
+    let mut commit = Commit {
+        fence: request.fence.clone(),
+        offsets: Vec::with_capacity(request.offsets.len()),
+    };
+    for entry in &request.offsets {
+        service.topic_for(TopicAccess::Read, &entry.topic, |_| ())?;
+        commit.offsets.push(OffsetToCommit {
+            partition: service.require_partition(&entry.topic, entry.partition.get())?,
+            offset: entry.offset,
+            leader_epoch: None,
+            metadata: entry.metadata.clone(),
+        });
+    }
+    service.require_within_log(&commit).await?;
+    // The coordinator accepts such a commit in a transaction, because older Kafka clients name no member.
+    if commit.fence.is_none()
+        && !(service.call_group(group, DescribeGroup).await?.members).is_empty()
+    {
+        return Err(Rejection::UnknownMember.into());
+    }
+    Ok(commit)
+}
+
+/// Stores the batches and the offsets in the producer's transaction. Returns the first offset of each batch.
+async fn write(
+    service: &Service,
+    prepared: &mut Prepared,
+    id: &str,
+    producer: Producer,
+) -> Result<Vec<Offset>, Problem> {
+    let transaction = TransactionRef {
+        id: id.to_owned(),
+        protocol: Protocol::V2,
+    };
+    let mut first_offsets = vec![Offset::ZERO; prepared.plan.batches.len()];
+    if let Some(produce) = &mut prepared.produce {
+        produce.set_transaction(transaction.clone())?;
+        assign_producer(&mut prepared.plan, producer);
+        for (position, topic) in prepared.topics.iter().enumerate() {
+            let batches = prepared
+                .plan
+                .batches
+                .iter()
+                .filter(|it| it.topic == position);
+            let partitions = Vec::from_iter(batches.map(|batch| batch.partition));
+            service
+                .wait_for_leaders(*topic, partitions.into_iter())
+                .await;
+        }
+        // A leader holds only a few batches while it verifies the first, so the others follow in a second round.
+        let (mut seen, batches) = (
+            BTreeSet::new(),
+            prepared.plan.batches.iter_mut().enumerate(),
+        );
+        let (first, others): (Vec<_>, Vec<_>) =
+            batches.partition(|(_, it)| seen.insert((it.topic, it.partition)));
+        for round in [first, others] {
+            let mut pending = Vec::with_capacity(round.len());
+            for (index, batch) in round {
+                let target = produce.target(prepared.topics[batch.topic], batch.partition.get())?;
+                let bytes = std::mem::take(&mut batch.bytes);
+                let submitted = produce.submit(target.allow_codec_overhead(), bytes, false);
+                pending.push((index, submitted.await.map_err(|error| error.rejection)?));
+            }
+            for (index, pending) in pending {
+                let published = pending.response().await.map_err(|error| error.rejection)?;
+                first_offsets[index] = published.first_offset;
+            }
+        }
+    }
+    if let Some((group, commit)) = prepared.commit.take() {
+        let results = service.commit_in_transaction(transaction, producer, &group, commit);
+        for (_, result) in results.await? {
+            result?;
+        }
+    }
+    Ok(first_offsets)
+}
+
+/// `GET /v1/transactions`.
+pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    let filter = TransactionFilter::default();
+    let mut listed = context.service.list_transactions(filter).await?;
+    listed.sort_unstable_by(|left, right| left.id.cmp(&right.id));
+    Ok(list_transactions_response(listed, page))
+}
+
+/// `GET /v1/transactions/{transactional_id}`.
+pub(super) async fn describe(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
+    let description = context.service.describe_transaction(id).await?;
+    let participants = description.participants.iter();
+    let groups = participants.clone().filter_map(|it| it.group.as_deref());
+    let partitions = context.service.catalog(|catalog| {
+        let partitions = participants.filter(|it| it.group.is_none());
+        Vec::from_iter(partitions.filter_map(|it| {
+            Some(TransactionPartition {
+                topic: catalog.topic(it.partition.topic).ok()?.name.clone(),
+                partition: it.partition.partition.get(),
+            })
+        }))
+    });
+    Ok(describe_transaction_response(
+        &description,
+        partitions,
+        groups.collect(),
+    ))
+}
+
+/// `DELETE /v1/transactions/{transactional_id}`.
+pub(super) async fn abort(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
+    let service = &context.service;
+    service.require_transaction(TransactionAccess::Write, id)?;
+    let timeout_ms = service.describe_transaction(id).await?.timeout_ms;
+    service
+        .init_transactions(id, timeout_ms, None, true)
+        .await?;
+    Ok(HttpResponse::no_content())
+}
+
+/// `GET /v1/topics/{topic}/partitions/{partition}/transactions`.
+pub(super) async fn list_open(
+    context: &RequestContext,
+    topic: &str,
+    partition: PartitionIndex,
+) -> Result<HttpResponse, Problem> {
+    let partition = context.service.require_partition(topic, partition.get())?;
+    let open = open_transactions(&context.service, partition).await?;
+    Ok(open_transactions_response(&open))
+}
+
+/// `DELETE /v1/topics/{topic}/partitions/{partition}/transactions/{offset}`.
+pub(super) async fn abort_hanging(
+    context: &RequestContext,
+    topic: &str,
+    partition: PartitionIndex,
+    offset: Offset,
+) -> Result<HttpResponse, Problem> {
+    let service = &context.service;
+    service.require_abort_permission()?;
+    let partition = service.require_partition(topic, partition.get())?;
+    let open = open_transactions(service, partition).await?;
+    match open.into_iter().find(|(it, _)| it.first_offset == offset) {
+        Some((hanging, None)) => {
+            service
+                .abort_transaction(partition, hanging.producer)
+                .await?
+        }
+        Some((_, Some(id))) => {
+            return Err(
+                Problem::rejected(Rejection::InvalidTxnState).with_detail(format!(
+                    "the transaction is not hanging; abort it in all partitions with DELETE \
+                 /v1/transactions/{id}"
+                )),
+            );
+        }
+        None => {
+            let detail = format!("no open transaction starts at offset {offset}");
+            return Err(Problem::rejected(Rejection::TransactionalIdNotFound).with_detail(detail));
+        }
+    }
+    Ok(HttpResponse::no_content())
+}
+
+/// The open transactions of a partition in offset order, each with the id whose coordinator will end it.
+async fn open_transactions(
+    service: &Service,
+    partition: PartitionId,
+) -> Result<Vec<(OpenTransaction, Option<String>)>, Problem> {
+    let mut open = service.call(DescribeOpenTransactions(partition)).await?;
+    if open.is_empty() {
+        return Ok(Vec::new());
+    }
+    let filter = TransactionFilter {
+        producers: Some(BTreeSet::from_iter(open.iter().map(|it| it.producer.id))),
+        ..TransactionFilter::default()
+    };
+    let mut owners = Vec::new();
+    for listed in service.list_transactions(filter).await? {
+        let described = service.describe_transaction(&listed.id).await?;
+        if (described.participants.iter()).any(|it| it.partition == partition) {
+            owners.push((listed.producer.id, listed.id));
+        }
+    }
+    // A transaction that has ended meanwhile must not be reported as hanging.
+    let remaining = service.call(DescribeOpenTransactions(partition)).await?;
+    open.retain(|it| remaining.contains(it));
+    open.sort_unstable_by_key(|it| it.first_offset);
+    let with_owner = |transaction: OpenTransaction| {
+        let owner = owners.iter().find(|it| it.0 == transaction.producer.id);
+        (transaction, owner.map(|it| it.1.clone()))
+    };
+    Ok(open.into_iter().map(with_owner).collect())
+}

@@ -1,0 +1,26 @@
+"""Writes the running count of each word in the topic "lines" to the topic "counts". Arguments: BROKERS STATE_DIRECTORY."""
+
+import sys
+
+from quixstreams import Application
+
+
+def increment(_word, state):
+    state.set("count", state.get("count", 0) + 1)
+    return str(state.get("count"))
+
+
+application = Application(
+    broker_address=sys.argv[1],
+    state_dir=sys.argv[2],
+    consumer_group="word-count",
+    processing_guarantee="exactly-once",
+    auto_offset_reset="earliest",
+    commit_interval=0.5,
+    consumer_extra_config={"session.timeout.ms": 10_000},
+    producer_extra_config={"transaction.timeout.ms": 30_000},
+)
+lines = application.dataframe(application.topic("lines", value_deserializer="str"))
+words = lines.apply(str.split, expand=True).group_by(lambda word: word, name="word", key_serializer="str", key_deserializer="str")
+words.apply(increment, stateful=True).to_topic(application.topic("counts", key_serializer="str", value_serializer="str"))
+application.run()
