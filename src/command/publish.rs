@@ -224,6 +224,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             Sink::Transaction(transactional.begin().await?)
         }
     };
+    let started_ms = wall_ms();
     let total = total.or(arguments.payload_file.as_ref().map(|_| 0));
     let bar = output.progress(total, Unit::Bytes);
     let headers: Vec<_> = arguments
@@ -272,7 +273,19 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             Ok(false) => Some(Failure::interrupted("interrupted")),
             Err(failure) => first_failure.or(Some(failure)),
         };
-        end_transaction(transaction, failure, &stop).await?;
+        // The broker reports a timeout as a fenced producer or an invalid state.
+        let timeout_ms = arguments.transaction_timeout;
+        let is_overdue = wall_ms().abs_diff(started_ms) >= timeout_ms;
+        let ended = end_transaction(transaction, failure, &stop).await;
+        ended.map_err(|mut failure| {
+            if is_overdue {
+                failure.message += &format!(
+                    "; the input took longer than --transaction-timeout ({timeout_ms} ms), \
+                     after which the broker aborts the transaction"
+                );
+            }
+            failure
+        })?;
         return output.result(&publisher.summary, |summary| {
             let bytes = counted(summary.bytes, "byte");
             format!("{} committed ({bytes})", counted(summary.records, "record"))

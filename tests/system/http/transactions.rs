@@ -277,6 +277,11 @@ fn command_line_publishes_reads_and_aborts_transactions() {
         &["fenced", "NOT_FOUND"],
     );
     assert_eq!(fixture.run(&format!("{consume} -g g")), "k:v\nk:NULL\n");
+    check(
+        "(echo late; until corelog transaction describe t | grep -q CompleteAbort; do sleep 0.1; done) |
+             corelog publish orders --transactional-id t --transaction-timeout 100ms",
+        &["longer than --transaction-timeout (100 ms)"],
+    );
     let directory = fixture.broker.data_directory();
     check(
         &format!("corelog log dump {}", directory.display()),
