@@ -71,7 +71,14 @@ def transform(cluster, client):
         for index in range(cluster.size):
             worker.run_until(step)
             with cluster.broker_killed(index):
-                worker.run_until("committed")
+                # franz-go can fail with a dial error before the failover has completed. An application then restarts.
+                while client == "franz-go" and worker.advance() not in (None, "committed"):
+                    pass
+                if worker.step is None:
+                    progress("restarting the worker, which has exited")
+                    worker = Worker(cluster, client)
+                if worker.step != "committed":
+                    worker.run_until("committed")
 
     if not is_quick:
         for step in ("produced", "offsets-sent"):

@@ -289,7 +289,9 @@ impl World {
             if let Some(route) = self.route(partition) {
                 let id = self.fetch(SCENARIO_CLIENT, partition, route, position, None, 0);
                 if let Some(Response::Fetched(parts)) = self.await_response(id)?
-                    && let Some(next) = next_position(&parts[0])
+                    // The response is empty if the log start has passed the offset during the read.
+                    && let start = parts[0].result.as_ref().map(|it| it.log_start_offset.get())
+                    && let Some(next) = next_position(&parts[0]).or(start.ok())
                     && next > position
                 {
                     (position, since_us) = (next, self.now_us);
