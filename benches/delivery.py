@@ -17,9 +17,10 @@ import sys
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
-from fixtures import Corelog, build_load, load
+from fixtures import Corelog
 from processes import ROOT, progress, run, wait_for
 from targets import header, missed, row
+from workloads import build_load, load
 
 GROUPS = (f"group-{number}" for number in itertools.count())
 PAUSE_KEY = {"corelog.on_failure": "pause-key"}

@@ -1,18 +1,18 @@
-"""Local brokers and the franz-go load generator, for delivery.py and transactions.py."""
+"""Local brokers for the scripts in this directory."""
 
 import contextlib
 import json
+import os
 import pathlib
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import urllib.request
 
-from processes import INSTALLED, ROOT, free_ports, run, start, terminate_all
+from processes import free_ports, start, terminate_all
 from targets import flags
-
-LOAD = INSTALLED / "bench-load"
 
 
 class Corelog(contextlib.AbstractContextManager):
@@ -31,22 +31,28 @@ class Corelog(contextlib.AbstractContextManager):
             sys.exit(f"the broker did not start; see {directory / 'corelog.log'}")
 
     def __exit__(self, *_):
-        terminate_all([self.process])
+        self.stop()
         shutil.rmtree(self.data)
+
+    def stop(self):
+        pids = self.pids() if self.process.poll() is None else []
+        terminate_all([self.process])
+        # After a timeout, only the parent has been killed, and its brokers would go on closing their logs.
+        if self.process.returncode == -signal.SIGKILL:
+            for pid in pids[1:]:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
 
     def call(self, path, **body):
         data = json.dumps(body).encode() if body else None
         request = urllib.request.Request(f"http://{self.http}/v1/{path}", data, {"content-type": "application/json"})
         return json.load(urllib.request.urlopen(request))
 
+    def pids(self):
+        """Returns the ID of the process and those of its children, which are the brokers if there are several zones."""
+        threads = pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/children")
+        return [self.process.pid, *(int(pid) for children in threads for pid in children.read_text().split())]
+
     def resident_mb(self, field):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(rf"{field}:\s+(\d+)", status)[1]) * 1024 / 1e6
-
-
-def build_load():
-    run("go", "build", "-o", LOAD, "./bench-load", cwd=ROOT / "tests/clients/go")
-
-
-def load(bootstrap, mode, **options):
-    return json.loads(run(LOAD, *flags(dict(bootstrap=bootstrap, mode=mode, topic="load") | options), timeout=600))

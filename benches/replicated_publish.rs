@@ -255,6 +255,7 @@ impl Cluster {
             ignores_min_insync: false,
             transaction: None,
             serial: None,
+            key_check: None,
         });
         let id = RequestId(id);
         self.pending_events

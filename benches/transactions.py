@@ -4,7 +4,7 @@
     cargo build --release
     benches/transactions.py --directory /var/tmp/corelog-transactions [--previous PROGRAM] [--only PART]...
 
-Prints Markdown tables and exits with status 1 if a target is missed. Takes about 15 minutes, and needs 10 GB of disk
+Prints Markdown tables and exits with status 1 if a target is missed. Takes about 25 minutes, and needs 10 GB of disk
 space, Go, Java and Maven.
 """
 
@@ -19,9 +19,10 @@ import time
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
-from fixtures import Corelog, build_load, load
+from fixtures import Corelog
 from processes import ROOT, progress, run, try_run, wait_for
 from targets import flags, header, missed, row
+from workloads import build_load, load
 
 PRODUCERS = (1, 16)
 KAFKA_SETTINGS = {
@@ -147,7 +148,7 @@ if __name__ == "__main__":
     parser.add_argument("--corelog", type=pathlib.Path, default=ROOT / "target/release/corelog", help="the build under test")
     parser.add_argument("--previous", type=pathlib.Path, help="an earlier release build, for the part `throughput`")
     parser.add_argument("--rounds", type=int, default=7, help="pairs of measurements per row of the part `throughput`")
-    parser.add_argument("--kafka-warm-up-s", type=int, default=180, help="how long Kafka commits transactions before it is measured")
+    parser.add_argument("--kafka-warm-up-s", type=int, default=600, help="how long Kafka commits transactions before it is measured")
     parser.add_argument("--quick", action="store_true", help="only check that the script works; ignores the targets")
     parser.add_argument("--only", action="append", choices=PARTS)
     ARGUMENTS = parser.parse_args()

@@ -215,6 +215,11 @@ settings! {
     /// Disk space that all logs together may allocate ahead of their data, in bytes.
     /// `auto`: 5% of the volume, at most 2 GiB per core.
     preallocation_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_PREALLOCATION_BYTES", "start";
+    /// Size of each core's journal, which combines small writes to many partitions, in bytes; 0 disables it. It takes as much
+    /// disk space, and as much memory outside the budget. `auto`: 64 MiB, at most an eighth of that budget and 1% of the volume.
+    journal_bytes_per_core: AutoOr<u64> = AutoOr::Auto, "CORELOG_JOURNAL_BYTES_PER_CORE", "start";
+    /// A core uses its journal while at least this many partitions have a small write in flight. `auto`: 8.
+    journal_partitions_min: AutoOr<usize> = AutoOr::Auto, "CORELOG_JOURNAL_PARTITIONS_MIN", "start";
     /// Client connections per core. Above it, only health and admin requests are served.
     /// `auto`: one per 32 KiB of `memory_bytes_per_core`, at most 20,000. Always lowered to fit the open-file limit.
     connections_per_core_max: AutoOr<usize> = AutoOr::Auto, "CORELOG_CONNECTIONS_PER_CORE_MAX", "start";
@@ -357,6 +362,8 @@ impl Settings {
             disk_low_free_bytes: self.disk_low_free_bytes.value(),
             disk_full_free_bytes: self.disk_full_free_bytes.value(),
             preallocation_bytes: self.preallocation_bytes.value(),
+            journal_bytes: self.journal_bytes_per_core.value(),
+            journal_partitions_min: self.journal_partitions_min.value(),
         }
     }
 

@@ -73,13 +73,16 @@ def terminate_all(processes, timeout_s=20):
 
 
 def split_cpus(cpus, brokers_count):
-    """Returns equal-sized CPU lists for the brokers, and a quarter of the CPUs (at least one) for the load generator."""
+    """Returns equal-sized CPU lists for the brokers, and a quarter of the CPUs for the load generator.
+
+    If a broker would get fewer than two CPUs, every process gets all of them: a JVM on one CPU cannot compile or collect
+    garbage while it serves requests.
+    """
     count = max(1, len(cpus) // 4)
-    load, brokers = cpus[-count:], cpus[:-count] or cpus
-    each = len(brokers) // brokers_count
-    if each == 0:
-        return [[cpu] for cpu in brokers], load
-    return [brokers[index * each:(index + 1) * each] for index in range(brokers_count)], load
+    each = (len(cpus) - count) // brokers_count
+    if each < 2:
+        return [cpus] * brokers_count, cpus
+    return [cpus[index * each:(index + 1) * each] for index in range(brokers_count)], cpus[-count:]
 
 
 def cpu_list(text):

@@ -3,20 +3,40 @@
 import math
 import statistics
 
+from workloads import WORKLOADS, options_of
+
 # Confidence level for the median. With five runs, the interval spans the minimum to the maximum.
 CONFIDENCE = 0.9
 # Minimum number of runs needed to evaluate a target.
 RUNS_MIN = 5
-# Warm-up ends after this many rounds without beating the earlier maximum by this factor. Fewer rounds are too noisy.
+# Warm-up ends after this many rounds without improving on the earlier best by this factor. Fewer rounds are too noisy.
 ROUNDS_WITHOUT_RISE, RISE = 4, 1.05
+
+# The keyed workloads that each phase measures. A result is stored under its workload's name followed by the suffix.
+HEALTHY, DEAD_ZONE, ALONE = "", ", one zone dead", ", one broker alone"
+KEYED = {HEALTHY: ("A", "B", "C", "D", "D-peak"), DEAD_ZONE: ("D", "B"), ALONE: ("A", "B", "D")}
+
+
+def keyed_metrics(name, suffix):
+    step, options = name + suffix, options_of(name)
+    yield f"**{step}** ({WORKLOADS[name][0]}): records/s", "{:,.0f}", (step, "records_per_s")
+    if "rate" in options:
+        for quantile in ("p50", "p99"):
+            yield f"... ack latency, {quantile} ms", "{:,.1f}", (step, "ack_us", quantile)
+    if "group" in options:
+        yield "... end-to-end latency, p99 ms", "{:,.1f}", (step, "round_trip_us", "p99")
+    yield "... CPU per record and replica, µs", "{:,.1f}", (step, "cpu_per_record")
+    yield "... records that failed or were not consumed", "{:,.0f}", (step, "lost")
+
 
 # Table rows: label, number format, and path to the value in a run's results.
 METRICS = [
-    ("publish in batches of 100 kB: records/s", "{:,.0f}", ("large", "records_per_s")),
+    *(metric for suffix, names in KEYED.items() for name in names for metric in keyed_metrics(name, suffix)),
+    ("**`corelog bench`**, batches of 100 kB: records/s", "{:,.0f}", ("large", "records_per_s")),
     ("... in-sync replicas", "{:.0f}", ("large", "in_sync")),
     ("... CPU seconds per GB", "{:.2f}", ("large", "broker_cpu_s_per_gb")),
     ("... resident memory of all brokers, MB", "{:,.0f}", ("large", "broker_rss_mb")),
-    ("publish in batches of 16 kB: records/s", "{:,.0f}", ("small", "records_per_s")),
+    ("batches of 16 kB: records/s", "{:,.0f}", ("small", "records_per_s")),
     ("... CPU seconds per GB", "{:.2f}", ("small", "broker_cpu_s_per_gb")),
     ("at the same rate: records/s", "{:,.0f}", ("same_rate", "records_per_s")),
     ("... ack latency, p50 ms", "{:.2f}", ("same_rate", "ack_us", "p50")),
@@ -56,6 +76,14 @@ def is_rising(rates):
     return not before or max(last) > max(before) * RISE
 
 
+def is_improving(rounds):
+    """Returns whether any measurement may still be improving. Each round maps names to values; only a rate should rise."""
+    def scores(name):
+        return [values[name] if name == "records_per_s" else 1 / max(values[name], 1e-9) for values in rounds]
+
+    return any(is_rising(scores(name)) for name in rounds[0])
+
+
 def interval(values):
     """Returns (median, low, high). The distribution-free interval reaches CONFIDENCE with five or more values."""
     values, count = sorted(values), len(values)
@@ -71,7 +99,7 @@ def format_interval(values, form):
     if not values:
         return ""
     median, low, high = (form.format(value) for value in interval(values))
-    return median if len(values) == 1 else f"{median} ({low}..{high})"
+    return median if len(values) == 1 else f"{median} ({low}..{high}; {len(values)})"
 
 
 def table(systems, runs):
@@ -82,6 +110,34 @@ def table(systems, runs):
         if any(cells):
             lines.append(f"| {label} | " + " | ".join(cells) + " |")
     return "\n".join(lines)
+
+
+def panels(runs):
+    """Returns the plot's panels as (title, rows), including every measured row. A row is (label, intervals by system, is_lost).
+
+    corelog loses a row if another system has a better median, or if only other systems have a result.
+    """
+    steps = [(name + suffix, "rate" in options_of(name)) for suffix, names in KEYED.items() for name in names]
+    batches = {"large": "100 kB batches", "small": "16 kB batches", "one_dead": "100 kB batches" + DEAD_ZONE}
+    definitions = [
+        ("Records per second at full speed (higher is better)", max,
+         [(step, (step, "records_per_s")) for step, is_paced in steps if not is_paced]
+         + [(label, (step, "records_per_s")) for step, label in batches.items()]),
+        ("Ack latency at a fixed rate, p99 in ms (lower is better)", min,
+         [(step, (step, "ack_us", "p99")) for step, is_paced in steps if is_paced]),
+        ("Broker CPU per record and replica, µs (lower is better)", min, [(step, (step, "cpu_per_record")) for step, _ in steps]),
+    ]
+    result = []
+    for title, best, paths in definitions:
+        rows = []
+        for label, path in paths:
+            values = {name: [value for run in results if (value := find(run, path)) is not None] for name, results in runs.items()}
+            if intervals := {name: interval(found) for name, found in values.items() if found}:
+                medians = {name: median for name, (median, _, _) in intervals.items()}
+                rows.append((label, intervals, "corelog" in runs and medians.get("corelog") != best(medians.values())))
+        if rows:
+            result.append((title, rows))
+    return result
 
 
 def check_targets(own, other):

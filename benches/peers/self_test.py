@@ -4,7 +4,7 @@
 import unittest
 
 from processes import cpu_list, split_cpus
-from report import interval, check_targets, is_rising, table
+from report import interval, check_targets, is_improving, is_rising, panels, table
 
 
 def result(records_per_s, p99_us=3_000):
@@ -32,6 +32,21 @@ class SelfTest(unittest.TestCase):
         self.assertTrue(all(is_rising(rates[:count]) for count in range(1, len(rates) + 1)))
         self.assertFalse(is_rising([50, 64, 61, 54, 60, 62]))
 
+    def test_warm_up_continues_while_only_latency_or_cpu_improves(self):
+        def rounds(latencies, costs):
+            return [{"records_per_s": 100, "ack_p99_us": latency, "cpu_per_record": cpu} for latency, cpu in zip(latencies, costs)]
+
+        flat, falling = [50] * 6, [90, 80, 70, 60, 50, 40]
+        self.assertTrue(is_improving(rounds(falling, flat)))
+        self.assertTrue(is_improving(rounds(flat, falling)))
+        self.assertFalse(is_improving(rounds(flat, falling[::-1])))
+
+    def test_plot_includes_and_marks_the_rows_that_corelog_loses(self):
+        ours = {"A": {"records_per_s": 9}, "C": {"ack_us": {"p99": 9_000}}, "D": {"ack_us": {"p99": 1_000}}}
+        theirs = {"A": {"records_per_s": 5}, "B": {"records_per_s": 5}, "C": {"ack_us": {"p99": 5_000}}, "D": {"ack_us": {"p99": 5_000}}}
+        lost = {label: is_lost for _, rows in panels({"corelog": [ours, {}], "kafka": [theirs]}) for label, _, is_lost in rows}
+        self.assertEqual(lost, {"A": False, "B": True, "C": True, "D": False})
+
     def test_too_few_runs_give_no_verdict(self):
         self.assertEqual({is_met for *_, is_met in check_targets([result(900)] * 4, [result(1)] * 4)}, {None})
 
@@ -42,14 +57,13 @@ class SelfTest(unittest.TestCase):
 
     def test_table_omits_missing_measurements(self):
         text = table({"one": "One", "two": "Two"}, {"one": [result(1_000)], "two": [{}]})
-        self.assertIn("| publish in batches of 100 kB: records/s | 1,000 |  |", text)
+        self.assertIn("batches of 100 kB: records/s | 1,000 |  |", text)
         self.assertIn("ack latency, p99 ms | 3.00 |", text)
         self.assertNotIn("catch-up", text)
 
     def test_cpus_are_split_between_brokers_and_load_generator(self):
-        self.assertEqual(split_cpus([4], 3), ([[4]], [4]))
-        self.assertEqual(split_cpus([0, 1], 3), ([[0]], [1]))
-        self.assertEqual(split_cpus([0, 1, 2], 3), ([[0], [1]], [2]))
+        self.assertEqual(split_cpus([4], 3), ([[4]] * 3, [4]))
+        self.assertEqual(split_cpus([0, 1, 2, 3], 3), ([[0, 1, 2, 3]] * 3, [0, 1, 2, 3]))
         self.assertEqual(split_cpus(cpu_list("0-7"), 3), ([[0, 1], [2, 3], [4, 5]], [6, 7]))
         self.assertEqual(cpu_list("0-2,8"), [0, 1, 2, 8])
 

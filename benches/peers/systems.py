@@ -1,6 +1,6 @@
 """A common interface to the systems under test: installation, startup, load generation and broker failure.
 
-`corelog bench` generates load over the Kafka protocol. `nats/` takes the same arguments and drives JetStream.
+franz-go and `corelog bench` generate load over the Kafka protocol. `nats/` applies the same schedules to JetStream.
 """
 
 import functools
@@ -12,24 +12,32 @@ import time
 import urllib.request
 
 import kafka
+import workloads
 from processes import HERE, INSTALLED, try_run, terminate_all, free_ports, run, start, wait_for
 
 PARTITIONS = 12
 BROKERS = 3
 # Timeout for partitions to accept records, including after a broker failure.
 TIMEOUT_S = 90
+# Retained bytes per topic and broker. Segments are as large as a partition's share, because Kafka syncs every segment that
+# it closes. A broker therefore stores up to twice this amount per topic.
+RETENTION_BYTES = 2_000_000_000
 
 
 class System:
-    """A three-broker cluster. `launches[i]` starts broker i on its existing data, and `processes[i]` is its process."""
+    """A cluster. `launches[i]` starts broker i on its existing data, and `processes[i]` is its process."""
 
     title = name = ""
+    # The name of an earlier system whose brokers this one uses if both are measured.
+    shares_brokers_with = None
 
-    def __init__(self, corelog):
-        self.corelog, self.processes, self.launches = corelog, [], []
+    def __init__(self, corelog, count=BROKERS):
+        self.corelog, self.count, self.processes, self.launches = corelog, count, [], []
+        # Partition counts by topic name, and the indexes of the killed brokers.
+        self.topics, self.killed = {}, []
 
     def pids(self):
-        return ",".join(str(process.pid) for process in self.processes if process.poll() is None)
+        return [process.pid for process in self.processes if process.poll() is None]
 
     def launch(self):
         for start_one in self.launches:
@@ -40,15 +48,19 @@ class System:
 
     def load(self, kind, **options):
         """Runs the load generator and returns its parsed JSON output."""
-        command = [*self.bench(), kind, "--broker-pid", self.pids()]
+        command = [*self.bench(), kind, "--broker-pid", ",".join(map(str, self.pids()))]
         for name, value in options.items():
             command += ["--" + name.replace("_", "-"), value]
         return json.loads(run(*command)) | {"command": " ".join(str(word) for word in command[1:])}
 
-    def restart(self, index):
-        """Restarts a killed broker without waiting for it to catch up."""
-        self.processes[index].wait()
-        self.processes[index] = self.launches[index]()
+    def reset(self):
+        """Restarts the killed brokers without waiting for them to catch up, and deletes the topics."""
+        while self.killed:
+            index = self.killed.pop()
+            self.processes[index].wait()
+            self.processes[index] = self.launches[index]()
+        for topic in list(self.topics):
+            self.delete(topic)
 
     def kill(self, index, topic):
         """Kills a broker with SIGKILL and returns the seconds until every partition acknowledges a new record."""
@@ -56,6 +68,7 @@ class System:
         try:
             time.sleep(1)
             self.processes[index].kill()
+            self.killed.append(index)
             started_at = time.monotonic()
             for process in waiting:
                 process.stdin.write("after\n")
@@ -76,7 +89,9 @@ class System:
 
 
 class KafkaProtocolSystem(System):
-    """A system that `corelog bench` can drive over the Kafka protocol."""
+    """A system that is driven over the Kafka protocol."""
+
+    topic_settings = {}
 
     def bench(self):
         return [self.corelog, "bench", "--json"]
@@ -84,24 +99,41 @@ class KafkaProtocolSystem(System):
     def load(self, kind, topic, **options):
         return super().load(kind, topic=topic, bootstrap=self.bootstrap(), **options)
 
-    def create(self, topic):
+    def keyed(self, topic, **options):
+        """Runs one of the keyed workloads."""
+        self.wait_for_leaders(topic)
+        return workloads.measure(self.bootstrap(), self.pids(), len(self.pids()), topic=topic, **options)
+
+    def wait_for_leaders(self, topic):
+        workloads.load(self.bootstrap(), "wait", topic=topic, partitions=self.topics[topic], records=1)
+
+    def create(self, topic, partitions=None):
+        """Creates a topic for a keyed workload, or without `partitions` one for `corelog bench`."""
+        self.topics[topic] = partitions or PARTITIONS
         wait_for(f"{self.title}: topic {topic}", lambda: self.try_create(topic), self.processes, interval_s=0.5)
         # Metadata propagates asynchronously, so wait until every partition has accepted a record.
-        wait_for(f"{self.title}: records for {topic}", lambda: self.drain(self.publishers(topic)), self.processes)
+        if partitions:
+            self.wait_for_leaders(topic)
+        else:
+            wait_for(f"{self.title}: records for {topic}", lambda: self.drain(self.publishers(topic)), self.processes)
 
     def try_create(self, topic):
         """Creates the topic. Deletes it and returns False if a broker leads no partition, which would skew failover times."""
         bootstrap = ["--bootstrap", self.bootstrap()]
+        size = RETENTION_BYTES // self.topics[topic]
+        settings = {"retention.bytes": size, "segment.bytes": size} | self.topic_settings
+        configs = [f"--config={name}={value}" for name, value in settings.items()]
         # A request that timed out may still have created the topic, so check with describe.
-        try_run(self.corelog, "topic", "create", topic, "--partitions", PARTITIONS, *bootstrap)
+        try_run(self.corelog, "topic", "create", topic, "--partitions", self.topics[topic], *configs, *bootstrap)
         output = try_run(self.corelog, "topic", "describe", topic, "--json", *bootstrap)
         leaders = {partition["leader"] for partition in json.loads(output.stdout)["partitions"]} if not output.returncode else set()
-        if len(leaders) == BROKERS:
+        if len(leaders) == self.count:
             return True
         try_run(self.corelog, "topic", "delete", topic, *bootstrap)
         return False
 
     def delete(self, topic):
+        del self.topics[topic]
         run(self.corelog, "topic", "delete", topic, "--bootstrap", self.bootstrap())
 
     def in_sync(self, topic):
@@ -134,16 +166,20 @@ class Corelog(KafkaProtocolSystem):
         secret = directory / "secret"
         secret.write_text(os.urandom(32).hex())
         # Each broker needs one port for the control plane, one per core and two for clients.
-        ports = [free_ports(len(cpus[index % len(cpus)]) + 3) for index in range(BROKERS)]
+        ports = [free_ports(len(broker_cpus) + 3) for broker_cpus in cpus]
         self.kafka, self.http = [broker_ports[-1] for broker_ports in ports], [broker_ports[-2] for broker_ports in ports]
-        for index, broker_ports in enumerate(ports):
-            broker_cpus = cpus[index % len(cpus)]
+        for index, (broker_ports, broker_cpus) in enumerate(zip(ports, cpus)):
+            sharing = cpus.count(broker_cpus)
             flags = {
-                "data-dir": directory / f"broker-{index + 1}", "broker-id": index + 1, "zone": "abc"[index], "cores": len(broker_cpus),
+                "data-dir": directory / f"broker-{index + 1}", "broker-id": index + 1, "zone": "abc"[index],
+                "cores": max(1, len(broker_cpus) // sharing), "machine-share": f"{cpus[:index + 1].count(broker_cpus)}/{sharing}",
                 "kafka-listen": f"127.0.0.1:{broker_ports[-1]}", "http-listen": f"127.0.0.1:{broker_ports[-2]}",
-                "peer-listen": f"127.0.0.1:{broker_ports[0]}", "cluster-secret-file": secret,
-                "seed-brokers": f"127.0.0.1:{ports[0][0]}" if index else "",
             }
+            if self.count > 1:
+                flags |= {
+                    "peer-listen": f"127.0.0.1:{broker_ports[0]}", "cluster-secret-file": secret,
+                    "seed-brokers": f"127.0.0.1:{ports[0][0]}" if index else "",
+                }
             words = [f"--{name}={value}" for name, value in flags.items()]
             env = {name: value for name, value in os.environ.items() if not name.startswith("CORELOG_")}
             command, log = [self.corelog, "serve", *words], directory / f"log-{index + 1}"
@@ -156,7 +192,7 @@ class Corelog(KafkaProtocolSystem):
         try:
             for port in self.http:
                 with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/cluster", timeout=2) as response:
-                    if len(json.load(response)["brokers"]) < BROKERS:
+                    if len(json.load(response)["brokers"]) < self.count:
                         return False
             return True
         except OSError:
@@ -166,28 +202,34 @@ class Corelog(KafkaProtocolSystem):
         return ",".join(f"127.0.0.1:{port}" for port in self.kafka)
 
 
-class Kafka(KafkaProtocolSystem):
-    name, title = "kafka", "Apache Kafka, acknowledged before a sync"
-    # kafka.py also sets replication factor 3 and min.insync.replicas=2.
-    settings = {"log.segment.delete.delay.ms": 1000}
+class SyncedKafka(KafkaProtocolSystem):
+    name, title = "kafka-synced", "Apache Kafka, each batch synced first"
+    # kafka.py also replicates to all brokers and sets min.insync.replicas to a majority.
+    broker_settings = {"log.segment.delete.delay.ms": 1000, "log.retention.check.interval.ms": 5000}
+    topic_settings = {"flush.messages": 1}
+    settings = broker_settings | topic_settings
 
     def install(self):
         java = try_run("java", "-version").stderr.splitlines()[0]
         return {"Apache Kafka": kafka.install(), "Java": java}
 
     def start_cluster(self, directory, cpus):
-        self.brokers = kafka.Kafka(directory, BROKERS, self.settings, cpus=cpus)
-        self.processes = self.brokers.processes
-        self.launches = [functools.partial(self.brokers.start, index) for index in range(BROKERS)]
+        self.attach(kafka.Kafka(directory, self.count, self.broker_settings, cpus=cpus))
         self.brokers.start_cluster()
+
+    def attach(self, brokers):
+        self.brokers, self.processes = brokers, brokers.processes
+        self.launches = [functools.partial(brokers.start, index) for index in range(self.count)]
 
     def bootstrap(self):
         return self.brokers.bootstrap()
 
 
-class SyncedKafka(Kafka):
-    name, title = "kafka-synced", "Apache Kafka, each batch synced first"
-    settings = Kafka.settings | {"log.flush.interval.messages": 1}
+class Kafka(SyncedKafka):
+    name, title = "kafka", "Apache Kafka, acknowledged before a sync"
+    topic_settings, settings = {}, SyncedKafka.broker_settings
+    # The two differ only in a topic setting, and a second set of JVMs would need its own warm-up.
+    shares_brokers_with = SyncedKafka.name
 
 
 class Nats(System):
@@ -203,19 +245,19 @@ class Nats(System):
         return {"NATS server": server, "NATS Go client": client}
 
     def start_cluster(self, directory, cpus):
-        clients, peers = free_ports(BROKERS), free_ports(BROKERS)
+        clients, peers = free_ports(self.count), free_ports(self.count)
         self.addresses = ",".join(f"nats://127.0.0.1:{port}" for port in clients)
         routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in peers)
-        for index in range(BROKERS):
+        for index in range(self.count):
             server_dir = directory / f"server-{index + 1}"
             server_dir.mkdir()
+            cluster = f'cluster {{ name: "peers", listen: "127.0.0.1:{peers[index]}", routes: [{routes}] }}\n'
             (server_dir / "nats.conf").write_text(
                 f'server_name: "server-{index + 1}"\nlisten: "127.0.0.1:{clients[index]}"\n'
-                f'jetstream {{ store_dir: "{server_dir}/data", sync_interval: always }}\n'
-                f'cluster {{ name: "peers", listen: "127.0.0.1:{peers[index]}", routes: [{routes}] }}\n'
+                f'jetstream {{ store_dir: "{server_dir}/data", sync_interval: always }}\n' + (cluster if self.count > 1 else "")
             )
             command = [self.programs / "nats-server", "--config", server_dir / "nats.conf"]
-            self.launches.append(functools.partial(start, command, server_dir / "log", cpus[index % len(cpus)]))
+            self.launches.append(functools.partial(start, command, server_dir / "log", cpus[index]))
         self.launch()
 
     def bench(self):
@@ -229,19 +271,35 @@ class Nats(System):
             options["rate"] = 0 if options.get("rate", "max") == "max" else options["rate"]
         return super().load(kind, topic=topic, partitions=PARTITIONS, bootstrap=self.addresses, **options)
 
-    def create(self, topic):
-        command = [*self.bench(), "create", "--topic", topic, "--partitions", PARTITIONS, "--bootstrap", self.addresses]
+    def keyed(self, topic, keys, linger_ms, buffered, group=None, **options):
+        """Runs a keyed workload with the same number of records in flight. Records have no keys and are not batched."""
+        if self.killed:
+            # The publisher reports that it is ready once every stream has a leader.
+            terminate_all(self.publishers(topic))
+        result = super().load("round-trip" if group else "publish", topic=topic, bootstrap=self.addresses,
+                              in_flight=buffered // options["producers"], **options)
+        return result | {
+            "records_per_s": result["arrivals"] / result["seconds"],
+            "cpu_per_record": result["broker_cpu_s"] * 1e6 / result["arrivals"] / len(self.pids()),
+        }
+
+    def streams(self, command, topic):
+        return [*self.bench(), command, "--topic", topic, "--partitions", self.topics[topic], "--bootstrap", self.addresses]
+
+    def create(self, topic, partitions=PARTITIONS):
+        self.topics[topic] = partitions
+        command = [*self.streams("create", topic), "--replicas", self.count, "--max-bytes", RETENTION_BYTES // partitions]
         wait_for(f"{self.title}: streams {topic}", lambda: not try_run(*command).returncode, self.processes, interval_s=0.2)
 
     def delete(self, topic):
-        run(*self.bench(), "delete", "--topic", topic, "--partitions", PARTITIONS, "--bootstrap", self.addresses)
+        run(*self.streams("delete", topic))
+        del self.topics[topic]
 
     def in_sync(self, _topic):
         return None
 
     def publishers(self, topic):
-        command = [*self.bench(), "failover", "--topic", topic, "--partitions", PARTITIONS, "--bootstrap", self.addresses]
-        process = start(command, os.devnull, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        process = start(self.streams("failover", topic), os.devnull, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         process.stdout.readline()
         return [process]
 

@@ -25,7 +25,7 @@ use crate::log_size;
 use crate::log_storage::LogStorage;
 use crate::members::{Candidate, Members};
 use crate::network::Network;
-use crate::proposer::{PendingProposal, Proposer};
+use crate::proposer::{Change, PendingProposal, Proposer};
 use crate::quorum::{self, QuorumDescription};
 use crate::rpc::{Request, Response};
 use crate::rpc_client::Identity;
@@ -482,14 +482,30 @@ impl Control {
         F: FnOnce(&Image) -> Result<(Vec<MetadataRecord>, T), DetailedRejection> + Send + 'static,
     {
         let (value_tx, value_rx) = oneshot::channel();
+        let change = Change::Decision(Box::new(move |image| {
+            let (records, value) = decision(image)?;
+            // The decision takes effect even if the caller has stopped waiting.
+            let _ = value_tx.send(value);
+            Ok(records)
+        }));
+        let index = self.commit(change).await?;
+        Ok((index, value_rx.await.map_err(stopped)?))
+    }
+
+    /// Like [`Control::propose`] for one record, but its cost does not depend on the size of the
+    /// image. The log may store the record even if it cannot be applied.
+    ///
+    /// # Errors
+    /// [`ControlError::Conflict`] or [`ControlError::NotApplied`] if the record cannot be applied;
+    /// otherwise see [`ControlError`].
+    pub async fn append(&self, record: MetadataRecord) -> Result<AppliedIndex, ControlError> {
+        self.commit(Change::Record(Box::new(record))).await
+    }
+
+    async fn commit(&self, change: Change) -> Result<AppliedIndex, ControlError> {
         let (response_tx, response_rx) = oneshot::channel();
         let proposal = PendingProposal {
-            decision: Box::new(move |image| {
-                let (records, value) = decision(image)?;
-                // The decision takes effect even if the caller has stopped waiting.
-                let _ = value_tx.send(value);
-                Ok(records)
-            }),
+            change,
             response_tx,
         };
         self.proposals
@@ -503,8 +519,7 @@ impl Control {
                 }
                 mpsc::error::TrySendError::Closed(_) => stopped("shutdown requested"),
             })?;
-        let index = response_rx.await.map_err(stopped)??;
-        Ok((index, value_rx.await.map_err(stopped)?))
+        response_rx.await.map_err(stopped)?
     }
 
     /// Shuts down and closes the store, which may then be reopened. Pending proposals fail with

@@ -4,6 +4,9 @@
 //!
 //! A rejection is also delayed until the entry commits, because it may depend on an earlier record
 //! of the same batch.
+//!
+//! That image must be copied again whenever another broker has appended an entry, at a cost that grows
+//! with the number of partitions. Frequent records therefore bypass it ([`Change::Record`]).
 
 use std::time::Duration;
 
@@ -41,9 +44,16 @@ const DECISIONS_PER_ENTRY_MAX: usize = 4_096;
 pub(crate) type Decision =
     Box<dyn FnOnce(&Image) -> Result<Vec<MetadataRecord>, DetailedRejection> + Send>;
 
-/// A queued decision and the channel for its result.
+/// The content of a proposal.
+pub(crate) enum Change {
+    Decision(Decision),
+    /// A record whose preconditions need to be checked only when it is applied.
+    Record(Box<MetadataRecord>),
+}
+
+/// A queued change and the channel for its result.
 pub(crate) struct PendingProposal {
-    pub(crate) decision: Decision,
+    pub(crate) change: Change,
     pub(crate) response_tx: oneshot::Sender<Result<AppliedIndex, ControlError>>,
 }
 
@@ -53,10 +63,9 @@ pub(crate) struct Proposer {
     network: Network,
     shared: Shared,
     proposals: mpsc::Receiver<PendingProposal>,
-    /// The applied image plus the changes of the current batch.
-    speculative: Image,
-    /// The applied index that `speculative` is based on.
-    base_index: AppliedIndex,
+    /// The applied image plus the changes of the current batch, and the applied index that it is
+    /// based on. `None` until a decision needs it.
+    speculative: Option<(Image, AppliedIndex)>,
 }
 
 /// The index of a locally applied entry, and its rejected records.
@@ -67,6 +76,8 @@ type AppliedEntry = (AppliedIndex, Vec<(u32, String)>);
 struct Batch {
     records: Vec<u8>,
     record_count: u32,
+    /// The records that were added while there was no speculative image.
+    unapplied: Vec<MetadataRecord>,
     waiters: Vec<Waiter>,
 }
 
@@ -85,14 +96,12 @@ impl Proposer {
         shared: Shared,
         proposals: mpsc::Receiver<PendingProposal>,
     ) -> Self {
-        let (speculative, base_index) = shared.clone_image();
         Self {
             raft,
             network,
             shared,
             proposals,
-            speculative,
-            base_index,
+            speculative: None,
         }
     }
 
@@ -100,19 +109,45 @@ impl Proposer {
     pub(crate) async fn run(mut self) {
         while let Some(first) = self.proposals.recv().await {
             // Other brokers may have appended entries.
-            if *self.shared.applied().borrow() != self.base_index {
-                (self.speculative, self.base_index) = self.shared.clone_image();
-            }
+            let applied = *self.shared.applied().borrow();
+            self.speculative.take_if(|(_, base)| *base != applied);
             let mut batch = Batch::default();
-            batch.add(first, &mut self.speculative);
+            self.add(first, &mut batch);
             while batch.has_capacity() {
                 match self.proposals.try_recv() {
-                    Ok(proposal) => batch.add(proposal, &mut self.speculative),
+                    Ok(proposal) => self.add(proposal, &mut batch),
                     Err(_) => break,
                 }
             }
             self.store(batch).await;
         }
+    }
+
+    /// Adds a proposal's records to the batch, stopping at the first that cannot be applied to the
+    /// speculative image.
+    fn add(&mut self, proposal: PendingProposal, batch: &mut Batch) {
+        let first = batch.record_count;
+        let result = match (proposal.change, &mut self.speculative) {
+            (Change::Record(record), None) => self
+                .shared
+                .read(|image| batch.add_unapplied(*record, image)),
+            (Change::Record(record), Some((image, _))) => batch.add_records(&[*record], image),
+            (Change::Decision(decision), speculative) => {
+                let (image, _) = speculative.get_or_insert_with(|| self.shared.clone_image());
+                // The state machine reports the records that it rejects.
+                batch
+                    .unapplied
+                    .drain(..)
+                    .for_each(|it| drop(image.apply(&it)));
+                let records = decision(image).map_err(ControlError::Rejected);
+                records.and_then(|records| batch.add_records(&records, image))
+            }
+        };
+        batch.waiters.push(Waiter {
+            response_tx: proposal.response_tx,
+            result,
+            records: first..batch.record_count,
+        });
     }
 
     async fn store(&mut self, batch: Batch) {
@@ -130,16 +165,17 @@ impl Proposer {
             Ok((index, rejected)) => {
                 // The speculative image equals the applied one unless another entry intervened or a
                 // record was rejected.
-                if rejected.is_empty() && index.0 == self.base_index.0 + 1 {
-                    self.base_index = index;
-                } else {
-                    (self.speculative, self.base_index) = self.shared.clone_image();
+                match &mut self.speculative {
+                    Some((_, base)) if rejected.is_empty() && index.0 == base.0 + 1 => {
+                        *base = index
+                    }
+                    stale => *stale = None,
                 }
                 pending.complete(index, &rejected);
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to store metadata records");
-                (self.speculative, self.base_index) = self.shared.clone_image();
+                self.speculative = None;
                 pending.fail(&error);
             }
         }
@@ -204,24 +240,39 @@ impl Proposer {
 /// The error message for a proposal that times out on the leader.
 pub(crate) const NO_QUORUM: &str = "the controller cannot reach a quorum of voters";
 
+/// Encodes the records of one proposal, provided that every member can decode them.
+fn encode(records: &[MetadataRecord], image: &Image) -> Result<Vec<Vec<u8>>, ControlError> {
+    let encoded: Vec<Vec<u8>> = records.iter().map(MetadataRecord::encode).collect();
+    let bytes = encoded.iter().map(Vec::len).sum();
+    if bytes > ENTRY_BYTES_MAX {
+        return Err(ControlError::TooLarge {
+            bytes,
+            bytes_max: ENTRY_BYTES_MAX,
+        });
+    }
+    for (record, encoded) in records.iter().zip(&encoded) {
+        if let Err(error) = image.require_feature_level(record.min_feature_level()) {
+            let rejection =
+                DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string());
+            return Err(ControlError::Rejected(rejection));
+        }
+        // Every member would stop at a committed record that exceeds a limit of the decoder.
+        MetadataRecord::decode(encoded)?;
+    }
+    Ok(encoded)
+}
+
 impl Batch {
     fn has_capacity(&self) -> bool {
         self.records.len() < ENTRY_BYTES_TARGET && self.waiters.len() < DECISIONS_PER_ENTRY_MAX
     }
 
-    /// Runs a decision and adds its records, stopping at the first that cannot be applied to the
-    /// image.
-    fn add(&mut self, proposal: PendingProposal, speculative: &mut Image) {
-        let first = self.record_count;
-        let result = match (proposal.decision)(speculative) {
-            Err(rejection) => Err(ControlError::Rejected(rejection)),
-            Ok(records) => self.add_records(&records, speculative),
-        };
-        self.waiters.push(Waiter {
-            response_tx: proposal.response_tx,
-            result,
-            records: first..self.record_count,
-        });
+    fn add_unapplied(&mut self, record: MetadataRecord, image: &Image) -> Result<(), ControlError> {
+        let encoded = encode(std::slice::from_ref(&record), image)?;
+        self.records.extend_from_slice(&encoded[0]);
+        self.record_count += 1;
+        self.unapplied.push(record);
+        Ok(())
     }
 
     fn add_records(
@@ -229,24 +280,7 @@ impl Batch {
         records: &[MetadataRecord],
         speculative: &mut Image,
     ) -> Result<(), ControlError> {
-        let encoded: Vec<Vec<u8>> = records.iter().map(MetadataRecord::encode).collect();
-        let bytes = encoded.iter().map(Vec::len).sum();
-        if bytes > ENTRY_BYTES_MAX {
-            return Err(ControlError::TooLarge {
-                bytes,
-                bytes_max: ENTRY_BYTES_MAX,
-            });
-        }
-        for (record, encoded) in records.iter().zip(&encoded) {
-            if let Err(error) = speculative.require_feature_level(record.min_feature_level()) {
-                let rejection =
-                    DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string());
-                return Err(ControlError::Rejected(rejection));
-            }
-            // Every member would stop at a committed record that exceeds a limit of the decoder.
-            MetadataRecord::decode(encoded)?;
-        }
-        for (record, encoded) in records.iter().zip(encoded) {
+        for (record, encoded) in records.iter().zip(encode(records, speculative)?) {
             speculative
                 .apply(record)
                 .map_err(ControlError::NotApplied)?;

@@ -337,6 +337,28 @@ fn invalid_record_is_rejected_and_earlier_records_are_kept() {
 }
 
 #[test]
+fn appended_records_are_checked_when_applied_and_visible_to_decisions() {
+    let directory = Directory::new();
+    on_support_thread(async {
+        let control = open(directory.path()).await;
+        let level = FeatureLevel::TENANTS;
+        let topic = corelog_engine::ids::TopicId(random_id());
+        let invalid = MetadataRecord::TopicDeleted {
+            topic,
+            expected: None,
+        };
+        let (rejected, raised, seen) = tokio::join!(
+            control.append(invalid),
+            control.append(MetadataRecord::FeatureLevel { level }),
+            control.decide(|image| Ok((Vec::new(), image.feature_level()))),
+        );
+        assert!(matches!(rejected, Err(ControlError::Conflict(_))));
+        raised.unwrap();
+        assert_eq!(seen.unwrap().1, level);
+    });
+}
+
+#[test]
 fn full_queue_returns_overloaded_and_counts_it() {
     let directory = Directory::new();
     on_support_thread(async {

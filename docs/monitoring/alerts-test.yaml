@@ -178,3 +178,19 @@ tests:
           - {labels: '{alertname="CorelogTransactionHanging", topic="idle"}', value: 1}
           - {labels: '{alertname="CorelogTransactionIncomplete"}', value: 1}
       - {expr: 'ALERTS', eval_time: 190m, exp_samples: []}
+
+  - name: a hot key outlasts a leader change, another has large records, and a third is a short burst
+    interval: 1m
+    input_series:
+      - {series: 'corelog_topic_hot_key_records_per_second{instance="a", topic="small"}', values: "30000x9 0x40"}
+      - {series: 'corelog_topic_hot_key_records_per_second{instance="b", topic="small"}', values: "0x10 30000x18 0x20"}
+      - {series: 'corelog_topic_hot_key_bytes_per_second{instance="a", topic="large"}', values: "30000000x29 1000000x20"}
+      - {series: 'corelog_topic_hot_key_records_per_second{instance="a", topic="burst"}', values: "0x9 90000x9 0x30"}
+    promql_expr_test:
+      - expr: 'count by (alertname, topic) (ALERTS{alertstate="firing"})'
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="CorelogHotKey", topic="small"}', value: 1}
+          - {labels: '{alertname="CorelogHotKey", topic="large"}', value: 1}
+      - {expr: 'max_over_time(ALERTS{alertstate="firing", topic="burst"}[45m])', eval_time: 45m, exp_samples: []}
+      - {expr: 'ALERTS', eval_time: 45m, exp_samples: []}

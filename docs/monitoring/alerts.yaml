@@ -243,3 +243,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: a transaction has not reached all its partitions after its timeout"
+
+      - alert: CorelogHotKey
+        # Set the thresholds to half the rate that `corelog tune calibrate` measures for one key.
+        # The maximum over two minutes covers the gap in the measurement after a leader change.
+        expr: >
+          max by (tenant, topic) (max_over_time(corelog_topic_hot_key_records_per_second[2m])) > 20000
+          or max by (tenant, topic) (max_over_time(corelog_topic_hot_key_bytes_per_second[2m])) > 20e6
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "one key of {{ $labels.topic }} of tenant {{ $labels.tenant }} is approaching the capacity of its partition"

@@ -24,6 +24,7 @@ use corelog_batch::{
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
+use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
@@ -394,6 +395,9 @@ pub struct BatchValidator {
     checked_end: usize,
     has_wrong_max_timestamp: bool,
     references: Option<Box<References>>,
+    /// The table with which keys are checked, and the target partition.
+    routing: Option<(KeyRouting, u32)>,
+    has_foreign_key: bool,
 }
 
 impl BatchValidator {
@@ -407,7 +411,23 @@ impl BatchValidator {
             checked_end: 0,
             has_wrong_max_timestamp: false,
             references: None,
+            routing: None,
+            has_foreign_key: false,
         }
+    }
+
+    /// Also checks whether `routing` maps every key to `partition`. A foreign key is not a validation error, because only
+    /// the leader knows whether the batch was stored before the key moved.
+    pub fn check_keys(&mut self, routing: KeyRouting, partition: u32) {
+        self.routing = Some((routing, partition));
+    }
+
+    /// The result of [`Self::check_keys`], once the validation is done.
+    pub fn key_check(&self) -> Option<KeyCheck> {
+        self.routing.as_ref().map(|(routing, _)| KeyCheck {
+            epoch: routing.epoch,
+            has_foreign_key: self.has_foreign_key,
+        })
     }
 
     /// Continues validation, decompressing up to approximately `budget_bytes`.
@@ -497,6 +517,11 @@ impl BatchValidator {
             let index = records.flatten().take_while(|it| it.key.is_some()).count() as u32;
             let cause = RecordError::NullKey;
             return Err(BatchError::Record { index, cause }.into());
+        }
+        if let Some((routing, partition)) = &self.routing {
+            let records = corelog_batch::record_refs(&batch.header, body).flatten();
+            let mut keys = records.filter_map(|it| it.key);
+            self.has_foreign_key |= keys.any(|it| routing.table.partition_of(it) != *partition);
         }
         let valid_ms = self.rules.timestamps_ms;
         let too_early = Some(scan.min_timestamp_ms).filter(|ms| *ms < valid_ms.0);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{Offset, PartitionId, Position};
+use crate::ids::{CoreIndex, Offset, PartitionId, PartitionIndex, Position, TopicId};
 use crate::limits::BLOCK_BYTES;
 
 /// A file of one partition's log.
@@ -40,6 +40,8 @@ pub enum LogFile {
     StagedSegment(Offset),
     /// The seal of a complete staged segment. Its presence commits the replacement.
     StagedSeal(Offset),
+    /// One of the two files in a [`journal_directory`].
+    Journal(u8),
 }
 
 /// Identifies a file in the data directory. Its path contains the topic id and partition, and is
@@ -64,6 +66,7 @@ impl LogFile {
             Self::Producers(offset) => alloc::format!("{:020}.producers", offset.get()),
             Self::StagedSegment(offset) => alloc::format!("{:020}.log.staged", offset.get()),
             Self::StagedSeal(offset) => alloc::format!("{:020}.seal.staged", offset.get()),
+            Self::Journal(index) => alloc::format!("{index}.journal"),
         }
     }
 
@@ -97,7 +100,26 @@ impl LogFile {
 
 /// The path of a partition directory, relative to the data directory.
 pub fn directory_path(partition: &PartitionId) -> String {
-    alloc::format!("topics/{}/{}", partition.topic, partition.partition)
+    match is_journal_directory(partition) {
+        true => alloc::format!("{JOURNALS_NAME}/{}", partition.partition),
+        false => alloc::format!("topics/{}/{}", partition.topic, partition.partition),
+    }
+}
+
+/// The directory of all journals, relative to the data directory.
+pub const JOURNALS_NAME: &str = "journal";
+
+/// Identifies the directory of a core's journal in disk requests. No topic has the zero id.
+pub fn journal_directory(core: CoreIndex) -> PartitionId {
+    PartitionId {
+        topic: TopicId::ZERO,
+        partition: PartitionIndex(core.get().into()),
+    }
+}
+
+/// Whether `id` is a [`journal_directory`].
+pub fn is_journal_directory(id: &PartitionId) -> bool {
+    id.topic == TopicId::ZERO
 }
 
 impl FileId {
@@ -137,7 +159,7 @@ pub enum DiskRequest {
     },
     /// Creates a file, and the partition directory if it is missing. Writes `zeroed_bytes` zeros,
     /// then syncs the file, its directory and every new parent directory. Fails if the file exists.
-    /// Returns [`DiskReply::Done`].
+    /// For a segment, the executor may reserve the space instead. Returns [`DiskReply::Done`].
     Create {
         /// The file to create.
         file: FileId,
@@ -284,6 +306,8 @@ impl DiskRequest {
 pub enum DiskReply {
     /// The operation completed, and is durable if the request requires it.
     Done,
+    /// Like [`DiskReply::Done`], for a write that the core's journal has taken over. An executor never returns it.
+    Journaled,
     /// The bytes read. Shorter than requested only at the end of the file.
     Bytes(Bytes),
     /// The sorted files of the directory with their sizes in bytes, or `None` if the directory does

@@ -32,6 +32,7 @@ pub mod broker;
 pub mod failover;
 pub mod fairness;
 pub mod health;
+pub mod load;
 pub mod quota;
 pub mod request;
 pub mod operation;

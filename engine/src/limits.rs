@@ -128,6 +128,9 @@ pub const CONCURRENT_RECOVERIES_MAX: usize = 64;
 /// Bytes read at a time by recovery and other scans.
 pub const SCAN_READ_BYTES: usize = 1 << 20;
 
+/// The size of the reads and writes of compaction. Durable writes of publishes queue behind them in the device.
+pub const COMPACTION_IO_BYTES: usize = 128 << 10;
+
 /// Approximate number of bytes that a timestamp lookup decompresses and scans before it yields.
 pub const LOOKUP_STEP_BYTES: usize = 256 << 10;
 

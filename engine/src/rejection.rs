@@ -327,6 +327,10 @@ rejections! {
     UploadBacklog, 19, 507, "upload_backlog", Later, "the broker is low on disk space and the partition's segments are waiting for their upload; check the object store, or publish more slowly";
     /// DeleteRecords on a topic whose only cleanup policy is `compact`.
     TopicCompacted, 44, 409, "topic_compacted", Never, "records cannot be deleted from a topic with cleanup.policy=compact; publish tombstones, or set it to compact,delete";
+    /// A cutover is moving slots to or from the partition. Nothing was appended.
+    SlotPaused, 19, 503, "slot_paused", Later, "the topic is moving key slots to new partitions; retry after a backoff";
+    /// A key belongs to another partition. No other error of a publish has this Kafka code, which clients do not retry.
+    WrongPartition, 37, 409, "wrong_partition", Never, "a key belongs to another partition, so the batch was not stored; refresh the metadata, and use the topic's corelog.partitioner";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
 }

@@ -174,6 +174,9 @@ pub struct Publish {
     /// Set by the partition's core once the coordinator has confirmed the transaction.
     #[cbor(skip)]
     pub serial: Option<crate::ids::TransactionSerial>,
+    /// `None` if the topic had no slot table on the core that received the publish.
+    #[n(5)]
+    pub key_check: Option<crate::metadata::slots::KeyCheck>,
 }
 
 /// The durability of an acknowledged publish.

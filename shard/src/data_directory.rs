@@ -4,6 +4,7 @@
 //!
 //! [`corelog_engine::broker`] decides when markers and directories are removed.
 
+mod journal;
 pub mod recovery;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -16,6 +17,7 @@ use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
 
 use crate::randomness::random_id;
+pub use journal::has_journal_records;
 
 /// Name of the identity file.
 const IDENTITY_NAME: &str = "corelog.identity";
@@ -64,7 +66,7 @@ impl DataDirectory {
     }
 
     /// Opens or creates the directory of `broker`. A new directory belongs to `joined_cluster`, or
-    /// to a new cluster if that is `None`.
+    /// to a new cluster if that is `None`. Replays the journals that a crash has left.
     ///
     /// # Errors
     /// If the directory is locked by another process, belongs to another broker or format version,
@@ -91,6 +93,7 @@ impl DataDirectory {
             ));
         }
         reject_missing_metadata(path)?;
+        journal::replay(path)?;
         Ok(Self {
             path: path.to_path_buf(),
             identity,

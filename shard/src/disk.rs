@@ -12,6 +12,7 @@ use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, directory_path,
 };
 use corelog_engine::ids::{PartitionId, Position};
+use corelog_engine::limits::EXTEND_BYTES_MAX;
 use corelog_runtime::buffer::BUFFER_BYTES_MAX;
 use corelog_runtime::directory::TEMP_SUFFIX;
 use corelog_runtime::directory_sync::Directories;
@@ -201,7 +202,16 @@ impl Disk {
         let directory = self.partition_directory(&id.partition);
         self.directories.create(&directory).await?;
         let file = DirectFile::create(&directory, id.file.name(), SyncMode::SyncedWrites).await?;
-        write_zeros(&file, 0, written_bytes).await?;
+        // Zeros for the segments would be half of the bytes that the creation of a topic writes.
+        let is_reserved = matches!(id.file, LogFile::Segment(_))
+            && written_bytes > 0
+            && match file.allocate(written_bytes).await {
+                Err(error) if is_fallocate_unsupported(&error) => false,
+                result => result.map(|()| true)?,
+            };
+        if !is_reserved {
+            write_zeros(&file, 0, written_bytes).await?;
+        }
         file.fdatasync().await?;
         self.directories.sync(&directory).await?;
         self.cache_file(id, file);
@@ -260,8 +270,11 @@ impl Disk {
         match space {
             Preallocation::ZeroFilled => write_zeros(&file, from.get(), to.get()).await,
             Preallocation::Reserved => match file.allocate(to.get()).await {
-                // Without `fallocate`, writes allocate their own blocks.
-                Err(error) if is_fallocate_unsupported(&error) => Ok(()),
+                // Without `fallocate`, large writes allocate their own blocks. The journal relies on small extensions.
+                Err(error) if is_fallocate_unsupported(&error) => match to.get() - from.get() {
+                    ..=EXTEND_BYTES_MAX => write_zeros(&file, from.get(), to.get()).await,
+                    _ => Ok(()),
+                },
                 result => result,
             },
         }

@@ -16,6 +16,7 @@ use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
 };
 use corelog_engine::lag::LagSeries;
+use corelog_engine::load::{BrokerLoad, Traffic};
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::UsageTable;
@@ -97,8 +98,8 @@ pub enum ToCore {
     Report(Reply<CoreReport>),
     /// Observed lags in records, and a request for their net rates.
     ObserveLags(Vec<(LagSeries, u64)>, Reply<Vec<Option<f64>>>),
-    /// A request for the health of the core and of the partitions it leads, and for its quota usage.
-    Health(Reply<(BrokerHealth, UsageTable)>),
+    /// A request for the health of the core and of the partitions it leads, and for its quota usage and load.
+    Health(Reply<(BrokerHealth, UsageTable, BrokerLoad)>),
     /// Tokens or usage for the quotas.
     Quota(QuotaUpdate),
     /// The latest observed state of the cluster.
@@ -138,6 +139,10 @@ pub struct CoreReport {
     pub partitions: HashMap<PartitionId, PartitionDescription>,
     /// The largest follower lag among the partitions that this core leads, in committed records.
     pub follower_lag: u64,
+    /// The topic and the traffic per second of each hot key in the partitions that this core leads.
+    pub hot_keys: Vec<(TopicId, Traffic)>,
+    /// The write load per second of the core's replicas, and of those that it leads.
+    pub load: (u64, u64),
     /// The reason for each stalled retry log that this core leads.
     pub share_stalls: Vec<Stall>,
     /// Memory that share groups use, in bytes.

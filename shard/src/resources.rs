@@ -7,10 +7,12 @@ use corelog_engine::controller::TopicLimits;
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::limits::FETCHES_WAITING_PER_CORE_MAX;
+use corelog_engine::log::JournalSettings;
 use corelog_runtime::process_limits::{memory_limit, raise_descriptor_limit};
 use corelog_runtime::{directory, nearest_existing_directory};
 
 use crate::disk_queue::IN_FLIGHT_MAX;
+use crate::randomness::random_id;
 
 /// Registered I/O memory of each core, in bytes, unless the memory budget is small.
 pub const IO_MEMORY_BYTES: usize = 32 << 20;
@@ -75,6 +77,10 @@ pub struct ResourceOptions {
     pub disk_full_free_bytes: Option<u64>,
     /// See [`Resources::preallocation_bytes`].
     pub preallocation_bytes: Option<u64>,
+    /// See [`Resources::journal`].
+    pub journal_bytes: Option<u64>,
+    /// See [`Resources::journal`].
+    pub journal_partitions_min: Option<usize>,
 }
 
 /// The limits that a broker runs with.
@@ -104,6 +110,8 @@ pub struct Resources {
     pub disk_full_free_bytes: u64,
     /// Space that all logs of the broker may allocate ahead of their data.
     pub preallocation_bytes: u64,
+    /// The journal of each core. The salt is not set.
+    pub journal: JournalSettings,
 }
 
 impl ResourceOptions {
@@ -164,6 +172,7 @@ impl ResourceOptions {
             disk_low_free_bytes = resources.disk_low_free_bytes,
             disk_full_free_bytes = resources.disk_full_free_bytes,
             preallocation_bytes = resources.preallocation_bytes,
+            journal_bytes_per_core = resources.journal.bytes,
             "effective resource settings"
         );
         if resources.memory_bytes.saturating_mul(cores) > limits.memory_bytes {
@@ -203,6 +212,13 @@ impl ResourceOptions {
             .map_or(full, |low| full.min(low / 2));
         let disk_full_free_bytes = self.disk_full_free_bytes.unwrap_or(full);
         let preallocation = (volume_bytes / 20).min((cores as u64).saturating_mul(2 << 30));
+        let mut journal = JournalSettings::default();
+        let derived = (volume_bytes / 100 / cores as u64).min(memory_bytes as u64 / 8);
+        let derived = derived.min(journal.bytes) & !((1 << 20) - 1);
+        journal.bytes = self.journal_bytes.unwrap_or(derived);
+        journal.partitions_min = self
+            .journal_partitions_min
+            .unwrap_or(journal.partitions_min);
         Resources {
             memory_bytes,
             tail_cache_bytes: self
@@ -223,6 +239,7 @@ impl ResourceOptions {
                 .unwrap_or(disk_full_free_bytes.saturating_add(full)),
             disk_full_free_bytes,
             preallocation_bytes: self.preallocation_bytes.unwrap_or(preallocation),
+            journal,
         }
     }
 }
@@ -268,6 +285,10 @@ impl Resources {
         core.tail_cache_bytes = self.tail_cache_bytes;
         // The disk monitor sets the limit once it knows the free space.
         core.preallocation.limit_bytes = 0;
+        core.journal = JournalSettings {
+            salt: u128::from_be_bytes(random_id()) as u64,
+            ..self.journal
+        };
         core.fetches_waiting_max = capacity.fetches_waiting_per_core;
         core.group.bytes_max = self.group_bytes;
         core.share.memory_bytes = self.share_bytes;

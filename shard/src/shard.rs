@@ -460,7 +460,8 @@ impl Shard {
             ToCore::Health(reply) => {
                 let mut usage = self.state.borrow().tenant_amounts();
                 self.quotas.collect(self, &mut usage);
-                let _ = reply.send((self.state.borrow().health(), usage));
+                let state = self.state.borrow();
+                let _ = reply.send((state.health(), usage, state.load()));
             }
             ToCore::Quota(update) => self.quotas.update(self, update),
             ToCore::Tls(state) => self.tls.update(state),
@@ -484,6 +485,7 @@ impl Shard {
             state.budget().used_bytes() + self.pools.uncharged_bytes(),
             state.budget().limit_bytes(),
         );
+        let load = state.load();
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping(),
             io_backend: corelog_runtime::active_backend(),
@@ -505,6 +507,8 @@ impl Shard {
                 .map(Replica::follower_lag)
                 .max()
                 .unwrap_or(0),
+            hot_keys: state.hot_key_rates().collect(),
+            load: (load.cores.iter().sum(), load.led),
             share_stalls: state
                 .share_statuses()
                 .filter_map(|(_, it)| it.stall)

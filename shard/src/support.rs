@@ -14,6 +14,7 @@ mod registry;
 pub(crate) mod startup;
 pub(crate) mod token_keys;
 
+use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -162,7 +163,6 @@ pub fn start(
                         let records = subscription.records;
                         let broker = options.start.broker;
                         let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
-                        let quotas = health.quotas.clone();
                         tokio::spawn(metadata_events::log_events(control.subscribe()));
                         if options.peers.is_some() {
                             tokio::spawn(run_controller(
@@ -178,10 +178,10 @@ pub fn start(
                                 control.clone(),
                                 cores.clone(),
                                 controller_id,
-                                health,
+                                health.clone(),
                             ));
                         }
-                        run(control, records, options, scan, inbox, cores, quotas).await
+                        run(control, records, options, scan, inbox, cores, health).await
                     }
                     Err(error) => {
                         let _ = image_sender.send(Err(io::Error::other(error.to_string())));
@@ -328,9 +328,12 @@ struct Support {
     flushes: mpsc::Sender<oneshot::Sender<()>>,
     level: watch::Receiver<DiskLevel>,
     quotas: QuotaDriver,
+    health: HealthMonitor,
     /// Held while a block is reserved, so that concurrent requests share the block.
     producer_ids: Mutex<ProducerIdAllocator>,
     deletions: Mutex<TopicDeletions<DeleteRequest>>,
+    /// The logs whose initialization is being proposed, with their creators.
+    initializing: Mutex<HashSet<(LogId, IncarnationId)>>,
 }
 
 async fn run(
@@ -340,8 +343,9 @@ async fn run(
     scan: DeletionScan,
     inbox: Receiver<ToSupport>,
     cores: CoreSenders,
-    quotas: QuotaDriver,
+    health: HealthMonitor,
 ) -> Result<(), ControlError> {
+    let quotas = health.quotas.clone();
     let (progress, distributed) = watch::channel(AppliedIndex(0));
     let (flushes, flush_requests) = mpsc::channel(1);
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
@@ -361,8 +365,10 @@ async fn run(
         flushes,
         level,
         quotas,
+        health,
         producer_ids: Mutex::default(),
         deletions: Mutex::default(),
+        initializing: Mutex::default(),
     };
     let support = Arc::new(support);
     tokio::spawn(Arc::clone(&support).delete_former_replicas());
@@ -473,7 +479,11 @@ impl Support {
             } => self.initialize_log(partition, log_id, creator).await,
             ToSupport::ProposeEach(records, reply) => {
                 // The control plane stores concurrent proposals in one entry.
-                let propose = |record| controller::propose(self.control.clone(), vec![record]);
+                let propose = |record| {
+                    let control = self.control.clone();
+                    // The core reevaluates the metadata and proposes again.
+                    async move { drop(control.append(record).await) }
+                };
                 let proposals: JoinSet<()> = records.into_iter().map(propose).collect();
                 proposals.join_all().await;
                 let _ = reply.send(());
@@ -508,27 +518,29 @@ impl Support {
     }
 
     async fn initialize_log(&self, partition: PartitionId, log_id: LogId, creator: IncarnationId) {
-        loop {
-            let result = decide_with_retry(&self.control, None, move |image| {
-                Ok((
-                    decisions::initialize_log(image, partition, log_id, creator)?,
-                    (),
-                ))
-            });
-            match result.await {
-                Err(ControlError::Overloaded { .. }) => tokio::time::sleep(RETRY_DELAY).await,
-                // The topic was deleted concurrently.
-                Err(ControlError::Rejected(error))
-                    if error.rejection == Rejection::UnknownTopicOrPartition =>
-                {
-                    return;
-                }
+        // A replica repeats its request until the record is applied, which must not add to a backlog.
+        if !self.initializing.lock().await.insert((log_id, creator)) {
+            return;
+        }
+        // There is no record if the log is initialized, or was removed concurrently.
+        let plan = |image: &Image| decisions::initialize_log(image, partition, log_id, creator);
+        while let Some(record) = self.control.read(plan).unwrap_or_default().pop() {
+            match self.control.append(record).await {
+                Ok(_) => break,
+                Err(
+                    ControlError::Overloaded { .. }
+                    | ControlError::Conflict(_)
+                    | ControlError::NotApplied(_)
+                    | ControlError::Unreachable(_)
+                    | ControlError::OutcomeUnknown(_),
+                ) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => {
-                    return tracing::error!(%partition, %error, "failed to record log initialization in the metadata");
+                    tracing::error!(%partition, %error, "failed to record log initialization in the metadata");
+                    break;
                 }
-                Ok(_) => return,
             }
         }
+        self.initializing.lock().await.remove(&(log_id, creator));
     }
 
     async fn create_topic(&self, request: TopicRequest) -> Result<TopicPlan, DetailedRejection> {
@@ -568,7 +580,10 @@ impl Support {
         + Send
         + 'static,
     ) -> Result<TopicPlan, DetailedRejection> {
-        let defaults = self.options.defaults.clone();
+        let defaults = TopicDefaults {
+            load: self.health.cluster_load(),
+            ..self.options.defaults.clone()
+        };
         let (level, has_store) = (*self.level.borrow(), self.options.has_object_store);
         let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
             let mut plan = plan(image, &defaults, level)?;

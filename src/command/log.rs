@@ -11,6 +11,7 @@ use corelog_batch::{
     BatchError, BatchHeader, Codec, HEADER_BYTES, decompress, peek_batch_bytes, scan_records,
     verify_stored_batch,
 };
+use corelog_shard::data_directory::{DataDirectory, has_journal_records};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -87,6 +88,16 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
     let mut segments = Vec::new();
     for path in &arguments.paths {
         find_segments(path, &mut segments)?;
+        let path = path.canonicalize()?;
+        if let Some(root) = path.ancestors().find(|it| DataDirectory::exists(it))
+            // The journal of a running broker changes while it is read, and may then look corrupt.
+            && has_journal_records(root).unwrap_or(true)
+        {
+            let root = root.display();
+            output.note(&format!(
+                "the journal of {root} may have records that are not in the segments; start and stop the broker to include them"
+            ));
+        }
     }
     if segments.is_empty() {
         return Err(Failure::new(format!(

@@ -6,6 +6,7 @@ use corelog_client::core::Isolation;
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::http_client::{HttpAddress, encode_path_segment};
 use super::topic_changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
@@ -13,7 +14,7 @@ use super::{Bootstrap, consume, publish};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
-use crate::table::{Severity, Table, cell, comma_separated, optional_cell};
+use crate::table::{Severity, Table, bytes_text, cell, comma_separated, optional_cell};
 use crate::units::parse_setting;
 
 /// Exceeds the duration of a normal leader election. A partition that remains leaderless is still
@@ -28,7 +29,7 @@ pub enum TopicCommand {
     /// List the topics of your tenant.
     #[command(visible_alias = "ls")]
     List(ListArguments),
-    /// Show partitions, leaders, in-sync replicas, offsets and settings of a topic.
+    /// Show partitions, leaders, in-sync replicas, offsets, hot keys and settings of a topic.
     Describe(DescribeArguments),
     /// Change the settings of a topic or add partitions.
     Alter(AlterArguments),
@@ -115,6 +116,8 @@ struct TopicDescription {
     topic: String,
     id: String,
     partitions: Vec<PartitionDescription>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cutovers: Vec<CutoverDescription>,
     settings: Vec<SettingDescription>,
 }
 
@@ -138,6 +141,8 @@ struct PartitionDescription {
     compaction: Option<CompactionDescription>,
     /// Replica details from the HTTP API.
     replica_states: Vec<ReplicaDescription>,
+    /// As in the HTTP API. `None` if they are unknown, or without Read on the topic.
+    hot_keys: Option<Vec<Value>>,
 }
 
 /// The remote tier of a partition.
@@ -172,6 +177,21 @@ struct ReplicaDescription {
 struct HttpTopic {
     id: String,
     partition_states: Vec<HttpPartition>,
+    slots: Option<HttpSlots>,
+}
+
+#[derive(Deserialize)]
+struct HttpSlots {
+    cutovers: Vec<CutoverDescription>,
+}
+
+/// An added partition, and one partition from which it took slots.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct CutoverDescription {
+    epoch: u32,
+    partition: u32,
+    source: u32,
+    offset: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -184,6 +204,7 @@ struct HttpPartition {
     remote: Option<RemoteDescription>,
     compaction: Option<CompactionDescription>,
     replicas: Vec<ReplicaDescription>,
+    hot_keys: Option<Vec<Value>>,
 }
 
 #[derive(Serialize)]
@@ -327,12 +348,16 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             remote: state.and_then(|entry| entry.remote),
             compaction: state.and_then(|entry| entry.compaction),
             replica_states: state.map_or_else(Vec::new, |entry| entry.replicas.clone()),
+            hot_keys: state.and_then(|entry| entry.hot_keys.clone()),
         }
     });
     let description = TopicDescription {
         topic: name.clone(),
         id: topic.id.to_string(),
         partitions: partitions.collect(),
+        cutovers: (http_topic.slots.iter().filter(|_| is_same_topic))
+            .flat_map(|it| it.cutovers.clone())
+            .collect(),
         settings: settings
             .into_iter()
             .map(|(name, value)| SettingDescription { name, value })
@@ -468,10 +493,50 @@ fn format_description(description: &TopicDescription) -> String {
     {
         text += &format!("\n\n{compaction}");
     }
+    if let Some(hot_keys) = hot_key_table(description) {
+        text += &format!("\n\n{hot_keys}");
+    }
+    if !description.cutovers.is_empty() {
+        let rows = description.cutovers.iter().map(|it| {
+            let offset = it
+                .offset
+                .map_or(cell("paused").with_severity(Severity::Warning), cell);
+            [cell(it.partition), cell(it.epoch), cell(it.source), offset]
+        });
+        let columns = ["PARTITION", "SLOT EPOCH", "SOURCE", "CUTOVER OFFSET"];
+        text += &format!("\n\n{}", Table::new(columns, rows));
+    }
     if !description.settings.is_empty() {
         text += &format!("\n\n{settings}");
     }
     text
+}
+
+/// `None` if the topic has no hot keys.
+fn hot_key_table(description: &TopicDescription) -> Option<Table> {
+    let rows = description.partitions.iter().flat_map(|entry| {
+        entry.hot_keys.iter().flatten().map(|key| {
+            let number = |field: &str| key[field].as_u64().unwrap_or(0);
+            [
+                cell(entry.partition),
+                cell(bytes_text(key, "message_key")).with_severity(Severity::Warning),
+                cell(number("key_bytes")),
+                cell(number("records_per_s")),
+                cell(ByteSize(number("bytes_per_s"))),
+                cell(format!("{}%", number("percent"))),
+            ]
+        })
+    });
+    let header = [
+        "PARTITION",
+        "HOT KEY",
+        "KEY BYTES",
+        "RECORDS/S",
+        "BYTES/S",
+        "SHARE",
+    ];
+    let mut rows = rows.peekable();
+    rows.peek().is_some().then(|| Table::new(header, rows))
 }
 
 async fn delete(arguments: &NameArguments, output: &Output) -> Result<(), Failure> {

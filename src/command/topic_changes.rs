@@ -13,14 +13,20 @@ use crate::units::parse_setting;
 
 /// Arguments of `alter`.
 #[derive(Args, Debug)]
-#[group(id = "changes", required = true, multiple = true, args = ["partitions", "configs", "delete_configs"])]
+#[group(id = "changes", required = true, multiple = true, args = ["partitions", "move_slots", "move_keys", "configs", "delete_configs"])]
 pub struct AlterArguments {
     /// Topic name.
     topic: String,
     /// New number of partitions, which must exceed the current one. Keys may then map to different
-    /// partitions.
+    /// partitions. An ordered or routed topic keeps their order.
     #[arg(short, long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
+    /// Move this slot of a routed topic to a new partition. May be repeated, and adds one partition.
+    #[arg(long = "move-slot", value_name = "SLOT", conflicts_with = "partitions")]
+    move_slots: Vec<u32>,
+    /// Like --move-slot, for the slot of this key.
+    #[arg(long = "move-key", value_name = "KEY", conflicts_with = "partitions")]
+    move_keys: Vec<String>,
     /// Topic setting by its Kafka name, such as retention.ms=7d. May be repeated.
     #[arg(short, long = "config", value_name = "NAME=VALUE", value_parser = parse_setting)]
     configs: Vec<(String, String)>,
@@ -71,6 +77,8 @@ struct AlteredTopic<'a> {
     topic: &'a str,
     status: &'static str,
     partitions: Option<i32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    moved_slots: Vec<u32>,
     settings: Map<String, Value>,
 }
 
@@ -88,6 +96,20 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     if let (Some(count), Some(body)) = (arguments.partitions, body.as_object_mut()) {
         body.insert("partitions".into(), json!(count));
     }
+    let mut moved_slots = arguments.move_slots.clone();
+    if !arguments.move_keys.is_empty() {
+        let mut client = arguments.bootstrap.connect().await?;
+        let table = client.topic(topic).await?.slot_table.as_ref();
+        for key in &arguments.move_keys {
+            let slot = table.and_then(|it| it.slot_of(key.as_bytes()));
+            moved_slots.push(slot.ok_or_else(|| {
+                Failure::new(format!("--move-key requires corelog.partitioner=routed, which topic {topic} does not have"))
+            })?);
+        }
+    }
+    if let (false, Some(body)) = (moved_slots.is_empty(), body.as_object_mut()) {
+        body.insert("move_slots".into(), json!(moved_slots));
+    }
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
     brokers.patch(&format!("/v1/topics/{}", encode_path_segment(topic)), &body)?;
     let status = if dry_run {
@@ -99,6 +121,7 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
         topic,
         status,
         partitions: arguments.partitions,
+        moved_slots,
         settings,
     };
     output.result(&altered, |altered| {
@@ -108,6 +131,9 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
                 .partitions
                 .map(|count| format!("\n  partitions = {count}")),
         );
+        for slot in &altered.moved_slots {
+            text += &format!("\n  slot {slot} moves to a new partition");
+        }
         for (name, value) in &altered.settings {
             text += &format!("\n  {name} = {}", value.as_str().unwrap_or("(default)"));
         }

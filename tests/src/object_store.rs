@@ -17,11 +17,22 @@ use crate::wait;
 const BUCKET: &str = "bucket";
 const USER: &str = "corelog";
 
-/// Returns the files below `directory` in order, or none if it does not exist.
+/// Like [`all_files`], without the staging files of incomplete uploads. Those of a killed broker remain for an hour.
 pub fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut paths = all_files(directory);
+    paths.retain(|path| {
+        !path
+            .file_name()
+            .is_some_and(|it| it.as_encoded_bytes().contains(&b'#'))
+    });
+    paths
+}
+
+/// Returns the files below `directory` in order, or none if it does not exist.
+pub fn all_files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let expand = |entry: fs::DirEntry| match entry.file_type().is_ok_and(|it| it.is_dir()) {
-        true => files(&entry.path()),
+        true => all_files(&entry.path()),
         false => vec![entry.path()],
     };
     let mut paths: Vec<PathBuf> = entries.flat_map(expand).collect();

@@ -6,7 +6,7 @@
 //! level changes:
 //!
 //! ```sh
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_9.tar.gz cargo test --test system current_format
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_10.tar.gz cargo test --test system current_format
 //! ```
 //!
 //! Never modify an existing archive. Each contains batches in every codec, closed segments with
@@ -16,7 +16,7 @@
 //! and group offsets. From number 6, each has a share group with settings, an acknowledged message and
 //! a paused key with its dead letter. From number 7, each has a tiered topic and a large payload, in the default
 //! object store inside the directory. From number 8, each has a committed, an aborted and an open transaction, and a
-//! compacted topic.
+//! compacted topic. From number 9, each has a journal with records that are not in their segment.
 //!
 //! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
@@ -226,6 +226,8 @@ fn create_topics(kafka: &mut kafka::Connection, segment_bytes: &str) {
 fn start(data: &Path) -> Broker {
     Broker::start(Options {
         data_directory: Some(data.to_owned()),
+        is_cluster_member: true,
+        arguments: vec![String::from("--journal-partitions-min=1")],
         ..Options::default()
     })
     .unwrap()
@@ -293,6 +295,12 @@ fn populate_directory(data: &Path) -> Manifest {
     populate_share_group(&broker);
     populate_object_store(&broker);
     (manifest.has_share_group, manifest.has_objects) = (true, true);
+    let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
+    wait::until("a batch is in the journal", || {
+        let (before, small) = (journaled(), batch(Codec::None, None, -1, &values(0, 1)));
+        manifest.publish(&mut kafka, "codecs", 0, small);
+        journaled() > before
+    });
     broker.kill9().unwrap();
     manifest
 }

@@ -25,6 +25,7 @@ mod kafka_tools;
 mod native_client;
 mod openapi;
 mod packaging;
+mod partitions;
 mod payloads;
 mod planning;
 mod power_cut;

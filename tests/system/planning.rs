@@ -108,6 +108,23 @@ fn plan_omits_estimates_outside_calibrated_range() {
     let small = plan(&["--steady-records-per-s", "20k"]);
     assert_eq!(small["cores"], 3);
 
+    assert_eq!(
+        plan(&["--key-records-per-s", "10k"])["key_utilization"],
+        0.25
+    );
+    let error = stderr(&[
+        "tune",
+        "plan",
+        "--calibration",
+        &file,
+        "--key-records-per-s",
+        "50k",
+    ]);
+    assert!(
+        error.contains("50,000") && error.contains("40,000"),
+        "{error}"
+    );
+
     let large = plan(&["--record-bytes", "200kB"]);
     assert_eq!(large["partitions"], Value::Null);
     let strict = plan(&["--target-p99", "5ms"]);

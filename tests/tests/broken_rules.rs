@@ -168,6 +168,9 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         ),
         Rule::TargetReached => (transactions::COMPACTION_PROGRESS, Transactions),
         Rule::PlaceholderOfEpoch => (transactions::COMPACTED_COPIES, Transactions),
+        Rule::TailFlushedFirst | Rule::RecordsCanceled | Rule::FlushedBeforeRetired => {
+            ("", Replicated)
+        }
     }
 }
 

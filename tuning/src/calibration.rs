@@ -131,6 +131,37 @@ pub struct Workload {
     pub partitions: u32,
 }
 
+impl Workload {
+    /// Records with many keys, which leave a producer only one record for each partition's batch.
+    pub const MANY_KEYS: Self = Self {
+        record_bytes: 1_000,
+        batch_bytes: 1_100,
+        producers: 16,
+        keys: 2_000,
+        partitions: 128,
+    };
+
+    /// Records of a single key, in batches of the Kafka client's default size.
+    pub const HOT_KEY: Self = Self {
+        record_bytes: 1_000,
+        batch_bytes: 16_000,
+        producers: 16,
+        keys: 1,
+        partitions: 1,
+    };
+
+    /// Workloads that plans use directly. They are too far from the grid to interpolate toward them.
+    pub const KEYED: [Self; 2] = [Self::MANY_KEYS, Self::HOT_KEY];
+
+    /// The batches in one produce request. Like a Kafka client, a producer of many keys sends one for each partition.
+    pub fn batches_per_request(&self) -> u16 {
+        match *self == Self::MANY_KEYS {
+            true => self.partitions as u16,
+            false => 1,
+        }
+    }
+}
+
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -197,6 +228,12 @@ pub struct Utilization {
 }
 
 impl Calibration {
+    /// The cells that predictions are based on.
+    pub fn grid_cells(&self) -> impl Iterator<Item = &Cell> {
+        let cells = self.cells.iter();
+        cells.filter(|cell| !Workload::KEYED.contains(&cell.workload))
+    }
+
     /// Checks that all values are finite and non-negative, divisors are nonzero, and interval bounds
     /// are ordered.
     ///

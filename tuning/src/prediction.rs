@@ -100,7 +100,7 @@ impl Calibration {
                 limited_by: cell.limited_by.clone(),
             });
         }
-        let observations: Vec<Observation> = self.cells.iter().filter_map(observation).collect();
+        let observations: Vec<Observation> = self.grid_cells().filter_map(observation).collect();
         if observations.len() < CELLS_MIN {
             return Err(PredictionError::TooFewCells(observations.len()));
         }
@@ -109,7 +109,7 @@ impl Calibration {
         let point = Point::from_workload(workload);
         let median = model.records_per_s(&point);
         let error = model.error().max(ERROR_MIN).max(self.repetition_error());
-        let nearest = self.cells.iter().min_by(|left, right| {
+        let nearest = self.grid_cells().min_by(|left, right| {
             let distance =
                 |cell: &Cell| model.distance(&point, &Point::from_workload(&cell.workload));
             distance(left).total_cmp(&distance(right))
@@ -129,7 +129,7 @@ impl Calibration {
 
     /// The median relative half-width of the cells' intervals.
     fn repetition_error(&self) -> f64 {
-        let widths = self.cells.iter().map(|cell| {
+        let widths = self.grid_cells().map(|cell| {
             let Interval { median, low, high } = cell.records_per_s;
             (high - low) / 2.0 / median.max(f64::MIN_POSITIVE)
         });
@@ -151,7 +151,7 @@ impl Calibration {
             }),
         ];
         for (dimension, value_of) in dimensions {
-            let measured = self.cells.iter().map(|cell| value_of(&cell.workload));
+            let measured = self.grid_cells().map(|cell| value_of(&cell.workload));
             let (min, max) = measured.fold((f64::INFINITY, 0.0_f64), |(min, max), value| {
                 (min.min(value), max.max(value))
             });

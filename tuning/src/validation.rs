@@ -135,17 +135,17 @@ impl Calibration {
     /// Fails if the measured range does not contain the workloads or the calibration has too few
     /// cells.
     pub fn validation_cases(&self) -> Result<Vec<ValidationCase>, PredictionError> {
-        if self.cells.len() < CELLS_MIN {
-            return Err(PredictionError::TooFewCells(self.cells.len()));
+        if self.grid_cells().count() < CELLS_MIN {
+            return Err(PredictionError::TooFewCells(self.grid_cells().count()));
         }
         let interpolate = |dimension: fn(&Workload) -> f64, position: f64| {
-            let values = self.cells.iter().map(|cell| dimension(&cell.workload));
+            let values = self.grid_cells().map(|cell| dimension(&cell.workload));
             let (min, max) = values.fold((f64::INFINITY, 0.0_f64), |(min, max), value| {
                 (min.min(value), max.max(value))
             });
             (min * (max / min).powf(position)).round()
         };
-        let keys = self.cells.iter().map(|cell| cell.workload.keys);
+        let keys = self.grid_cells().map(|cell| cell.workload.keys);
         let keys_max = keys.max().unwrap_or(0) as f64;
         let cases = POSITIONS
             .into_iter()

@@ -38,8 +38,10 @@ func (t *times) due(record []byte) time.Time {
 // stats collects results from several goroutines.
 type stats struct {
 	sync.Mutex
-	latencies  *hdrhistogram.Histogram
-	records    int64
+	latencies *hdrhistogram.Histogram
+	records   int64
+	// Like records, but includes those that were scheduled during the warm-up, as the franz-go generator does.
+	arrivals   int64
 	errors     int64
 	firstError string
 }
@@ -62,8 +64,11 @@ func (f *stats) arrived(t *times, due time.Time, isScheduled bool) {
 	now := time.Now()
 	f.Lock()
 	defer f.Unlock()
-	if t.isMeasured(now) && (!isScheduled || t.isMeasured(due)) {
-		f.records++
+	if t.isMeasured(now) {
+		f.arrivals++
+		if !isScheduled || t.isMeasured(due) {
+			f.records++
+		}
 	}
 	if t.isMeasured(due) {
 		_ = f.latencies.RecordValue(min(max(now.Sub(due).Microseconds(), 1), latencyUsMax))
@@ -145,7 +150,7 @@ func load(a *arguments, reader *atomic.Pointer[times]) (map[string]any, error) {
 	defer all.Unlock()
 	seconds := float64(a.seconds)
 	mb := float64(all.records) * float64(a.recordBytes) / 1e6
-	if all.records == 0 {
+	if all.arrivals == 0 {
 		return nil, fmt.Errorf("nothing was acknowledged; the first error: %s", all.firstError)
 	}
 	return map[string]any{
@@ -153,8 +158,8 @@ func load(a *arguments, reader *atomic.Pointer[times]) (map[string]any, error) {
 		"scheduled_records_per_s": a.rate, "seconds": seconds, "records": all.records,
 		"records_per_s": float64(all.records) / seconds, "mb_per_s": mb / seconds, "ack_us": all.summary(),
 		"errors": all.errors, "first_error": all.firstError, "acknowledged_measured": all.latencies.TotalCount(),
-		"durability":          "synced on a majority of three replicas",
-		"broker_cpu_s_per_gb": cpuS / (mb / 1e3), "broker_rss_mb": rssMB, "generator_cpu_s": ownS,
+		"durability": "synced on a majority of the replicas", "arrivals": all.arrivals, "broker_cpu_s": cpuS,
+		"broker_cpu_s_per_gb": cpuS / max(mb/1e3, 1e-9), "broker_rss_mb": rssMB, "generator_cpu_s": ownS,
 	}, nil
 }
 
@@ -187,16 +192,26 @@ func newProducer(a *arguments, t *times, all *stats, index int) (*producer, erro
 	return p, err
 }
 
+// after returns the scheduled send time of the record that follows the one at due.
+func (p *producer) after(due time.Time) time.Time {
+	interval := float64(time.Second) * float64(p.producers) / p.rate
+	third := p.times.end.Sub(p.times.measuredFrom) / 3
+	if !due.Before(p.times.measuredFrom.Add(third)) && due.Before(p.times.end.Add(-third)) {
+		interval /= p.peak
+	}
+	return due.Add(time.Duration(interval))
+}
+
 func (p *producer) run() {
 	deadline := p.times.end.Add(grace)
 	timeout := time.NewTimer(time.Until(deadline))
 	defer timeout.Stop()
-	var sent int64
-	for ; ; sent++ {
-		due := time.Now()
+	for due := p.times.start; ; {
 		if p.rate > 0 {
-			due = p.times.start.Add(time.Duration(float64(sent+1) * float64(p.producers) / p.rate * float64(time.Second)))
+			due = p.after(due)
 			time.Sleep(time.Until(due))
+		} else {
+			due = time.Now()
 		}
 		if !due.Before(p.times.end) {
 			break
@@ -204,8 +219,9 @@ func (p *producer) run() {
 		select {
 		case p.pending <- struct{}{}:
 		case <-timeout.C:
-			scheduled := int64(p.times.end.Sub(p.times.start).Seconds() * p.rate / float64(p.producers))
-			p.stats.fail("records could not be sent in time", max(scheduled-sent, 0))
+			for ; p.rate > 0 && due.Before(p.times.end); due = p.after(due) {
+				p.stats.fail("records could not be sent in time", 1)
+			}
 			return
 		}
 		if p.rate == 0 {

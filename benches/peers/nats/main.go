@@ -27,7 +27,10 @@ type arguments struct {
 	producers     int
 	recordBytes   int
 	inFlight      int
+	replicas      int
+	maxBytes      int64
 	rate          float64
+	peak          float64
 	seconds       int
 	warmUpSeconds int
 	brokerPids    string
@@ -51,12 +54,15 @@ func main() {
 	flags.IntVar(&a.recordBytes, "record-bytes", 1000, "record size in bytes")
 	flags.IntVar(&a.inFlight, "in-flight", 400, "maximum unacknowledged records per producer")
 	flags.Float64Var(&a.rate, "rate", 0, "total records per second; 0 means unlimited")
+	flags.Float64Var(&a.peak, "peak", 1, "factor applied to the rate during the middle third of the measurement")
+	flags.IntVar(&a.replicas, "replicas", 3, "replicas per stream")
+	flags.Int64Var(&a.maxBytes, "max-bytes", -1, "size above which a stream deletes its oldest records")
 	flags.IntVar(&a.seconds, "seconds", 10, "measurement duration")
 	flags.IntVar(&a.warmUpSeconds, "warm-up-seconds", 2, "warm-up duration")
 	flags.StringVar(&a.brokerPids, "broker-pid", "", "comma-separated server PIDs")
 	_ = flags.Parse(os.Args[2:])
-	if a.partitions < 1 || a.producers < 1 || a.recordBytes < 8 || a.inFlight < 1 || a.seconds < 1 || a.rate < 0 {
-		log.Fatal("counts and --seconds must be positive, --rate must not be negative, and --record-bytes must be at least 8")
+	if a.partitions < 1 || a.producers < 1 || a.recordBytes < 8 || a.inFlight < 1 || a.seconds < 1 || a.peak <= 0 || a.rate < 0 {
+		log.Fatal("counts, --peak and --seconds must be positive, --rate must not be negative, and --record-bytes must be at least 8")
 	}
 	result, err := commands[os.Args[1]](&a)
 	if err != nil {
@@ -77,7 +83,7 @@ func (a *arguments) connect(options ...jetstream.JetStreamOpt) (jetstream.JetStr
 	return jetstream.New(connection, options...)
 }
 
-// create creates file-backed streams with three replicas.
+// create creates file-backed streams.
 func create(a *arguments) (any, error) {
 	js, err := a.connect()
 	if err != nil {
@@ -87,7 +93,9 @@ func create(a *arguments) (any, error) {
 	defer cancel()
 	for partition := range a.partitions {
 		name := a.stream(partition)
-		config := jetstream.StreamConfig{Name: name, Subjects: []string{name}, Storage: jetstream.FileStorage, Replicas: 3}
+		config := jetstream.StreamConfig{
+			Name: name, Subjects: []string{name}, Storage: jetstream.FileStorage, Replicas: a.replicas, MaxBytes: a.maxBytes,
+		}
 		if _, err := js.CreateOrUpdateStream(ctx, config); err != nil {
 			return nil, fmt.Errorf("stream %s: %w", name, err)
 		}

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_batch::SlotTable;
 use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, Uuid};
 
 /// The advertised address of a broker.
@@ -54,6 +55,18 @@ pub struct TopicMetadata {
     pub is_internal: bool,
     /// The partitions by index.
     pub partitions: BTreeMap<i32, PartitionMetadata>,
+    /// The table that producers must use, if the topic has the `routed` partitioner or has grown with a cutover.
+    pub slot_table: Option<SlotTable>,
+}
+
+/// Returns `None` if the topic has no table, or an inconsistent one.
+fn slot_table(topic: &corelog_wire::MetadataResponseTopic) -> Option<SlotTable> {
+    let table = &topic.slot_table;
+    let count = table.partition_count.cast_unsigned();
+    let ranges = table.first_slots.iter().zip(&table.partitions);
+    let ranges = ranges.map(|it| (it.0.cast_unsigned(), it.1.cast_unsigned()));
+    SlotTable::from_parts(count, table.hash_seed.cast_unsigned(), ranges.collect())
+        .filter(|_| count as usize == topic.partitions.len())
 }
 
 /// Cached cluster metadata.
@@ -137,6 +150,7 @@ impl Metadata {
                 error: topic.error_code,
                 is_internal: topic.is_internal,
                 partitions,
+                slot_table: slot_table(topic),
             };
             self.topics.insert(name.to_string(), metadata);
         }

@@ -350,7 +350,10 @@ fn remedy(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => {
             "list transactional ids with `corelog transaction list`"
         }
-        ErrorCode::PRODUCER_FENCED => "another producer has taken over the transactional id",
+        ErrorCode::PRODUCER_FENCED => {
+            "the transaction was aborted with `corelog transaction abort`, or another producer has \
+             taken over the transactional id"
+        }
         ErrorCode::INVALID_TRANSACTION_TIMEOUT => {
             "use a positive timeout within the limit of the broker, which is 1 h for corelog"
         }

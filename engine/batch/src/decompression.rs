@@ -100,6 +100,11 @@ impl Decompressor {
         self.output.bytes.capacity()
     }
 
+    /// The start of the body, after [`DecompressStatus::Pending`]. It may end within a record.
+    pub fn partial_output(&self) -> &[u8] {
+        self.output.as_slice()
+    }
+
     /// Decompresses until the body is complete or the input and output of this call total about
     /// `budget_bytes`.
     ///

@@ -42,6 +42,7 @@ mod decompression;
 mod partitioner;
 pub mod payload;
 mod records;
+mod slot_table;
 mod split;
 mod stamp;
 pub mod transaction;
@@ -65,6 +66,7 @@ pub use records::{
     RecordScan, Records, first_oversize_record, largest_record_bytes, record_lengths, record_refs,
     records, scan_records,
 };
+pub use slot_table::{ROUTED_SLOTS, SlotTable};
 pub use split::{Batches, batches};
 pub use stamp::{stamp, stamp_log_append_time, stamp_transactional};
 pub use varint::RECORD_BYTES_MIN;

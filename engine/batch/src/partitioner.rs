@@ -5,12 +5,15 @@ use std::num::NonZeroU32;
 
 /// Kafka's variant of MurmurHash2 (32 bits, seed `0x9747b28c`), as in `org.apache.kafka.common.utils.Utils`.
 pub fn murmur2(key: &[u8]) -> i32 {
-    const SEED: u32 = 0x9747_b28c;
+    murmur2_with_seed(key, 0x9747_b28c)
+}
+
+pub(crate) fn murmur2_with_seed(key: &[u8], seed: u32) -> i32 {
     const M: u32 = 0x5bd1_e995;
     const R: u32 = 24;
 
     // Java uses 32-bit lengths, which are sufficient for any key.
-    let mut hash = SEED ^ (key.len() as u32);
+    let mut hash = seed ^ (key.len() as u32);
     let (words, tail) = key.as_chunks::<4>();
     for word in words {
         let mut k = u32::from_le_bytes(*word).wrapping_mul(M);

@@ -36,6 +36,8 @@ pub struct Counters {
     pub rebalances_completed: u64,
     /// Group members removed after a session timeout or rebalance timeout.
     pub members_evicted: u64,
+    /// Cutover offsets that leaders have proposed.
+    pub cutover_proposals: u64,
     /// Logs stopped by an error.
     pub log_failures: u64,
     /// Failed logs that were reopened.
@@ -58,6 +60,8 @@ pub struct Counters {
     pub peer_messages_rejected: u64,
     /// I/O completions without a matching operation.
     pub stray_completions: u64,
+    /// The counters of the journal.
+    pub journal: crate::log::JournalCounters,
     /// The counters of compaction.
     pub compaction: crate::partition::compaction::CompactionCounters,
     /// The counters of tiered storage, large payloads and the scrubber.
@@ -101,6 +105,8 @@ impl Default for Counters {
             appends_dropped: 0,
             peer_messages_rejected: 0,
             stray_completions: 0,
+            cutover_proposals: 0,
+            journal: Default::default(),
             compaction: Default::default(),
             store: Default::default(),
             transactions: Default::default(),

@@ -12,6 +12,7 @@ use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, PartitionId, TenantId};
 use crate::log::{DiskQueue, OperationIds};
 use crate::metadata::{Applied, Image};
+use crate::pacer::Pacer;
 use crate::partition::{PeerReadThrottle, Scheduler};
 use crate::request::{RequestId, RequestResult};
 use crate::store::{StoreId, StoreRequest};
@@ -103,6 +104,7 @@ pub(crate) struct Resources {
     pub counters: Counters,
     pub scheduler: Scheduler,
     peer_reads: PeerReadThrottle,
+    key_sampling: Pacer,
     operations: OperationIds,
     last_id: u64,
 }
@@ -117,6 +119,7 @@ impl Resources {
             counters: Counters::default(),
             scheduler: Scheduler::default(),
             peer_reads: PeerReadThrottle::default(),
+            key_sampling: Pacer::default(),
             operations: OperationIds::new(),
             last_id: 0,
         }
@@ -134,6 +137,7 @@ impl Resources {
             counters: &mut self.counters,
             scheduler: &mut self.scheduler,
             peer_reads: &mut self.peer_reads,
+            key_sampling: &mut self.key_sampling,
             last_id: &mut self.last_id,
             queue: DiskQueue {
                 operations: &mut self.operations,
@@ -151,6 +155,8 @@ pub(crate) struct Context<'a> {
     pub counters: &'a mut Counters,
     pub scheduler: &'a mut Scheduler,
     pub peer_reads: &'a mut PeerReadThrottle,
+    /// The budget for hot key detection.
+    pub key_sampling: &'a mut Pacer,
     /// The latest id of a call or a store request.
     last_id: &'a mut u64,
     queue: DiskQueue<'a>,

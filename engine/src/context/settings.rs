@@ -3,7 +3,7 @@
 use crate::group;
 use crate::ids::{BrokerId, CoreIndex, IncarnationId};
 use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
-use crate::log::{LogSettings, PreallocationSettings};
+use crate::log::{JournalSettings, LogSettings, PreallocationSettings};
 use crate::partition::protocol::ReplicationSettings;
 use crate::producer::ProducerLimits;
 use crate::share::ShareSettings;
@@ -27,6 +27,8 @@ pub struct CoreSettings {
     pub fetches_waiting_max: usize,
     /// Log settings that apply unless the topic overrides them.
     pub log: LogSettings,
+    /// The journal that combines small writes of many logs.
+    pub journal: JournalSettings,
     /// Group coordinator settings.
     pub group: group::Settings,
     /// The limits of share groups.
@@ -55,6 +57,7 @@ impl CoreSettings {
             preallocation: PreallocationSettings::default(),
             fetches_waiting_max: FETCHES_WAITING_PER_CORE_MAX,
             log: LogSettings::default(),
+            journal: JournalSettings::default(),
             group: group::Settings::default(),
             share: ShareSettings::default(),
             store: Default::default(),

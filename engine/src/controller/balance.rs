@@ -7,6 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
+use super::load_balance::LoadBalancer;
 use super::pools::{Pool, tenant_of};
 use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
@@ -54,6 +55,7 @@ impl PartitionScan {
     pub(super) fn step(
         &mut self,
         view: &View<'_>,
+        load: &LoadBalancer,
         queue: &mut WorkQueue,
         retry_logs: &mut Vec<PartitionId>,
     ) -> bool {
@@ -72,6 +74,8 @@ impl PartitionScan {
                 balancer.add_move(id, handover.brokers, view);
             }
         }
+        // The leaders that return after a zone failure grow with the cluster.
+        let moves_max = view.settings.leader_moves_max * (view.image.brokers().count() / 3).max(1);
         let partitions = view.image.partitions_after(self.cursor);
         let (mut visited, mut last) = (0, None);
         for (id, partition) in partitions.take(PARTITIONS_PER_STEP_MAX) {
@@ -84,9 +88,9 @@ impl PartitionScan {
                 }
             } else if view.image.subscription(id.topic).is_some() {
                 retry_logs.push(id);
-            } else if balancer.moves.len() < view.settings.leader_moves_max
+            } else if balancer.moves.len() < moves_max
                 && !queue.contains(id)
-                && let Some(to) = balancer.plan_move(id, partition, view)
+                && let Some(to) = balancer.plan_move(id, partition, load, view)
             {
                 queue.enqueue(id, partition, view.now).handover_target = Some(to);
             }
@@ -129,6 +133,7 @@ enum Scope<'a> {
 ///
 /// The goals are, in order: leaders in their tenant's pool, an even spread for each tenant, and an
 /// even spread overall. A move improves one goal and worsens no earlier one, so the moves terminate.
+/// Within a pool, [`LoadBalancer`] can veto a move.
 #[derive(Debug, Default)]
 struct LeaderBalancer<'a> {
     totals: LeaderCounts,
@@ -136,6 +141,8 @@ struct LeaderBalancer<'a> {
     counts: BTreeMap<Scope<'a>, BTreeMap<BrokerId, i64>>,
     /// The scopes, source and target of each move that is planned or in progress.
     moves: Vec<([Scope<'a>; 2], BrokerId, BrokerId)>,
+    /// The same moves by partition.
+    transfers: Vec<(PartitionId, BrokerId, BrokerId)>,
 }
 
 impl<'a> LeaderBalancer<'a> {
@@ -144,20 +151,24 @@ impl<'a> LeaderBalancer<'a> {
         &mut self,
         id: PartitionId,
         partition: &Partition,
+        load: &LoadBalancer,
         view: &View<'a>,
     ) -> Option<LogId> {
         let may_lead = |replica: &&Replica| {
-            let since = view.sessions.live_since(replica.broker);
-            replica.broker != partition.leader
-                && since.is_some_and(|it| view.now.ms_since(it) >= view.settings.balance_after_ms)
-                && view.accepts_replicas(replica.broker)
+            replica.broker != partition.leader && view.accepts_leaders(replica.broker)
         };
         let candidates = partition.replicas.iter().filter(may_lead);
         let targets: Vec<_> = candidates
             .filter(|it| self.is_improvement(id, [partition.leader, it.broker], view))
             .collect();
+        let is_permitted = |to: BrokerId| {
+            let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
+            pool.fit(to) < pool.fit(partition.leader)
+                || load.permits((id, partition), to, &self.transfers, view)
+        };
         let target = targets
             .iter()
+            .filter(|it| is_permitted(it.broker))
             .min_by_key(|it| (self.totals.get(it.broker, view.image), it.broker))?;
         self.add_move(id, (partition.leader, target.broker), view);
         Some(target.log_id)
@@ -169,6 +180,7 @@ impl<'a> LeaderBalancer<'a> {
             Scope::Topic(id.topic),
         ];
         self.moves.push((scopes, from, to));
+        self.transfers.push((id, from, to));
         self.totals.transfer(from, to);
     }
 

@@ -14,8 +14,8 @@
 //!   change (`replica_sets`).
 //! - The committed record arrives as the next event.
 //!
-//! `balance` periodically scans all partitions for work that no event triggers. `admin` handles
-//! admin commands.
+//! `balance` periodically scans all partitions for work that no event triggers, and `load_balance`
+//! moves leaders by measured load. `admin` handles admin commands.
 //!
 //! `brokers`, `topics` and `topic_changes` are pure functions that validate a request against the
 //! image and convert it into records. They need no controller state, so any broker can run them.
@@ -29,6 +29,7 @@
 
 mod work_queue;
 mod balance;
+mod load_balance;
 mod brokers;
 mod pools;
 mod placement;
@@ -82,10 +83,12 @@ use self::admin::{PendingCommands, not_controller};
 use self::balance::PartitionScan;
 use self::decisions::Decisions;
 use self::internal_topics::InternalTopics;
+use self::load_balance::LoadBalancer;
 use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
 use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
+use crate::load::ClusterLoad;
 use crate::metadata::{Applied, DetailedRejection, Image, MetadataRecord};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now};
@@ -131,6 +134,8 @@ pub enum ControllerEvent {
         /// The command.
         command: AdminCommand,
     },
+    /// The current load reports. They replace all earlier ones.
+    Load(ClusterLoad),
     /// The deadline from [`Controller::next_wake`] has passed.
     Tick,
 }
@@ -281,6 +286,7 @@ struct Term {
     sessions: Sessions,
     queue: WorkQueue,
     scan: PartitionScan,
+    load: LoadBalancer,
     commands: PendingCommands,
     internal_topics: InternalTopics,
 }
@@ -329,6 +335,11 @@ impl Controller {
                 report,
             } => self.on_report(partition, log_id, report, now),
             ControllerEvent::Command { id, command } => self.on_command(id, command, now, effects),
+            ControllerEvent::Load(reports) => {
+                if let Some(term) = &mut self.term {
+                    term.load.set_reports(reports);
+                }
+            }
             ControllerEvent::Tick => {}
         }
         self.run_due_work(now, random_id, effects);
@@ -424,6 +435,7 @@ impl Controller {
                     sessions,
                     queue: WorkQueue::default(),
                     scan: PartitionScan::new(now),
+                    load: LoadBalancer::default(),
                     commands: PendingCommands::default(),
                     internal_topics: InternalTopics::default(),
                 });
@@ -600,9 +612,9 @@ impl Controller {
         let Some(term) = &mut self.term else { return };
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
         let mut settled_retry_logs = Vec::new();
-        let scan_started = term
-            .scan
-            .step(&view, &mut term.queue, &mut settled_retry_logs);
+        term.load.step(&view, &mut term.queue);
+        let (scan, load) = (&mut term.scan, &term.load);
+        let scan_started = scan.step(&view, load, &mut term.queue, &mut settled_retry_logs);
         let learners = term.queue.learner_count();
         let learners_left = self.settings.learners_max.saturating_sub(learners);
         let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);

@@ -1,18 +1,26 @@
 //! Replica placement. The replicas of a partition are in different zones. Within that constraint,
 //! placement prefers the tenant's pool, then the brokers and cores with the fewest replicas of the
 //! tenant, then those with the fewest replicas overall. The lower id breaks ties, so placement is
-//! deterministic.
+//! deterministic. If the measured load of the cores is uneven, a new partition prefers the least
+//! loaded core instead.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
 use super::RandomId;
+use super::load_balance::is_uneven;
 use super::pools::{Pool, PoolFit};
+use crate::fairness::has_several_tenants;
 use crate::ids::{BrokerId, CoreIndex, LogId};
+use crate::load::ClusterLoad;
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
 use crate::metadata::{DetailedRejection, Image};
 use crate::rejection::Rejection;
+
+/// Load is ignored for a core with this many replicas, plus a quarter, more than the emptiest core. A
+/// replica stays on its core, whereas the load may be temporary.
+const CORE_SKEW_REPLICAS: u32 = 8;
 
 /// Replica counts per broker and core, updated with each placement.
 #[derive(Debug)]
@@ -37,6 +45,22 @@ struct TenantLoad {
 impl TenantLoad {
     fn count(image: &Image, tenant: &str) -> Self {
         let mut load = Self::default();
+        // Visiting every partition for each new topic would take quadratic time.
+        if !has_several_tenants(image) {
+            for (id, broker) in image.brokers() {
+                let nonzero = |count: u32| (count > 0).then_some((id, count));
+                load.replicas.extend(nonzero(broker.replica_count()));
+                load.leaders.extend(nonzero(broker.leader_count()));
+                let cores = broker
+                    .replicas_per_core()
+                    .iter()
+                    .zip(0..)
+                    .filter(|it| *it.0 > 0);
+                load.cores
+                    .extend(cores.map(|(count, core)| ((id, CoreIndex(core)), *count)));
+            }
+            return load;
+        }
         for partition in image.topics_of(tenant).flat_map(|topic| &topic.partitions) {
             *load.leaders.entry(partition.leader).or_default() += 1;
             for replica in partition.replicas.iter().filter(|it| !it.marked_lost) {
@@ -61,14 +85,26 @@ struct BrokerLoad<'a> {
     cores: Vec<u32>,
     replicas: u32,
     leaders: u32,
-    /// Leaders among the partitions being placed.
+    /// Leaders among the partitions being placed, in total and by core.
     new_leaders: u32,
+    new_core_leaders: BTreeMap<CoreIndex, u32>,
+    /// The load of each core, including the replicas being placed. Empty unless it was uneven.
+    core_loads: Vec<u64>,
+    /// The load that a new replica is assumed to have: that of the busiest one.
+    replica_load: u64,
 }
 
 impl BrokerLoad<'_> {
     /// Whether new replicas and leaders should prefer other brokers.
     fn is_avoided(&self) -> bool {
         self.cordoned || self.fenced
+    }
+
+    /// The core for the tenant's next replica on this broker, which has the given id.
+    fn least_loaded_core(&self, id: BrokerId, tenant: &TenantLoad) -> Option<CoreIndex> {
+        let cores = self.cores.iter().zip((0..).map(CoreIndex));
+        let least = cores.min_by_key(|(count, core)| (tenant.cores.get(&(id, *core)), **count));
+        least.map(|(_, core)| core)
     }
 }
 
@@ -83,6 +119,9 @@ impl<'a> BrokerLoads<'a> {
             replicas: broker.replica_count(),
             leaders: broker.leader_count(),
             new_leaders: 0,
+            new_core_leaders: BTreeMap::new(),
+            core_loads: Vec::new(),
+            replica_load: 0,
         };
         let brokers = image.brokers().filter(|(_, broker)| broker.cores() > 0);
         Self {
@@ -92,6 +131,41 @@ impl<'a> BrokerLoads<'a> {
             tenant,
             tenants: [(tenant, TenantLoad::count(image, tenant))].into(),
         }
+    }
+
+    /// Makes [`Self::place`] consider the measured load of the cores.
+    pub(super) fn with_measured(mut self, reports: &ClusterLoad) -> Self {
+        for (id, report) in reports {
+            let loads = report.cores.iter();
+            if let Some(broker) = self.brokers.get_mut(id)
+                && broker.cores.len() == loads.len()
+                && let Some((high, low)) = loads.clone().max().zip(loads.min())
+                && is_uneven(*high, *low)
+            {
+                broker.core_loads.clone_from(&report.cores);
+                broker.replica_load = report.replica_max;
+            }
+        }
+        self
+    }
+
+    /// The least loaded core for the replicas of a partition, if the load of any of the brokers is
+    /// uneven. All replicas get the same index, so that partitions share replication links.
+    fn choose_core(&self, brokers: &[BrokerId]) -> Option<CoreIndex> {
+        let brokers = || brokers.iter().filter_map(|id| self.brokers.get(id));
+        let cores = brokers().find(|it| !it.core_loads.is_empty())?.cores.len();
+        if brokers().any(|it| it.cores.len() != cores) {
+            return None;
+        }
+        let replicas = |core: usize| brokers().map(|it| it.cores[core]).max().unwrap_or(0);
+        let fewest = (0..cores).map(replicas).min()?;
+        let limit = fewest + fewest / 4 + CORE_SKEW_REPLICAS;
+        let candidates = (0..cores).filter(|core| replicas(*core) < limit);
+        let core = candidates.min_by_key(|&core| {
+            let loads = brokers().filter_map(|it| it.core_loads.get(core).copied());
+            (loads.fold(0, u64::saturating_add), replicas(core))
+        })?;
+        Some(CoreIndex(core as u16))
     }
 
     /// Selects the tenant of the following placements.
@@ -109,7 +183,8 @@ impl<'a> BrokerLoads<'a> {
     }
 
     /// Chooses the least loaded brokers in distinct zones for a partition, leader first. The leader
-    /// is the broker with the fewest leaders of this topic, then of the tenant, then overall.
+    /// is the broker with the fewest leaders of this topic, then of this topic on the replica's core,
+    /// then of the tenant, then overall.
     /// Cordoned and fenced brokers are a last resort within the pool, and other pools come after
     /// them: omitting these brokers would lower the replication factor permanently.
     pub(super) fn choose_brokers(&self, replication_factor: usize) -> Vec<BrokerId> {
@@ -131,8 +206,16 @@ impl<'a> BrokerLoads<'a> {
         });
         let mut zones = BTreeSet::new();
         chosen.retain(|(_, _, load)| zones.len() < replication_factor && zones.insert(load.zone));
-        chosen.sort_by_key(|&(fit, id, load)| {
-            let leaders = (load.new_leaders, tenant.leaders.get(id), load.leaders);
+        chosen.sort_by_cached_key(|&(fit, id, load)| {
+            // Leaders and cores both rotate. With 3 replicas and 6 cores, 2 cores would get all leaders.
+            let core = load.least_loaded_core(*id, tenant);
+            let on_core = core.and_then(|it| load.new_core_leaders.get(&it));
+            let leaders = (
+                load.new_leaders,
+                on_core,
+                tenant.leaders.get(id),
+                load.leaders,
+            );
             (load.is_avoided(), fit, leaders, id)
         });
         chosen.into_iter().map(|(_, id, _)| *id).collect()
@@ -151,12 +234,14 @@ impl<'a> BrokerLoads<'a> {
             ));
         };
         let mut replicas = Vec::with_capacity(brokers.len());
+        let core = self.choose_core(brokers);
         for &broker in brokers {
-            replicas.push(self.assign(broker, None, random_id)?);
+            replicas.push(self.assign(broker, core, random_id)?);
         }
         if let Some(load) = self.brokers.get_mut(&leader) {
             load.leaders += 1;
             load.new_leaders += 1;
+            *load.new_core_leaders.entry(replicas[0].core).or_default() += 1;
         }
         let tenant = self.tenants.entry(self.tenant).or_default();
         *tenant.leaders.entry(leader).or_default() += 1;
@@ -224,21 +309,19 @@ impl<'a> BrokerLoads<'a> {
             ));
         }
         let tenant = self.tenants.entry(self.tenant).or_default();
-        let least_loaded = load
-            .cores
-            .iter_mut()
-            .zip(0..)
-            .filter(|(_, core)| required.is_none_or(|required| required.0 == *core))
-            .min_by_key(|(count, core)| (tenant.cores.get(&(broker, CoreIndex(*core))), **count));
-        let Some((count, core)) = least_loaded else {
+        let core = required.or_else(|| load.least_loaded_core(broker, tenant));
+        let Some(core) = core.filter(|it| usize::from(it.0) < load.cores.len()) else {
             return Err(DetailedRejection::new(
                 Rejection::InvalidReplicaAssignment,
                 format!("broker {broker} has no such core"),
             ));
         };
-        *count += 1;
+        load.cores[usize::from(core.0)] += 1;
         load.replicas += 1;
-        tenant.add_replica(broker, CoreIndex(core));
-        Ok(CoreIndex(core))
+        if let Some(core_load) = load.core_loads.get_mut(usize::from(core.0)) {
+            *core_load = core_load.saturating_add(load.replica_load);
+        }
+        tenant.add_replica(broker, core);
+        Ok(core)
     }
 }

@@ -17,11 +17,13 @@ pub struct ControllerSettings {
     pub handover_ms: u64,
     /// Milliseconds that a broker must be down before its replicas are replaced.
     pub replace_after_ms: u64,
-    /// Milliseconds that a broker must be live before leaders are rebalanced to it.
+    /// Milliseconds that a broker must be live before leaders are rebalanced to it, or overloaded
+    /// before leaders are moved away from it.
     pub balance_after_ms: u64,
     /// Milliseconds after which an admin command that is not in the metadata times out.
     pub command_timeout_ms: u64,
-    /// Maximum concurrent leadership transfers for rebalancing.
+    /// Maximum concurrent leadership transfers for rebalancing. Those that even out the leader counts
+    /// have this limit for every three brokers.
     pub leader_moves_max: usize,
     /// Maximum partitions with a learner before further replacements wait. Lost logs and partitions
     /// that cannot commit are exempt.

@@ -1,8 +1,12 @@
 //! Changes to a topic's settings and partition count.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+use corelog_batch::SlotTable;
 
 use super::RandomId;
 use super::placement::BrokerLoads;
@@ -14,8 +18,11 @@ use crate::disk::DiskLevel;
 use crate::ids::TopicId;
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
-use crate::metadata::settings::{KeyOrder, ListEdit, Setting, TopicSettings};
-use crate::metadata::{DetailedRejection, Image, Partition, Topic, TopicTag, VoterSet};
+use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
+use crate::metadata::slots::{SlotMap, SlotsMoved};
+use crate::metadata::{
+    DetailedRejection, FeatureLevel, Image, Partition, Topic, TopicTag, VoterSet,
+};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 
@@ -30,9 +37,11 @@ pub struct TopicChange {
     pub list_edits: Vec<ListEdit>,
     /// Whether all unlisted settings are reset to the broker's defaults.
     pub replaces_settings: bool,
-    /// The new partition count, which must exceed the current one. This remaps keys, because slot
-    /// `s` belongs to partition `s % partitions`.
+    /// The new partition count, which must exceed the current one. This remaps keys, with a cutover if the
+    /// topic keeps key order ([`crate::metadata::slots`]).
     pub partitions: Option<u32>,
+    /// Slots of a `routed` topic that move to one new partition. Excludes `partitions`.
+    pub moved_slots: Vec<u32>,
     /// The brokers of each new partition, leader first. If empty, the controller chooses them.
     pub assignments: Vec<Vec<i32>>,
     /// If set, the change is rejected unless the topic still has this tag.
@@ -47,8 +56,9 @@ pub struct TopicChange {
 /// - [`Rejection::UnknownTopicId`], or [`Rejection::InvalidTopic`] for an internal topic;
 /// - [`Rejection::TopicChanged`] if the expected tag does not match;
 /// - [`Rejection::InvalidConfig`], naming the key, for an invalid or read-only setting;
-/// - [`Rejection::InvalidPartitions`] if the count does not increase or exceeds the limit, or the
-///   key order is strict;
+/// - [`Rejection::InvalidPartitions`] if the count does not increase or exceeds the limit, or no
+///   cutover can keep the key order;
+/// - [`Rejection::SlotPaused`] while the previous cutover is incomplete;
 /// - [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::InvalidReplicaAssignment`];
 /// - [`Rejection::PolicyViolation`] for new partitions while disk space is low.
@@ -65,9 +75,19 @@ pub fn change_topic(
     }
     check_expected_tag(topic, change.expected)?;
     let settings = changed_settings(image, topic, change, defaults)?;
-    let added = match change.partitions {
+    let total = match (change.partitions, change.moved_slots.is_empty()) {
+        (total, true) => total,
+        (None, false) => Some(topic.partition_count() + 1),
+        (Some(_), false) => {
+            let detail = "specify either a partition count or slots to move";
+            return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
+        }
+    };
+    let mut table = None;
+    let added = match total {
         Some(total) => {
-            check_partition_increase(topic, &settings, total)?;
+            check_partition_increase(topic, total)?;
+            table = plan_cutover(image, topic, &settings, total, &change.moved_slots)?;
             defaults.limits.check_partitions(total)?;
             image
                 .check_partition_quota(&topic.tenant, (total - topic.partition_count()) as usize)?;
@@ -90,11 +110,21 @@ pub fn change_topic(
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {
-        records.push(MetadataRecord::TopicChanged {
-            topic: change.topic,
-            expected: topic.tag(),
-            settings: settings.clone(),
-            added,
+        let (expected, settings) = (topic.tag(), settings.clone());
+        records.push(match table {
+            None => MetadataRecord::TopicChanged {
+                topic: change.topic,
+                expected,
+                settings,
+                added,
+            },
+            Some(table) => MetadataRecord::SlotsMoved(Box::new(SlotsMoved {
+                topic: change.topic,
+                expected,
+                settings,
+                added,
+                table,
+            })),
         });
     }
     Ok(TopicPlan {
@@ -157,6 +187,12 @@ fn changed_settings(
             disable remote.storage.enable first, and retry once they are deleted";
         return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     }
+    let retains_moved_keys = |it: &SlotMap| it.retained_cutovers().next().is_some();
+    if settings.is_compacted() && topic.slot_map.as_deref().is_some_and(retains_moved_keys) {
+        let detail = "cleanup.policy cannot include compact while partitions have records of keys that \
+            have moved; retry once retention has deleted the records below the cutover offsets";
+        return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+    }
     if !settings.explicit.contains(Setting::Durability) {
         let derived = durability(&settings, replication_factor(topic))?;
         // New replicas may still be catching up. Raise the durability only once each partition has
@@ -207,11 +243,39 @@ fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), Detaile
     }
 }
 
-fn check_partition_increase(
+/// Checks that all brokers support slot tables.
+pub(super) fn require_cutovers(image: &Image, error: Rejection) -> Result<(), DetailedRejection> {
+    let supported = image.require_feature_level(FeatureLevel::SCALE);
+    supported.map_err(|reason| DetailedRejection::new(error, format!("{reason}")))
+}
+
+/// The slot table for `total` partitions, or `None` if the topic grows without a cutover.
+fn plan_cutover(
+    image: &Image,
     topic: &Topic,
     settings: &TopicSettings,
     total: u32,
-) -> Result<(), DetailedRejection> {
+    moved_slots: &[u32],
+) -> Result<Option<Arc<SlotTable>>, DetailedRejection> {
+    if topic.slot_map.is_none() && !settings.contract().is_ordered() && moved_slots.is_empty() {
+        return Ok(None);
+    }
+    require_cutovers(image, Rejection::InvalidPartitions)?;
+    if settings.is_compacted() || topic.settings.is_compacted() {
+        let detail = "cannot move the keys of a compacted topic, because their earlier records would \
+            stay in the old partitions forever; migrate to a new topic";
+        return Err(DetailedRejection::new(Rejection::InvalidPartitions, detail));
+    }
+    let map = topic.current_slots();
+    let table = Arc::new(match moved_slots {
+        [] => map.grown(total)?,
+        slots => map.split(slots)?,
+    });
+    map.after(table.clone())?;
+    Ok(Some(table))
+}
+
+fn check_partition_increase(topic: &Topic, total: u32) -> Result<(), DetailedRejection> {
     let current = topic.partition_count();
     let detail = if total <= current {
         format!(
@@ -220,13 +284,6 @@ fn check_partition_increase(
         )
     } else if total > TOPIC_PARTITIONS_MAX {
         format!("partition count {total} exceeds the limit of {TOPIC_PARTITIONS_MAX}")
-    } else if settings.key_order == KeyOrder::Strict {
-        "cannot add partitions while corelog.key_order is strict, because keys would move".into()
-    } else if settings.contract().is_ordered() {
-        format!(
-            "cannot add partitions while corelog.on_failure is {}, because keys would move",
-            settings.contract().name()
-        )
     } else {
         return Ok(());
     };
@@ -280,7 +337,8 @@ fn place_new_partitions(
         image,
         &topic.tenant,
         defaults.limits.partitions_per_broker_max,
-    );
+    )
+    .with_measured(&defaults.load);
     let placed = placement.place(&mut loads, random_id)?;
     // Each subscription gets retry logs on the same brokers, which must have capacity for them.
     for _ in image.retry_topics_on(topic.id) {

@@ -35,6 +35,8 @@ pub struct TopicDefaults {
     pub limits: TopicLimits,
     /// Whether new retry logs get the leader and the cores of their source partitions.
     pub colocate_retry_logs: bool,
+    /// The measured load at the time of the request, which guides the choice of cores.
+    pub load: crate::load::ClusterLoad,
 }
 
 /// Capacity caps, checked when topics or partitions are created. Lowering one does not affect existing topics.
@@ -88,6 +90,7 @@ impl Default for TopicDefaults {
             topic: TopicSettings::default(),
             limits: TopicLimits::default(),
             colocate_retry_logs: true,
+            load: Default::default(),
         }
     }
 }
@@ -162,13 +165,17 @@ pub fn create_topic(
     check_new_name(image, &request.tenant, &request.name)?;
     let (mut settings, partitioner) = defaults.topic.with_configs(&request.configs)?;
     let partitioner = partitioner.unwrap_or_default();
+    if partitioner == Partitioner::Routed {
+        super::topic_changes::require_cutovers(image, Rejection::InvalidConfig)?;
+    }
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
     let mut loads = BrokerLoads::new(
         image,
         &request.tenant,
         defaults.limits.partitions_per_broker_max,
-    );
+    )
+    .with_measured(&defaults.load);
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         let replicas = replication_factor(request.replication_factor, defaults, &loads)?;
@@ -204,7 +211,10 @@ pub fn create_topic(
         tenant_id: (tenant_id != TenantId::ZERO).then_some(tenant_id),
         name: request.name.clone(),
         partitioner,
-        slots: slots(plan.partitions),
+        slots: match partitioner {
+            Partitioner::Murmur2 => slots(plan.partitions),
+            Partitioner::Routed => corelog_batch::ROUTED_SLOTS,
+        },
         internal: false,
         settings,
         partitions,

@@ -55,6 +55,13 @@ impl<'a> View<'a> {
         self.is_live(broker) && self.image.broker(broker).is_some_and(is_uncordoned)
     }
 
+    /// Whether balancing may move leaders to the broker.
+    pub(super) fn accepts_leaders(&self, broker: BrokerId) -> bool {
+        let since = self.sessions.live_since(broker);
+        since.is_some_and(|it| self.now.ms_since(it) >= self.settings.balance_after_ms)
+            && self.accepts_replicas(broker)
+    }
+
     pub(super) fn is_draining(&self, broker: BrokerId) -> bool {
         let info = self.image.broker(broker);
         info.is_some_and(|info| info.draining)

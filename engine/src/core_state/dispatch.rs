@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use super::cache::Cache;
 use super::cleaner::Cleaner;
 use super::coordinators::Coordinators;
+use super::cutovers::Cutovers;
 use super::fetch::{Fetches, Sources};
 use super::lookups::Lookups;
 use super::pins::{Appenders, Pins};
@@ -20,9 +21,10 @@ use super::state_logs::StateLogs;
 use super::verification::Verifications;
 use crate::context::{Context, Environment};
 use crate::effect::{CallId, Event};
+use crate::fairness::has_several_tenants;
 use crate::ids::PartitionId;
-use crate::log::LogProgress;
-use crate::metadata::Applied;
+use crate::log::{Journal, LogProgress};
+use crate::metadata::{Applied, FeatureLevel};
 use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
 use crate::rejection::Rejection;
 use crate::request::{Request, RequestId, RequestResult, Response};
@@ -49,6 +51,8 @@ pub(super) struct Subsystems {
     tier: Tier,
     scrubber: Scrubber,
     cleaner: Cleaner,
+    cutovers: Cutovers,
+    journal: Journal,
     fetches: Fetches,
     lookups: Lookups,
     next_timeout_check: Monotonic,
@@ -69,6 +73,8 @@ impl Subsystems {
             tier: Tier::new(&env.settings),
             scrubber: Scrubber::default(),
             cleaner: Cleaner::default(),
+            cutovers: Cutovers::default(),
+            journal: Journal::new(env.settings.journal, env.settings.core),
             fetches: Fetches::new(&env.settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
@@ -76,7 +82,22 @@ impl Subsystems {
         }
     }
 
-    pub fn on_event(&mut self, event: Event, cx: &mut Context) {
+    /// Handles an event. `applied` is the change that it has made to the metadata image.
+    pub fn step(&mut self, event: Event, applied: Option<Applied>, cx: &mut Context) {
+        let mut first_log_effect = cx.disk_without_poll().effects.len();
+        match (applied, event) {
+            (Some(applied), _) => self.on_metadata(&applied, cx),
+            (None, Event::Disk { operation, result }) => {
+                let (now, queue) = (cx.now, cx.disk_without_poll());
+                self.journal.on_disk(operation, result, now, queue);
+                first_log_effect = queue.effects.len();
+            }
+            (None, event) => self.on_event(event, cx),
+        }
+        self.finish_step(first_log_effect, cx);
+    }
+
+    fn on_event(&mut self, event: Event, cx: &mut Context) {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         match event {
             Event::Request { id, request } => self.admit(id, request, cx),
@@ -129,11 +150,6 @@ impl Subsystems {
                     );
                 }
             }
-            Event::Disk { operation, result } => {
-                if let Some((id, progress)) = partitions.on_disk(operation, result, cx) {
-                    self.on_log_progress(id, progress, cx);
-                }
-            }
             // The sender's metadata may be ahead of this core's, or behind it.
             Event::Peer(message) => {
                 if let Some(replica) = partitions.get_mut(message.partition) {
@@ -180,8 +196,8 @@ impl Subsystems {
                 partitions.stop(cx);
                 self.expire_verifications(cx);
             }
-            // Handled by `Environment::update`.
-            Event::Metadata(_) | Event::ControllerResponded(_) => {}
+            // Handled by `Environment::update` and by the journal.
+            Event::Metadata(_) | Event::ControllerResponded(_) | Event::Disk { .. } => {}
         }
     }
 
@@ -204,11 +220,9 @@ impl Subsystems {
     }
 
     fn reject(&mut self, id: RequestId, request: &Request, rejection: Rejection, cx: &mut Context) {
-        if let Request::Publish(publish) = request
-            && let Some(start) = publish.batches.start()
-        {
+        if let Request::Publish(publish) = request {
             self.producers
-                .on_rejected(publish.partition, start, rejection, cx.now);
+                .on_publish_rejected(publish, rejection, cx.now);
         }
         cx.reply(id, Err(rejection));
     }
@@ -266,9 +280,10 @@ impl Subsystems {
             Request::Object(log, _) | Request::Transaction(log, _) => {
                 self.state_logs.handle(id, (log, request), partitions, cx)?
             }
-            Request::Marker(partition, marker) => partitions
-                .resolve(partition, env)?
-                .write_marker(id, marker, cx)?,
+            Request::Marker(partition, marker) => {
+                self.producers
+                    .write_marker(id, (partition, marker), partitions, cx)?
+            }
             Request::ReferenceBounds(partition) => {
                 let bounds = self.pins.bounds(partition, partitions, cx)?;
                 return Ok(Some(Response::ReferenceBounds(bounds)));
@@ -300,7 +315,7 @@ impl Subsystems {
         Ok(None)
     }
 
-    pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
+    fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
         self.shares.on_metadata(cx);
         self.partitions.on_metadata(applied, cx);
         self.deliver_events(cx);
@@ -310,6 +325,11 @@ impl Subsystems {
                 Applied::RemoteLog(id) => self.tier.on_changed(*id, &mut self.partitions, cx),
                 Applied::TopicSettings(_) | Applied::PartitionsAdded(_) => self.tier.invalidate(),
                 _ => {}
+            }
+            if let Applied::PartitionsAdded(first) = part
+                && let Some(topic) = cx.env.image.topic(first.topic)
+            {
+                self.cutovers.start(topic, &self.partitions, cx);
             }
             if let Applied::TopicDeleted(topic) = part {
                 self.coordinators
@@ -348,10 +368,10 @@ impl Subsystems {
             self.deliver_events(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
+            self.cutovers.maintain(&self.partitions, cx);
             self.expire_verifications(cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
-            self.producers.trim_markers(&mut self.partitions);
             let (producers, partitions) = (&mut self.producers, &mut self.partitions);
             self.tier.maintain(partitions, cx);
             self.state_logs.maintain(partitions, cx);
@@ -365,8 +385,32 @@ impl Subsystems {
         }
     }
 
+    /// Delivers disk completions, performs the scheduled work, and passes the logs' disk requests to the journal.
+    fn finish_step(&mut self, mut first: usize, cx: &mut Context) {
+        let (now, env) = (cx.now, cx.env);
+        let is_enabled = !env.is_stopping && env.image.feature_level() >= FeatureLevel::SCALE;
+        let is_shared = has_several_tenants(&env.image);
+        let mut completion = self.journal.next_completion();
+        loop {
+            if let Some((operation, result)) = completion
+                && let Some((id, progress)) = self.partitions.on_disk(operation, result, cx)
+            {
+                self.on_log_progress(id, progress, cx);
+            }
+            self.run_until_idle(cx);
+            let queue = cx.disk_without_poll();
+            self.journal
+                .intercept(first, is_enabled, is_shared, now, queue);
+            (first, completion) = (queue.effects.len(), self.journal.next_completion());
+            if completion.is_none() {
+                self.journal.advance(now, queue);
+                return cx.counters.journal = self.journal.counters();
+            }
+        }
+    }
+
     /// Performs the work that the step has scheduled, and any work that results from it.
-    pub fn run_until_idle(&mut self, cx: &mut Context) {
+    fn run_until_idle(&mut self, cx: &mut Context) {
         self.deliver_events(cx);
         loop {
             if let Some(id) = cx.scheduler.next_poll() {
@@ -424,6 +468,9 @@ impl Subsystems {
     }
 
     fn on_partition_event(&mut self, id: PartitionId, event: PartitionEvent, cx: &mut Context) {
+        if matches!(event, PartitionEvent::HighWatermark) {
+            self.cutovers.on_high_watermark(id, &self.partitions, cx);
+        }
         let Self {
             partitions,
             producers,
@@ -576,6 +623,7 @@ impl Subsystems {
             && self.lookups.is_empty()
             && !self.cache.readahead.is_reading()
             && !self.coordinators.is_reading()
+            && self.journal.is_idle()
             && self.partitions.iter().all(Replica::is_stopped)
     }
 }

@@ -17,17 +17,19 @@
 //! | [`crate::tier`] | Uploads, sweeps and the cache of remote reads. |
 //! | [`cleaner`] | The compaction pass in progress, and the partitions that wait for one. |
 //! | [`scrubber`] | The position of the background check of closed segments. |
+//! | [`crate::log`]'s journal | Small appends that are durable, but not yet in their segments. |
 //!
 //! Invariants:
 //! 1. Every request gets exactly one response (`Effect::Reply`), including canceled fetches.
 //! 2. Steps never run concurrently and never block.
 //! 3. The tail cache and in-flight reads stay within the core's memory budget. Only a few timestamp
-//!    lookups, of at most one batch each, the cleaner and repairs are outside the budget.
+//!    lookups, of at most one batch each, the cleaner, the journal and repairs are outside the budget.
 
 mod cache;
 mod calls;
 mod cleaner;
 mod coordinators;
+mod cutovers;
 mod dispatch;
 mod fetch;
 mod lookups;
@@ -48,6 +50,7 @@ use crate::disk::DiskLevel;
 use crate::effect::{Effects, Event};
 use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TopicId};
+use crate::load::{BrokerLoad, Traffic};
 use crate::metadata::Image;
 use crate::partition::Replica;
 use crate::quota::UsageTable;
@@ -108,11 +111,7 @@ impl CoreState {
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
         let applied = self.env.update(&event, now);
         let cx = &mut self.resources.context(&self.env, effects);
-        match applied {
-            Some(applied) => self.subsystems.on_metadata(&applied, cx),
-            None => self.subsystems.on_event(event, cx),
-        }
-        self.subsystems.run_until_idle(cx);
+        self.subsystems.step(event, applied, cx);
     }
 
     /// Returns the time at which the next [`Event::Tick`] is due.
@@ -167,6 +166,26 @@ impl CoreState {
             has_stalled_core: false,
             degraded: degraded.collect(),
         }
+    }
+
+    /// The write load of this core.
+    pub fn load(&self) -> BrokerLoad {
+        BrokerLoad::of_core(self.replicas().map(|replica| {
+            let (id, load) = (replica.partition(), replica.store.meter.load());
+            let is_led = load > 0
+                && replica.check_leader().is_ok()
+                && self.image().subscription(id.topic).is_none();
+            (id, load, is_led)
+        }))
+    }
+
+    /// The topic and the traffic per second of each hot key in the partitions that this core leads.
+    pub fn hot_key_rates(&self) -> impl Iterator<Item = (TopicId, Traffic)> {
+        let leaders = self.replicas().filter(|it| it.check_leader().is_ok());
+        leaders.flat_map(|leader| {
+            let keys = leader.store.meter.hot_keys().iter();
+            keys.map(|key| (leader.partition().topic, key.rate))
+        })
     }
 
     /// The partitions, stored bytes and groups of each tenant that this core leads.

@@ -99,7 +99,8 @@ impl Pins {
                 false => Err(Rejection::Overloaded),
             }
         });
-        let (epoch, from) = admitted.inspect_err(|it| reject(&publish, *it, to, cx))?;
+        let (epoch, from) =
+            admitted.inspect_err(|it| to.producers.on_publish_rejected(&publish, *it, cx.now))?;
         self.limit.add(tenant, cost(&publish));
         let sequence = self.next_sequence;
         self.next_sequence += 1;
@@ -246,7 +247,8 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
     let first = end(to.partitions);
     let result = match held.error.or((!is_current).then_some(Rejection::NotLeader)) {
         Some(rejection) => {
-            reject(&publish, rejection, to, cx);
+            to.producers
+                .on_publish_rejected(&publish, rejection, cx.now);
             Err(rejection)
         }
         None => {
@@ -274,13 +276,6 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
             request: Box::new(Request::Object(catalog, Box::new(settle))),
         };
         cx.emit(call);
-    }
-}
-
-fn reject(publish: &Publish, rejection: Rejection, to: &mut Appenders, cx: &Context) {
-    if let Some(start) = publish.batches.start() {
-        to.producers
-            .on_rejected(publish.partition, start, rejection, cx.now);
     }
 }
 

@@ -11,6 +11,7 @@ use crate::producer::{BatchStart, ProducerBudget, ProducerLimits, RejectedBatche
 use crate::rejection::Rejection;
 use crate::request::{Publish, RequestId};
 use crate::time::{Monotonic, Now};
+use crate::transaction::Marker;
 
 /// The core-wide state of the produce path.
 #[derive(Debug)]
@@ -66,6 +67,7 @@ impl ProducerAdmission {
         let (id, replica_count) = (publish.partition, partitions.iter().len());
         let replica = partitions.resolve(id, cx.env)?;
         replica.check_publish(publish, cx.env)?;
+        super::cutovers::check_keys(publish, replica, &cx.env.image)?;
         if let Some(start) = publish.batches.start() {
             let is_new = !replica.producers().contains(start.producer.id);
             // A new producer may start at any sequence, but must not overtake its rejected batch.
@@ -109,17 +111,14 @@ impl ProducerAdmission {
     ) -> Result<(), Rejection> {
         let image = &cx.env.image;
         let topic = image.topic(replica.partition().topic);
-        if let Some(tenant) = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant)) {
-            if !producer.is_outbox() && !image.owns_producer_id(tenant.id, producer) {
-                return Err(Rejection::UnknownProducer);
-            }
-            if has_several_tenants(image)
-                && !self
-                    .budget
-                    .admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id))
-            {
-                return Err(Rejection::TooManyProducers);
-            }
+        if let Some(tenant) = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant))
+            && !producer.is_outbox()
+            && !image.owns_producer_id(tenant.id, producer)
+        {
+            return Err(Rejection::UnknownProducer);
+        }
+        if !self.admits_tenant(image, replica.partition()) {
+            return Err(Rejection::TooManyProducers);
         }
         let table = replica.store.producers_mut();
         if table.len() >= PRODUCERS_PER_PARTITION_MAX
@@ -134,6 +133,15 @@ impl ProducerAdmission {
         }
     }
 
+    /// Whether the partition's tenant is below its share of the budget.
+    fn admits_tenant(&self, image: &Image, id: PartitionId) -> bool {
+        let topic = image.topic(id.topic).filter(|_| has_several_tenants(image));
+        let tenant = topic.and_then(|it| image.registry().tenant_named(&it.tenant));
+        tenant.is_none_or(|it| {
+            (self.budget).admits_tenant(image.topics_of(&it.name).map(|topic| topic.id))
+        })
+    }
+
     pub fn on_rejected(
         &mut self,
         id: PartitionId,
@@ -141,8 +149,16 @@ impl ProducerAdmission {
         rejection: Rejection,
         now: Monotonic,
     ) {
-        if rejection.is_retriable() {
+        // The native client publishes the records of a batch with a moved key again.
+        if rejection.is_retriable() || rejection == Rejection::WrongPartition {
             self.rejected.record(id, start, now);
+        }
+    }
+
+    /// Like [`Self::on_rejected`], for a publish that was rejected before its admission.
+    pub fn on_publish_rejected(&mut self, publish: &Publish, rejection: Rejection, now: Monotonic) {
+        if let Some(start) = publish.batches.start() {
+            self.on_rejected(publish.partition, start, rejection, now);
         }
     }
 
@@ -158,18 +174,21 @@ impl ProducerAdmission {
         }
     }
 
-    /// Markers cannot be rejected, and a producer can get one without a publish. Drops such markers while memory is short.
-    pub fn trim_markers(&mut self, partitions: &mut Partitions) {
-        let count = partitions.iter().len();
-        let oversized = partitions
-            .iter()
-            .filter(|it| !self.budget.admits_transaction(it.producers(), count));
-        for id in alloc::vec::Vec::from_iter(oversized.map(Replica::partition)) {
-            let replica = partitions.expect_open(id);
-            let committed = replica.high_watermark();
-            replica.store.producers_mut().forget_markers(committed);
-            self.track(replica);
-        }
+    /// Appends a marker. The coordinator repeats one that is rejected.
+    pub fn write_marker(
+        &self,
+        id: RequestId,
+        (partition, marker): (PartitionId, Marker),
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let replica_count = partitions.iter().len();
+        let replica = partitions.resolve(partition, cx.env)?;
+        let may_grow = self
+            .budget
+            .admits_marker(replica.producers(), replica_count)
+            && self.admits_tenant(&cx.env.image, partition);
+        replica.write_marker(id, marker, may_grow, cx)
     }
 
     /// Accounts for changes to the replica's producer table.

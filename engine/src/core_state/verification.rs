@@ -45,6 +45,8 @@ struct Queue {
     /// The latest transaction whose marker has reached a group of the partition during the verification.
     ended: Option<TransactionSerial>,
     held: VecDeque<(RequestId, Request)>,
+    /// The total cost of the held requests.
+    bytes: usize,
 }
 
 /// The requests that a verification has released, in order. The first has its result. The others must be admitted again.
@@ -82,13 +84,9 @@ impl Verifications {
             return Ok(Some(request));
         };
         let key = (partition, producer.id);
-        let tenant = match &request {
-            Request::Group(group) => group.tenant(),
-            _ => Share::of_topic(&cx.env.image, partition.topic).tenant,
-        };
         // The offsets partitions are shared, so a tenant could otherwise fill the queue of another one's producer.
-        if matches!(request, Request::Group(_))
-            && !cx.env.image.owns_producer_id(tenant, producer.id)
+        if let Request::Group(group) = &request
+            && !cx.env.image.owns_producer_id(group.tenant(), producer.id)
         {
             return Err((request.into(), Rejection::InvalidProducerIdMapping));
         }
@@ -106,7 +104,12 @@ impl Verifications {
         if is_first && leader.is_none() && matches!(request, Request::Publish(_)) {
             return Ok(Some(request));
         }
-        let fits = (self.limit.used(tenant) == 0 || self.limit.fits(tenant, cost(&request)))
+        let tenant = match &request {
+            Request::Group(group) => group.tenant(),
+            _ => Share::of_topic(&cx.env.image, partition.topic).tenant,
+        };
+        let bytes = cost(&request);
+        let fits = (self.limit.used(tenant) == 0 || self.limit.fits(tenant, bytes))
             && self
                 .queues
                 .get(&key)
@@ -153,6 +156,7 @@ impl Verifications {
                     epoch,
                     ended: None,
                     held: VecDeque::new(),
+                    bytes: 0,
                 },
             );
         }
@@ -160,7 +164,8 @@ impl Verifications {
             .queues
             .get_mut(&key)
             .expect("the queue was just created");
-        self.limit.add(queue.tenant, cost(&request));
+        self.limit.add(queue.tenant, bytes);
+        queue.bytes += bytes;
         queue.held.push_back((id, request));
         Ok(None)
     }
@@ -177,8 +182,7 @@ impl Verifications {
     ) -> Option<Released> {
         let (partition, CallToken(producer)) = self.calls.finish(call)?;
         let mut queue = self.queues.remove(&(partition, ProducerId(producer)))?;
-        self.limit
-            .release(queue.tenant, queue.held.iter().map(|it| cost(&it.1)).sum());
+        self.limit.release(queue.tenant, queue.bytes);
         let (_, request) = queue.held.front_mut()?;
         let is_current = |serial| {
             let is_same_epoch = partitions

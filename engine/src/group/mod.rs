@@ -24,6 +24,7 @@
 
 mod assignment;
 mod describe;
+mod draining;
 mod effect;
 mod expiry;
 mod id;
@@ -515,8 +516,9 @@ impl Coordinator {
         out: &mut GroupEffects,
     ) {
         self.with_group(name, now, out, |group, ctx| {
-            if let Some(action) = group.dispatch_incremental(id, action, metadata, ctx) {
-                Self::dispatch_common(id, action, group, ctx);
+            if let Some(mut action) = group.dispatch_incremental(id, action, metadata, ctx) {
+                group.enforce_draining(&mut action, metadata.image, ctx);
+                Self::dispatch_common(id, action, group, metadata, ctx);
             }
         });
     }
@@ -526,6 +528,7 @@ impl Coordinator {
         id: RequestId,
         action: GroupAction,
         group: &mut Group,
+        metadata: GroupMetadata<'_>,
         ctx: &mut Context<'_>,
     ) {
         match action {
@@ -544,7 +547,9 @@ impl Coordinator {
                 ctx.reply(id, Ok(GroupResponse::Left(left)));
             }
             GroupAction::Commit(commit) => group.commit(id, commit, ctx),
-            GroupAction::FetchOffsets(request) => ctx.reply(id, group.fetch_offsets(&request)),
+            GroupAction::FetchOffsets(request) => {
+                ctx.reply(id, group.fetch_offsets(&request, metadata.image))
+            }
             GroupAction::Describe => {
                 ctx.reply(id, Ok(GroupResponse::Described(group.describe())));
             }

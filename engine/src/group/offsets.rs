@@ -14,6 +14,7 @@ use super::record::{Key, StoredOffset};
 use super::state::Group;
 use crate::ids::{Generation, PartitionId, PartitionIndex, TopicId};
 use crate::limits::OFFSET_METADATA_BYTES_MAX;
+use crate::metadata::Image;
 use crate::rejection::Rejection;
 use crate::request::{
     Commit, CommittedOffset, GroupResponse, MemberFence, OffsetFetch, OffsetToCommit, RequestId,
@@ -137,7 +138,11 @@ impl Group {
     }
 
     /// Handles an OffsetFetch request.
-    pub(super) fn fetch_offsets(&self, request: &OffsetFetch) -> Result<GroupResponse, Rejection> {
+    pub(super) fn fetch_offsets(
+        &self,
+        request: &OffsetFetch,
+        image: &Image,
+    ) -> Result<GroupResponse, Rejection> {
         if let Some(fence) = &request.fence {
             self.check_fence(fence)?;
         }
@@ -151,6 +156,7 @@ impl Group {
                 .iter()
                 .filter_map(|partition| self.offsets.get_key_value(partition))
                 .map(to_committed_offset)
+                .chain(self.initial_offsets(partitions, image))
                 .collect(),
         };
         Ok(GroupResponse::Offsets(offsets))

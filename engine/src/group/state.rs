@@ -77,6 +77,8 @@ pub(super) struct Group {
     pub pending_members: BTreeMap<String, Monotonic>,
     pub offsets: BTreeMap<PartitionId, StoredOffset>,
     pub pending_offsets: PendingOffsets,
+    /// The partitions that were removed from the leader's assignment. `None` after a failover.
+    pub withheld: Option<super::draining::Withheld>,
     /// When the group became empty, if it ever had members.
     pub empty_since_ms: Option<u64>,
     pub recorded: Option<Bytes>,
@@ -215,6 +217,7 @@ impl Group {
         Self {
             id,
             incremental: None,
+            withheld: None,
             phase: Phase::Empty,
             generation: Generation::ZERO,
             max_used_generation: Generation::ZERO,

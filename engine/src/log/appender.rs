@@ -33,6 +33,8 @@ use crate::ids::{Offset, Position};
 use crate::limits::{BLOCK_BYTES, EXTEND_BYTES_MIN};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// The largest write that the journal may take over.
+const JOURNALED_BYTES_MAX: u64 = 256 << 10;
 
 fn block_start(position: u64) -> u64 {
     position - position % BLOCK
@@ -123,6 +125,8 @@ pub(super) struct SegmentAppender {
     /// Moving average of recent write sizes. The last write alone is misleading, because a large
     /// batch often starts or ends with a single-block write.
     mean_write_bytes: usize,
+    /// Whether the journal has completed the last write. It writes the segment in large pieces, which need no zeros.
+    is_journaled: bool,
 }
 
 impl SegmentAppender {
@@ -153,6 +157,7 @@ impl SegmentAppender {
             is_releasing: false,
             extending: None,
             mean_write_bytes: 0,
+            is_journaled: false,
         }
     }
 
@@ -266,7 +271,14 @@ impl SegmentAppender {
         }
         while let Some(range) = self.start_write(settings) {
             let task = Task::Append(AppendTask::Write(range.start));
-            io.write(queue, task, file, range.start, self.parts(range));
+            io.write(queue, task, file, range.start, self.parts(range.clone()));
+            // A later flush by the journal must not run out of space, so the range must be allocated.
+            if matches!(&self.in_flight[..], [it] if it.new_data.start == self.durable_position)
+                && self.mean_write_bytes < settings.extend_below_bytes
+                && range.end <= self.extended_to.min(range.start + JOURNALED_BYTES_MAX)
+            {
+                queue.operations.mark_small_append(self.durable_position);
+            }
         }
         if let Some((range, mode)) = self.plan_extension(settings, preallocation_bytes) {
             assert!(range.start >= self.end, "invariant 5: extension over data");
@@ -389,7 +401,8 @@ impl SegmentAppender {
     ///
     /// Writes complete in any order. A batch is durable only once all earlier bytes are, because
     /// recovery stops at the first hole that a power loss leaves.
-    pub fn on_written(&mut self, position: u64) -> Option<Offset> {
+    pub fn on_written(&mut self, position: u64, is_journaled: bool) -> Option<Offset> {
+        self.is_journaled = is_journaled;
         let mut writes = self.in_flight.iter();
         let index = writes.position(|write| write.blocks.start == position);
         self.in_flight.remove(index.expect("no write in flight"));
@@ -464,10 +477,16 @@ impl SegmentAppender {
 
     /// The kind of preallocation that suits recent writes, with its smallest and largest step.
     fn extension_steps(&self, settings: &LogSettings) -> (Preallocation, (u64, u64)) {
-        if self.mean_write_bytes < settings.extend_below_bytes {
-            (Preallocation::ZeroFilled, settings.extend_bytes)
-        } else {
+        let (step_min, step_max) = settings.extend_bytes;
+        if self.mean_write_bytes >= settings.extend_below_bytes {
             (Preallocation::Reserved, settings.reserve_bytes)
+        } else if self.is_journaled {
+            (
+                Preallocation::Reserved,
+                (step_min.max(step_max / 8), step_max),
+            )
+        } else {
+            (Preallocation::ZeroFilled, settings.extend_bytes)
         }
     }
 

@@ -54,6 +54,11 @@ impl Reply {
         }
     }
 
+    /// Whether the journal has completed the write.
+    pub fn is_journaled(&self) -> bool {
+        matches!(self.reply, DiskReply::Journaled)
+    }
+
     /// The result of [`DiskRequest::List`].
     pub fn into_files(self) -> Option<Vec<(LogFile, u64)>> {
         match self.reply {

@@ -13,6 +13,7 @@
 //! durably creates the state file and a segment → any state change that the append depends on
 //! becomes durable (`state_file`) → whole blocks are written durably → the contiguous durable
 //! prefix advances → `DurableEnd`.
+//! The core's `journal` may take over small writes. It keeps the guarantees of each request.
 //!
 //! [`Log`] only coordinates its parts, each of which owns its state. The base layer is the `Store`:
 //!
@@ -42,6 +43,7 @@
 
 // The public interface.
 mod facade;
+mod journal;
 mod operations;
 mod preallocation;
 mod progress;
@@ -83,6 +85,7 @@ mod state;
 pub(crate) mod tests;
 
 pub use facade::Log;
+pub use journal::{JournalCounters, JournalSettings, Replay};
 pub use operations::{DiskQueue, OperationIds};
 pub use preallocation::{PreallocationBudget, PreallocationSettings};
 pub use progress::{
@@ -93,5 +96,6 @@ pub use retention::RetentionLimits;
 pub use settings::LogSettings;
 
 pub(crate) use facade::ClosedSegment;
+pub(crate) use journal::Journal;
 pub(crate) use rewrite::{MERGED_OFFSETS_MAX, RewriteStatus};
 pub(crate) use state::Compacted;

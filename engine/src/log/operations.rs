@@ -12,7 +12,8 @@ use crate::ids::PartitionId;
 #[derive(Debug)]
 pub struct OperationIds {
     last: u64,
-    in_flight: HashMap<OperationId, PartitionId, ahash::RandomState>,
+    /// The partition of each operation, and its [`OperationIds::small_append`].
+    in_flight: HashMap<OperationId, (PartitionId, Option<u64>), ahash::RandomState>,
 }
 
 impl Default for OperationIds {
@@ -35,13 +36,24 @@ impl OperationIds {
     pub fn issue(&mut self, partition: PartitionId) -> OperationId {
         self.last += 1;
         let operation = OperationId(self.last);
-        self.in_flight.insert(operation, partition);
+        self.in_flight.insert(operation, (partition, None));
         operation
     }
 
     /// Stops tracking `operation` and returns its partition, or `None` if it is not in flight.
     pub fn finish(&mut self, operation: OperationId) -> Option<PartitionId> {
-        self.in_flight.remove(&operation)
+        Some(self.in_flight.remove(&operation)?.0)
+    }
+
+    /// Marks the latest operation as an append that the journal may take over. Its new bytes start at `position`.
+    pub(super) fn mark_small_append(&mut self, position: u64) {
+        let latest = self.in_flight.get_mut(&OperationId(self.last));
+        latest.expect("no operation in flight").1 = Some(position);
+    }
+
+    /// The position that [`OperationIds::mark_small_append`] has recorded.
+    pub(super) fn small_append(&self, operation: OperationId) -> Option<u64> {
+        self.in_flight.get(&operation)?.1
     }
 
     /// The number of operations in flight.

@@ -38,7 +38,7 @@ use super::task::Task;
 use super::{DiskQueue, LogError, LogProgress};
 use crate::disk::{DiskRequest, LogFile};
 use crate::ids::{LeaderEpoch, Offset, Position};
-use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES, SCAN_READ_BYTES};
+use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES, COMPACTION_IO_BYTES};
 use crate::partition::protocol::mutations::{Rule, holds};
 
 /// Maximum number of offsets in a merged placeholder or a merged segment. Indexes count them in 32 bits.
@@ -123,7 +123,9 @@ impl Rewriter {
 
     pub fn status(&self) -> RewriteStatus {
         match (&self.current, &self.error) {
-            (Some(it), _) if it.phase == Phase::Filling && it.buffer.len() < SCAN_READ_BYTES => {
+            (Some(it), _)
+                if it.phase == Phase::Filling && it.buffer.len() < COMPACTION_IO_BYTES =>
+            {
                 RewriteStatus::Accepting
             }
             (Some(_), _) => RewriteStatus::Busy,
@@ -355,9 +357,9 @@ impl Rewriter {
                     self.current = None;
                     store.status.report(LogProgress::RewriteAdvanced);
                 }
-                None if rewrite.buffer.len() < SCAN_READ_BYTES => return,
+                None if rewrite.buffer.len() < COMPACTION_IO_BYTES => return,
                 None => {
-                    let request = rewrite.write(SCAN_READ_BYTES, &store.io);
+                    let request = rewrite.write(COMPACTION_IO_BYTES, &store.io);
                     store.io.submit(queue, Task::Rewrite, request);
                 }
             }
@@ -411,7 +413,7 @@ impl Rewrite {
 
     /// The request that writes the first `bytes` of the buffer.
     fn write(&mut self, bytes: usize, io: &LogIo) -> DiskRequest {
-        const _: () = assert!(SCAN_READ_BYTES.is_multiple_of(BLOCK_BYTES));
+        const _: () = assert!(COMPACTION_IO_BYTES.is_multiple_of(BLOCK_BYTES));
         DiskRequest::Write {
             file: io.file(LogFile::StagedSegment(self.cursor.base)),
             position: Position(self.cursor.position - self.buffer.len() as u64),

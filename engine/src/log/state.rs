@@ -173,7 +173,7 @@ pub(super) struct DurableState {
     pub checkpoint: Checkpoint,
     /// The oldest retained offset.
     pub start: Offset,
-    /// The epoch of the record before `start`.
+    /// The epoch of the record before `start`, unless there is none or its entry was evicted.
     pub start_epoch: Option<LeaderEpoch>,
     /// The durable end when this was written.
     pub durable_end: Offset,
@@ -309,7 +309,7 @@ impl DurableState {
     pub fn advance_start(&mut self, start: Offset) {
         assert!(self.start <= start, "log start must not decrease");
         if start > self.start {
-            self.start_epoch = self.epoch_at(Offset(start.get() - 1)).or(self.start_epoch);
+            self.start_epoch = self.epoch_at(Offset(start.get() - 1));
         }
         self.start = start;
         let below = |offset: Offset| {

@@ -153,7 +153,7 @@ impl Writer {
                 }
             }
             AppendTask::Write(position) => {
-                if let Some(end) = appender.on_written(position) {
+                if let Some(end) = appender.on_written(position, reply.is_journaled()) {
                     store.status.report(LogProgress::DurableEnd(end));
                 }
             }

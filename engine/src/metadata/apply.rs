@@ -142,7 +142,21 @@ impl Image {
                 expected,
                 settings,
                 added,
-            } => self.change_topic(*topic, *expected, settings, added),
+            } => match self.topic_with_tag(*topic, Some(*expected))?.slot_map {
+                Some(_) if !added.is_empty() => {
+                    Err(ApplyError::InvalidPartitionCount(*topic, added.len()))
+                }
+                _ => self.change_topic(*topic, *expected, settings, added),
+            },
+            MetadataRecord::SlotsMoved(moved) => self.move_slots(moved),
+            MetadataRecord::CutoverRecorded {
+                source,
+                slot_epoch,
+                offset,
+            } => {
+                self.record_cutover(*source, *slot_epoch, *offset);
+                Ok(Applied::Nothing)
+            }
             MetadataRecord::LogInitialized {
                 partition,
                 log_id,
@@ -382,6 +396,7 @@ impl Image {
             settings: created.settings.clone(),
             partitions: self.new_partitions(&created.partitions),
             subscription: None,
+            slot_map: super::slots::SlotMap::initial(created),
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }
@@ -416,7 +431,7 @@ impl Image {
         Ok(topic)
     }
 
-    fn change_topic(
+    pub(super) fn change_topic(
         &mut self,
         id: TopicId,
         expected: TopicTag,
@@ -486,7 +501,9 @@ impl Image {
         }
         let partition = PartitionIndex(topic.partition_count());
         topic.partitions.extend(new);
-        topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
+        if topic.partitioner == super::Partitioner::Murmur2 {
+            topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
+        }
         if !topic.internal
             && let Some(names) = self.tenants.get_mut(&topic.tenant)
         {

@@ -94,7 +94,7 @@ pub enum ApplyError {
     EpochsExhausted(PartitionId),
     /// A precondition on a tenant, user, ACL or quota failed.
     Tenant(DetailedRejection),
-    /// A precondition on a subscription, a redrive or a group's settings failed.
+    /// A precondition on a subscription, a redrive, a cutover or a group's settings failed.
     Delivery(DetailedRejection),
 }
 

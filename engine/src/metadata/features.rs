@@ -11,7 +11,7 @@ use core::fmt;
 
 use minicbor::{Decode, Encode};
 
-use super::{Applied, ApplyError, Image, MetadataRecord};
+use super::{Applied, ApplyError, Image, MetadataRecord, Partitioner};
 use crate::ids::BrokerId;
 use crate::tenant::RegistryChange;
 
@@ -34,6 +34,9 @@ impl FeatureLevel {
 
     /// Transactions and compaction.
     pub const TRANSACTIONS: Self = Self(5);
+
+    /// The journal for small writes, cutovers of key slots, and the query for hot keys.
+    pub const SCALE: Self = Self(6);
 }
 
 impl Default for FeatureLevel {
@@ -63,7 +66,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::TRANSACTIONS,
+        max: FeatureLevel::SCALE,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
@@ -88,6 +91,13 @@ impl MetadataRecord {
     pub fn min_feature_level(&self) -> FeatureLevel {
         match self {
             Self::Unsupported { level } => *level,
+            Self::SlotsMoved(_) | Self::CutoverRecorded { .. } => FeatureLevel::SCALE,
+            Self::TopicCreated(created) if created.partitioner == Partitioner::Routed => {
+                FeatureLevel::SCALE
+            }
+            Self::TopicRestored(it) if it.topic.partitioner == Partitioner::Routed => {
+                FeatureLevel::SCALE
+            }
             Self::RegistryChanged {
                 change:
                     RegistryChange::CreateTenant {

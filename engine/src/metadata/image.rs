@@ -121,7 +121,7 @@ pub struct Topic {
     /// The hash that maps keys to partitions.
     #[n(3)]
     pub partitioner: Partitioner,
-    /// The number of key slots. Slot `s` belongs to partition `s % partitions`.
+    /// The number of key slots. With `murmur2`, slot `s` belongs to partition `s % partitions`.
     #[n(4)]
     pub slots: u32,
     /// Whether the broker manages the topic. Clients cannot write to an internal topic.
@@ -136,6 +136,9 @@ pub struct Topic {
     /// For a retry topic, the subscription that owns it.
     #[n(8)]
     pub subscription: Option<Box<Subscription>>,
+    /// The slot table and the cutovers, if the topic has the `routed` partitioner or has had a cutover.
+    #[n(9)]
+    pub slot_map: Option<Box<super::slots::SlotMap>>,
 }
 
 /// A checksum of a topic's id, partition count and settings. Like an HTTP ETag, it makes a change

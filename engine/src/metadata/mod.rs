@@ -32,6 +32,7 @@ mod redrives;
 mod rejection;
 mod remote_log;
 pub mod settings;
+pub mod slots;
 pub mod snapshot;
 pub mod subscriptions;
 pub mod topic_name;

@@ -290,6 +290,22 @@ pub enum MetadataRecord {
     /// Creates a topic whose records are already in the remote tier.
     #[n(82)]
     TopicRestored(#[n(0)] Box<TopicRestored>),
+    /// Starts a cutover.
+    #[n(90)]
+    SlotsMoved(#[n(0)] Box<super::slots::SlotsMoved>),
+    /// Records the offset below which a partition has all its messages of the slots that a cutover moved.
+    #[n(91)]
+    CutoverRecorded {
+        /// The partition that lost the slots.
+        #[n(0)]
+        source: PartitionId,
+        /// The slot epoch that the cutover started.
+        #[n(1)]
+        slot_epoch: u32,
+        /// The offset. Only zero replaces a recorded offset, and means that those messages are deleted.
+        #[n(2)]
+        offset: Offset,
+    },
 }
 
 /// A topic that is restored from the object store.
@@ -400,7 +416,7 @@ pub struct TopicCreated {
     /// The hash that maps keys to partitions.
     #[n(3)]
     pub partitioner: Partitioner,
-    /// The number of key slots. Slot `s` belongs to partition `s % partitions`.
+    /// The number of key slots. With `murmur2`, slot `s` belongs to partition `s % partitions`.
     #[n(4)]
     pub slots: u32,
     /// Whether the broker manages the topic. Clients cannot write to an internal topic.

@@ -62,6 +62,9 @@ impl Image {
         if topic.slots == 0 || topic.partitions.is_empty() {
             return Err(format!("topic {id} has no slots or no partitions"));
         }
+        if (topic.slot_map.as_ref()).is_some_and(|it| !it.is_valid(topic.partition_count())) {
+            return Err(format!("topic {id} has an inconsistent slot map"));
+        }
         for (id, partition) in topic.iter() {
             let leader = partition.leader;
             let unknown = || format!("partition {id} is led by unknown broker {leader}");

@@ -313,6 +313,7 @@ impl Image {
             settings: source.settings.for_retry_topic(),
             partitions: self.new_partitions(&created.partitions),
             subscription: Some(Box::new(subscription.clone())),
+            slot_map: None,
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }

@@ -14,8 +14,8 @@ use crate::limits::{APPENDS_WAITING_BYTES_MAX, APPENDS_WAITING_MAX, HISTORY_ENTR
 use crate::log::LogPhase;
 use crate::time::Monotonic;
 
-/// Maximum number of steps for one append. Each epoch entry is added or removed once, after at most
-/// one truncation. An append that needs more steps is looping and must not block the core.
+/// Maximum number of steps before an append adds a batch. Each epoch entry is added or removed once,
+/// after at most one truncation. An append that needs more steps is looping and must not block the core.
 const STEPS_MAX: usize = 4 * HISTORY_ENTRIES_MAX;
 
 /// The volatile state of a follower in one epoch.
@@ -136,6 +136,14 @@ impl FollowerState {
                 })
             };
             match (step, check) {
+                // The leader has evicted the epoch before its log start, so it cannot tell that
+                // the logs match there. They do, because those records are committed.
+                (Step::Reset, Some(TruncationDecision::Forbidden))
+                    if message.preceding.epoch.is_none() =>
+                {
+                    self.match_offset = self.match_offset.max(to);
+                    self.queue.push_front(message);
+                }
                 (_, Some(TruncationDecision::Forbidden)) => {
                     store.reject_truncation(to, message.epoch);
                     break;
@@ -181,6 +189,7 @@ impl FollowerState {
                 }
                 (Step::Append(count), _) => {
                     let batches = message.take_batches(count);
+                    message.steps = 0;
                     self.match_offset = batches.last().map_or(self.match_offset, |it| it.end);
                     cached_bytes += store.append_as_follower(batches, message.append_time_ms, cx);
                     self.queue.push_front(message);

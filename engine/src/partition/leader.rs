@@ -185,8 +185,10 @@ impl LeaderState {
         now: Monotonic,
     ) {
         let local_epoch_end = reply.last_epoch.and_then(|it| store.log.end_of_epoch(it));
+        let (start, oldest) = (store.log.start(), store.log.history().next());
+        let history_start = oldest.map_or(start, |it| it.first_offset);
         if let Some(follower) = self.follower_mut(from) {
-            follower.on_diverge(reply, local_epoch_end, store.log.start(), now);
+            follower.on_diverge(reply, local_epoch_end, start, history_start, now);
         }
     }
 

@@ -146,6 +146,7 @@ impl Replica {
     /// Runs time-based rolling, retention, producer expiry and checkpoints. Only producers whose
     /// last append precedes `idle_before_ms` can expire.
     pub(super) fn maintain(&mut self, idle_before_ms: u64, cx: &mut Context) {
+        self.store.meter.tick(cx.now);
         if self.store.log.phase() != LogPhase::Ready {
             return;
         }

@@ -81,4 +81,7 @@ queries! {
     /// The transactions that have no marker yet, ordered by producer id (KIP-664).
     DescribeOpenTransactions = 1 => Vec<crate::transaction::OpenTransaction>, Read,
         |leader| leader.producers().transactions().open().collect();
+    /// The hot keys of the last measurement window, the hottest first. Requires feature level 6.
+    DescribeHotKeys = 2 => Vec<crate::load::HotKey>, Read,
+        |leader| leader.store.meter.hot_keys().to_vec();
 }

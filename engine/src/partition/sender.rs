@@ -1,11 +1,14 @@
 //! Builds the leader's appends, heartbeats and resets, from the tail cache or from disk.
+//!
+//! A message names the epoch of the preceding record. If the log has evicted that epoch's entry, the
+//! sender takes the epoch from the last batch that it sent, or else reads the record's batch.
 
 use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::progress::{FollowerProgress, NextMessage};
-use super::protocol::{Append, PeerBody, Reset};
+use super::protocol::{Append, PeerBody, Preceding, Reset};
 use super::store::Store;
 use crate::context::Context;
-use crate::ids::Offset;
+use crate::ids::{LeaderEpoch, Offset};
 use crate::log::{BatchChunks, ReadStatus};
 use crate::producer::SnapshotFormat;
 use crate::time::Monotonic;
@@ -30,9 +33,15 @@ impl<'a> Sender<'a> {
             self.follower.set_reset_base(log.start, log.start);
         }
         let next = self.follower.next_offset();
-        // The log start is about to pass this offset. The follower is reset once that is durable.
-        if next > log.start && self.store.preceding(next).epoch.is_none() {
-            return false;
+        let needs_lookup = self.needs_lookup();
+        if needs_lookup {
+            // The log start is about to pass this offset. The follower is reset once that is durable.
+            if next < self.store.log.pending_start() || self.follower.is_reading {
+                return false;
+            }
+            if self.follower.may_read() {
+                return self.read(reads, Offset(next.get() - 1), cx);
+            }
         }
         let window = match self.store.tail().covers(next) {
             true => settings.window_bytes,
@@ -41,32 +50,44 @@ impl<'a> Sender<'a> {
         let body = match self.follower.next_message(&log, now, window, settings) {
             NextMessage::Nothing => return false,
             NextMessage::Heartbeat => {
-                PeerBody::Append(self.build_append(next, BatchChunks::new(), now))
+                // Every log matches at offset zero, so the heartbeat need not wait for the lookup.
+                let from = if needs_lookup { Offset::ZERO } else { next };
+                PeerBody::Append(self.build_append(from, BatchChunks::new(), now))
             }
             NextMessage::Reset => self.build_reset(next, now),
-            NextMessage::Batches => {
-                let from = next.max(log.start);
-                return match self.store.tail().read(from, settings.append_bytes, log.end) {
-                    Some(chunks) => self.send_batches(chunks, cx),
-                    None => self.read_for_follower(reads, from, cx),
-                };
-            }
+            NextMessage::Batches => return self.read(reads, next.max(log.start), cx),
         };
         self.store.send(self.follower.log_id, body, cx);
         true
     }
 
-    /// Reads uncached batches for a follower. Returns whether there may be more to send immediately.
-    fn read_for_follower(&mut self, reads: &mut PeerReads, from: Offset, cx: &mut Context) -> bool {
-        let to = self.follower.log_id;
+    fn preceding(&self, offset: Offset) -> Preceding {
+        let last_read = self.follower.preceding(offset);
+        last_read.unwrap_or_else(|| self.store.preceding(offset))
+    }
+
+    /// Whether only the log has the epoch of the record before the follower's next offset.
+    fn needs_lookup(&self) -> bool {
+        let next = self.follower.next_offset();
+        next > self.store.log.start() && self.preceding(next).epoch.is_none()
+    }
+
+    /// Reads batches for a follower. Returns whether there may be more to send immediately.
+    fn read(&mut self, reads: &mut PeerReads, from: Offset, cx: &mut Context) -> bool {
+        let (to, bytes) = (
+            self.follower.log_id,
+            cx.env.settings.replication.append_bytes,
+        );
+        let (end, epoch) = (self.store.log.end(), self.store.epoch);
+        if let Some(chunks) = self.store.tail().read(from, bytes, end) {
+            return self.send_batches(chunks, cx);
+        }
         if !cx.peer_reads.admits(cx.env) {
             cx.peer_reads.enqueue(self.store.partition, to);
             self.follower.set_paused(true);
             // A heartbeat may still be due.
             return true;
         }
-        let bytes = cx.env.settings.replication.append_bytes;
-        let (end, epoch) = (self.store.log.end(), self.store.epoch);
         match self.store.read(from..end, bytes, cx) {
             ReadStatus::Ready(chunks) => self.send_batches(chunks, cx),
             ReadStatus::Pending(read) => {
@@ -81,9 +102,17 @@ impl<'a> Sender<'a> {
     /// Sends batches that were read for a follower. Returns `false` if it no longer needs them.
     pub fn send_batches(&mut self, chunks: BatchChunks, cx: &mut Context) -> bool {
         let (to, start) = (self.follower.log_id, self.store.log.start());
-        let Some((first, first_end, end, bytes)) = span_of(&chunks) else {
+        let Some(span) = span_of(&chunks) else {
             return false;
         };
+        let (first, first_end, end) = (span.first, span.first_end, span.last.offset);
+        if self.needs_lookup() {
+            let is_found = (first.plus(1)..=first_end).contains(&self.follower.next_offset());
+            if is_found {
+                self.follower.record_lookup(span.first_epoch);
+            }
+            return is_found;
+        }
         if self.follower.needs_reset_base(start) {
             // The log start may have advanced past these batches.
             if !(first..first_end).contains(&start) {
@@ -98,8 +127,8 @@ impl<'a> Sender<'a> {
         if !(first..end).contains(&self.follower.next_offset()) {
             return false;
         }
-        self.follower.record_sent(end, bytes);
         let mut append = self.build_append(first, chunks, cx.now);
+        self.follower.record_sent(span.last, span.bytes);
         // With the time of the log's last append, a follower that catches up would treat all past producers as active.
         if let Some(bound_ms) = self.store.producers().append_time_bound_ms(end) {
             append.append_time_ms = append.append_time_ms.min(bound_ms);
@@ -109,7 +138,7 @@ impl<'a> Sender<'a> {
     }
 
     fn build_append(&mut self, from: Offset, batches: BatchChunks, now: Monotonic) -> Append {
-        let preceding = self.store.preceding(from);
+        let preceding = self.preceding(from);
         let high_watermark = self.store.high_watermark();
         let sent_at = self.follower.next_timestamp(high_watermark, now);
         // A follower that has the current epoch entry also has all earlier entries.
@@ -145,17 +174,36 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// The first and end offsets of the first batch, then the end offset and byte size of all batches.
-fn span_of(chunks: &BatchChunks) -> Option<(Offset, Offset, Offset, usize)> {
-    let (mut first, mut first_end, mut end, mut bytes) = (None, None, None, 0);
+/// The extent of consecutive batches.
+struct Span {
+    /// The first offset, end offset and epoch of the first batch.
+    first: Offset,
+    first_end: Offset,
+    first_epoch: LeaderEpoch,
+    /// The end offset and epoch of the last batch.
+    last: Preceding,
+    bytes: usize,
+}
+
+fn span_of(chunks: &BatchChunks) -> Option<Span> {
+    let (mut first, mut last, mut bytes) = (None, None, 0);
     for chunk in chunks {
         for batch in corelog_batch::batches(chunk.clone()) {
             let (header, encoded) = batch.ok()?;
-            first = first.or(Offset::from_wire(header.base_offset));
-            end = Offset::from_wire(header.next_offset());
-            first_end = first_end.or(end);
+            first = first.or(Some(header));
+            last = Some(header);
             bytes += encoded.len();
         }
     }
-    Some((first?, first_end?, end?, bytes))
+    let (first, last) = (first?, last?);
+    Some(Span {
+        first: Offset::from_wire(first.base_offset)?,
+        first_end: Offset::from_wire(first.next_offset())?,
+        first_epoch: LeaderEpoch::from_wire(first.leader_epoch)?,
+        last: Preceding {
+            offset: Offset::from_wire(last.next_offset())?,
+            epoch: LeaderEpoch::from_wire(last.leader_epoch),
+        },
+        bytes,
+    })
 }

@@ -20,6 +20,7 @@ use crate::context::{Context, Environment, Memory};
 use crate::disk::{DiskResult, OperationId};
 use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::load::LoadMeter;
 use crate::log::{DiskQueue, Log, LogPhase, LogProgress, Recovered};
 use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
@@ -88,6 +89,7 @@ pub(crate) struct Store {
     pub(super) proposed_start: (Offset, Monotonic),
     /// When the local log start offset last advanced.
     pub(super) start_changed_at: Monotonic,
+    pub(crate) meter: LoadMeter,
 }
 
 impl Store {
@@ -110,6 +112,7 @@ impl Store {
             tiering: None,
             proposed_start: Default::default(),
             start_changed_at: Monotonic::default(),
+            meter: LoadMeter::default(),
         }
     }
 
@@ -283,6 +286,10 @@ impl Store {
     ) -> (Offset, Option<u64>) {
         cx.counters.records_in += batches.record_count();
         cx.counters.bytes_in += batches.bytes().len() as u64;
+        let (meter, image, topic) = (&mut self.meter, &cx.env.image, self.partition.topic);
+        meter.record(batches.record_count(), batches.bytes().len(), cx.now);
+        let has_user_keys = || image.topic(topic).is_some_and(|it| !it.internal);
+        meter.sample_keys(&batches, has_user_keys, cx.key_sampling, cx.now);
         let (now, queue) = (cx.env.now, cx.disk(self.partition));
         if self.log.epoch() != Some(self.epoch) {
             self.log.begin_epoch(self.epoch, queue);
@@ -348,6 +355,8 @@ impl Store {
                 .transactions_mut()
                 .record(&batch.header, &batch.bytes, batch.first);
             tail_bytes += batch.bytes.len();
+            let records = batch.header.record_count.unsigned_abs().into();
+            self.meter.record(records, batch.bytes.len(), cx.now);
             self.tail
                 .push(batch.first, batch.end, batch.bytes.clone(), cx.memory);
             replicated.push((batch.header, batch.bytes));

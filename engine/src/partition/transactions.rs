@@ -125,11 +125,13 @@ impl Replica {
     }
 
     /// Appends a marker unless it is a duplicate, and responds once it is committed. Quotas, disk space and
-    /// `min.insync.replicas` do not apply, because consumers wait for the marker.
+    /// `min.insync.replicas` do not apply, because consumers wait for the marker. Unless `may_grow`, the marker of a
+    /// producer that is unknown to the partition is rejected. No consumer waits for that one.
     pub(crate) fn write_marker(
         &mut self,
         id: RequestId,
         marker: Marker,
+        may_grow: bool,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         let (producer, high_watermark) = (marker.producer, self.high_watermark());
@@ -167,7 +169,7 @@ impl Replica {
             }
             (None, ..) => {}
         }
-        if !transactions.admits_marker() {
+        if !transactions.admits_marker() || !(may_grow || transactions.contains(producer.id)) {
             return Err(Rejection::Overloaded);
         }
         match self.check_remote_tier(cx.env) {

@@ -151,6 +151,16 @@ impl ProducerBudget {
             || table.transactions().entries() <= self.capacity / replicas.max(1) / 8
     }
 
+    /// Whether `table` may remember the marker of another producer that has written nothing to it. Only such markers count,
+    /// because they expire within two horizons, whereas aborted ranges could delay a marker indefinitely. Together they
+    /// stay below the half of the capacity from which [`Self::admits_transaction`] rejects.
+    pub fn admits_marker(&self, table: &ProducerTable, replicas: usize) -> bool {
+        let markers = table.transactions().markers().saturating_sub(table.len());
+        markers < PRODUCERS_PER_PARTITION_MAX / 2
+            && (self.transactions_used < self.capacity / 4
+                || markers <= self.capacity / replicas.max(1))
+    }
+
     /// Whether the tenant that owns `topics` may add a producer (invariant 3).
     pub fn admits_tenant(&self, topics: impl Iterator<Item = TopicId>) -> bool {
         let limit = self.capacity.saturating_sub(self.used) * TENANT_FREE_RATIO;

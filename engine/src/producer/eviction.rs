@@ -58,14 +58,9 @@ impl ProducerTable {
         if now >= due {
             self.recency.idle_below = offset;
             self.recency.pending = (log_end_offset, now.plus_ms(horizon_ms));
-            self.forget_markers(offset);
+            self.transactions
+                .forget_markers(offset, |id| self.producers.contains_key(&id));
         }
-    }
-
-    /// Drops the transaction markers below `offset` of producers that have no other state.
-    pub fn forget_markers(&mut self, offset: Offset) {
-        self.transactions
-            .forget_markers(offset, |id| self.producers.contains_key(&id));
     }
 
     /// Evicts the least recently active producer if it is idle. Returns whether it did.

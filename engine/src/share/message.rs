@@ -266,6 +266,7 @@ pub fn has_delivery_headers(mut record_headers: HeaderRefs<'_>) -> bool {
 pub struct DeliveryEncoder {
     source: PartitionId,
     contract: Contract,
+    slot_epoch: u32,
     closed: Vec<Bytes>,
     /// The current batch and its base offset.
     open: Option<(BatchBuilder, Offset)>,
@@ -277,9 +278,16 @@ impl DeliveryEncoder {
         Self {
             source,
             contract,
+            slot_epoch: 0,
             closed: Vec::new(),
             open: None,
         }
+    }
+
+    /// Sets the slot epoch in which `source` was added, for the version header.
+    #[must_use]
+    pub fn with_slot_epoch(self, slot_epoch: u32) -> Self {
+        Self { slot_epoch, ..self }
     }
 
     /// Adds a message. Offsets must ascend, and may have gaps.
@@ -349,7 +357,8 @@ impl DeliveryEncoder {
             added.push((headers::REDRIVES, history.redrives.to_string()));
         }
         if self.contract == Contract::ConvergeByVersion {
-            added.push((headers::VERSION, format!("0:{}", message.offset)));
+            let version = format!("{}:{}", self.slot_epoch, message.offset);
+            added.push((headers::VERSION, version));
         }
         added
     }

@@ -125,12 +125,13 @@ impl LeasedRange {
 
 impl Stall {
     /// Every reason.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::FailedMessage,
         Self::StateLimit,
         Self::DeadLetterRate,
         Self::DeadLetterTopic,
         Self::Unreadable,
+        Self::Draining,
     ];
 
     /// The name in the HTTP API and in metrics.
@@ -141,6 +142,7 @@ impl Stall {
             Self::DeadLetterRate => "dead_letter_rate",
             Self::DeadLetterTopic => "dead_letter_topic",
             Self::Unreadable => "unreadable",
+            Self::Draining => "draining",
         }
     }
 }

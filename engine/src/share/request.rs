@@ -152,6 +152,9 @@ pub enum ShareAction {
     /// dead-letter one of its messages. Only for brokers.
     #[n(8)]
     FindHeld(#[n(0)] Vec<(Offset, Offset)>),
+    /// Whether all messages below this offset are finished, including those in the partition's own sources. Only for brokers.
+    #[n(9)]
+    IsDrained(#[n(0)] Offset),
 }
 
 /// Why a share session ended.
@@ -279,6 +282,9 @@ pub enum ShareResponse {
     /// Response to [`ShareAction::FindHeld`].
     #[n(6)]
     Held(#[n(0)] Vec<bool>),
+    /// Response to [`ShareAction::IsDrained`].
+    #[n(7)]
+    Drained(#[n(0)] bool),
 }
 
 /// The effect of a successful settlement.
@@ -385,6 +391,9 @@ pub enum Stall {
     /// The source partition or the retry log cannot be read.
     #[n(4)]
     Unreadable,
+    /// A cutover added the partition, and one of its sources has unfinished messages below the cutover offset.
+    #[n(5)]
+    Draining,
 }
 
 /// Message counts that are stored in the retry log, and so survive a failover.

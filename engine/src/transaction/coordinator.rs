@@ -534,7 +534,13 @@ impl StateMachine for Coordinator {
         } else {
             cx.counters.transactions.marker_retries += 1;
             ending.rejected.push(participant);
-            self.wake(cx.now.monotonic.plus_ms(MARKER_RETRY_MS));
+            // A partition throttles markers for minutes, whereas a failover ends soon.
+            let factor = if matches!(result, Err(Rejection::Overloaded)) {
+                20
+            } else {
+                1
+            };
+            self.wake(cx.now.monotonic.plus_ms(factor * MARKER_RETRY_MS));
         }
         self.send_markers(&key, cx);
     }
@@ -552,7 +558,8 @@ impl StateMachine for Coordinator {
             }
             next = ending.held.iter().map(|it| it.2).chain(next).min();
             if !ending.rejected.is_empty() {
-                ending.unsent.append(&mut ending.rejected);
+                // Markers are sent from the back, so these cannot starve the others.
+                ending.unsent.splice(..0, ending.rejected.drain(..));
                 retried.push(key.clone());
             }
         }

@@ -92,6 +92,16 @@ impl TransactionTable {
         (self.open.len() + self.markers.len() + self.aborted.len()) / ITEMS_PER_ENTRY
     }
 
+    /// The number of producers whose last marker is remembered.
+    pub(crate) fn markers(&self) -> usize {
+        self.markers.len()
+    }
+
+    /// Whether the producer has an open transaction or a remembered marker.
+    pub(crate) fn contains(&self, producer: ProducerId) -> bool {
+        self.open.contains_key(&producer) || self.markers.contains_key(&producer)
+    }
+
     /// Applies the batch at `offset`.
     pub fn record(&mut self, header: &BatchHeader, batch: &[u8], offset: Offset) {
         if has_transactional_records(header) {

@@ -57,6 +57,7 @@ pub mod transactions;
 pub mod tenants;
 pub mod users;
 pub mod acls;
+pub mod slots;
 pub mod store;
 
 #[cfg(test)]

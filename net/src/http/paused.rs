@@ -144,6 +144,11 @@ pub struct SkipBody<'a> {
 }
 
 impl SkipBody<'_> {
+    /// Whether the request names a partition.
+    pub fn has_partition(&self) -> bool {
+        self.partition.is_some()
+    }
+
     /// Returns the partition and the key, in a topic with this many partitions.
     ///
     /// # Errors

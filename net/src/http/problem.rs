@@ -24,6 +24,7 @@ pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
     "method_not_allowed",
     "no_such_message",
     "no_such_route",
+    "no_such_transaction",
     "not_acceptable",
     "not_implemented",
     "not_ready",
@@ -31,6 +32,8 @@ pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
     "request_header_fields_too_large",
     "request_timeout",
     "tls_required",
+    "transaction_not_hanging",
+    "transaction_open",
     "unsupported_media_type",
     "uri_too_long",
 ];

@@ -10,7 +10,7 @@
 //!    engine. The engine therefore never rejects a batch because of one oversized message.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use corelog_batch::headers::{DELIVER_AT, UPLOAD_ID};
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{BatchBuilder, BatchOptions, BuildError, HeaderRef, partition_for_key};
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
+use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::DELAY_MS_MAX;
 
@@ -30,10 +31,12 @@ use super::publish::{PublishBody, PublishMessage};
 use super::{MESSAGE_ID_HEADER, RESERVED_HEADER_PREFIX};
 
 /// The topic configuration and broker state needed to build batches.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PublishContext {
     /// The topic's partition count.
     pub partitions: NonZeroU32,
+    /// The topic's slot table, if it has one.
+    pub routing: Option<KeyRouting>,
     /// The topic's maximum batch size, in bytes.
     pub batch_bytes_max: usize,
     /// Maximum size of an inline record (key, payload, headers and id), in bytes.
@@ -116,17 +119,50 @@ pub fn plan_publish(
     plan_messages(messages, body.producer()?)
 }
 
+impl PublishPlan {
+    /// Plans the messages of the `rejected` batches again, with a `context` that may have a newer slot table. Appends the
+    /// new batches. The caller removes the old ones.
+    ///
+    /// # Errors
+    /// As for [`plan_publish`], whose `body` this must be.
+    pub fn replan(
+        &mut self,
+        rejected: &[PlannedBatch],
+        body: &PublishBody<'_>,
+        context: &PublishContext,
+    ) -> Result<(), Problem> {
+        let indexes = BTreeSet::from_iter(rejected.iter().flat_map(|it| &it.messages).copied());
+        let messages = (0..)
+            .zip(&body.messages)
+            .filter(|it| indexes.contains(&it.0));
+        let messages = messages.map(|(index, message)| (index, (message, 0, context)));
+        let plan = plan_indexed(messages, body.producer()?)?;
+        self.batches.extend(plan.batches);
+        for (index, message) in indexes.iter().zip(plan.messages) {
+            self.messages[*index as usize] = message;
+        }
+        Ok(())
+    }
+}
+
 /// Builds the batches for messages, each given with the position and the context of its topic.
 pub(super) fn plan_messages<'m>(
     messages: impl ExactSizeIterator<Item = (&'m PublishMessage<'m>, usize, &'m PublishContext)>,
     producer: Option<Producer>,
 ) -> Result<PublishPlan, Problem> {
+    plan_indexed((0..).zip(messages), producer)
+}
+
+fn plan_indexed<'m>(
+    messages: impl Iterator<Item = (u32, (&'m PublishMessage<'m>, usize, &'m PublishContext))>,
+    producer: Option<Producer>,
+) -> Result<PublishPlan, Problem> {
     let mut partitions = BTreeMap::new();
     let mut plan = PublishPlan {
         batches: Vec::new(),
-        messages: Vec::with_capacity(messages.len()),
+        messages: Vec::with_capacity(messages.size_hint().0),
     };
-    for (index, (message, topic, context)) in (0_u32..).zip(messages) {
+    for (index, (message, topic, context)) in messages {
         let record = decode_message(message, producer.is_some(), index, context)
             .map_err(|error| Problem::invalid(format!("message {index}: {error}")))?;
         let writer: &mut PartitionWriter = partitions.entry((topic, record.partition)).or_default();
@@ -246,7 +282,10 @@ fn decode_message<'m>(
         (None, _) if is_idempotent => {
             return Err("partition is required when producer_id is set".into());
         }
-        (None, Some(key)) => partition_for_key(key, context.partitions),
+        (None, Some(key)) => match &context.routing {
+            Some(routing) => routing.table.partition_of(key),
+            None => partition_for_key(key, context.partitions),
+        },
         (None, None) => context.unkeyed_partition_seed % context.partitions,
     };
     let (message_id, has_explicit_id) = match &message.message_id {
@@ -298,6 +337,16 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
                 context.partitions.get() - 1
             ),
         );
+    }
+    // With a sequence, the message may be the retry of one that was stored before its key moved.
+    if let (Some(routing), Some(key), None) =
+        (&context.routing, record.key.as_deref(), record.sequence)
+    {
+        let owner = routing.table.partition_of(key);
+        if owner != record.partition {
+            let detail = format!("the key belongs to partition {owner}; omit partition");
+            return rejection(Rejection::WrongPartition, detail);
+        }
     }
     if context.requires_keys && record.key.as_deref().is_none() {
         let detail = "message_key is required, because the topic is compacted";

@@ -125,9 +125,13 @@ fn not_found(offset: Offset, partitions: &[FetchedPartition]) -> Problem {
             Rejection::OffsetOutOfRange(None).into()
         }
         None if let Some(end) = stable_end.filter(|end| offset >= *end) => {
-            Problem::rejected(Rejection::OffsetOutOfRange(None)).with_detail(format!(
+            let title = "the offset is at or above the last stable offset";
+            let detail = format!(
                 "the transaction that starts at offset {end} is still open; retry after it has ended"
-            ))
+            );
+            Problem::rejected(Rejection::OffsetOutOfRange(None))
+                .with_kind("transaction_open", 416, title)
+                .with_detail(detail)
         }
         None => Problem::rejected(Rejection::InvalidRequest).with_kind(
             "no_such_message",

@@ -5,18 +5,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
+use base64::Engine as _;
 use corelog_engine::ids::{PartitionIndex, TopicId};
+use corelog_engine::load::HotKey;
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Durability, PartitionDescription};
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
+use super::body::BASE64;
 use super::limits::TOPIC_SETTINGS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
 use super::problem::{ItemProblem, Problem};
 use super::response::HttpResponse;
+use super::slots::SlotsView;
 
 /// The body of `POST /v1/topics`.
 #[derive(Debug, Deserialize)]
@@ -47,9 +51,16 @@ pub struct ChangeTopicBody {
     /// The new partition count.
     #[cfg_attr(test, schema(value_type = Option<schema::PartitionCount>))]
     pub partitions: Option<u32>,
+    /// Slots of a `routed` topic to move to one new partition, instead of `partitions`.
+    #[serde(default, deserialize_with = "slots")]
+    pub move_slots: Vec<u32>,
     /// Whether to validate the request without applying it.
     #[serde(default)]
     pub validate_only: bool,
+}
+
+fn slots<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u32>, D::Error> {
+    super::body::bounded::<_, _, { corelog_batch::ROUTED_SLOTS as usize }>(deserializer)
 }
 
 /// Deserializes a bounded map of settings. Duplicate names are rejected as ambiguous.
@@ -136,6 +147,8 @@ pub struct TopicInfo {
     pub settings: BTreeMap<String, String>,
     /// The entity tag of this configuration.
     pub tag: TopicTag,
+    /// The slot table and the cutovers, for a description.
+    pub slots: Option<SlotsView>,
 }
 
 impl TopicInfo {
@@ -191,6 +204,9 @@ pub(super) struct TopicDescription<'a> {
     #[cfg_attr(test, schema(inline))]
     topic: TopicView<'a>,
     partition_states: Vec<PartitionView<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline, nullable = false))]
+    slots: Option<SlotsView>,
 }
 
 #[derive(Serialize)]
@@ -204,6 +220,44 @@ struct PartitionView<'a> {
     #[cfg_attr(test, schema(nullable = false))]
     error: Option<ItemProblem>,
     replicas: &'a [ReplicaState],
+    /// The hottest first. Absent without Read on the topic, or if the leader did not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    hot_keys: Option<Vec<HotKeyView<'a>>>,
+}
+
+/// A key with a large share of its partition's recent writes. The rates are estimated from a sample.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = HotKey))]
+struct HotKeyView<'a> {
+    /// The first 128 bytes of the key, if they are UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    message_key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = schema::Base64))]
+    message_key_base64: Option<String>,
+    /// The length of the whole key.
+    key_bytes: u64,
+    records_per_s: u64,
+    /// The rate after compression.
+    bytes_per_s: u64,
+    /// The key's share of the partition's load.
+    percent: u8,
+}
+
+impl<'a> HotKeyView<'a> {
+    fn new(key: &'a HotKey) -> Self {
+        let text = str::from_utf8(&key.prefix).ok();
+        Self {
+            message_key: text,
+            message_key_base64: text.is_none().then(|| BASE64.encode(&key.prefix)),
+            key_bytes: key.key_bytes,
+            records_per_s: key.rate.records,
+            bytes_per_s: key.rate.bytes,
+            percent: key.percent,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -277,11 +331,13 @@ pub fn alter_topic_response(topic_info: &TopicInfo, validate_only: bool) -> Http
     }
 }
 
-/// Returns 200 with the topic's configuration and each partition's offsets and replicas.
+/// Returns 200 with the topic's configuration and each partition's offsets, replicas and hot keys.
+/// `hot_keys` is indexed by partition.
 pub fn describe_topic_response(
     topic_info: &TopicInfo,
     partitions: &[PartitionState],
     replicas: &[Vec<ReplicaState>],
+    hot_keys: &[Result<Vec<HotKey>, Rejection>],
 ) -> HttpResponse {
     let states = partitions.iter().zip(replicas);
     let states = states.map(|((partition, state), replicas)| PartitionView {
@@ -309,10 +365,15 @@ pub fn describe_topic_response(
             .err()
             .map(|rejection| ItemProblem::new(rejection, None)),
         replicas,
+        hot_keys: match hot_keys.get(partition.get() as usize) {
+            Some(Ok(keys)) => Some(keys.iter().map(HotKeyView::new).collect()),
+            _ => None,
+        },
     });
     let view = TopicDescription {
         topic: TopicView::new(topic_info),
         partition_states: states.collect(),
+        slots: topic_info.slots.clone(),
     };
     topic_info.response(200, &view)
 }
@@ -353,6 +414,7 @@ mod tests {
             durability: Durability::OneDisk,
             settings: BTreeMap::from([("retention.ms".into(), "1000".into())]),
             tag: TopicTag(0xab),
+            slots: None,
         }
     }
 
@@ -419,11 +481,21 @@ mod tests {
             (PartitionIndex(0), Ok(description)),
             (PartitionIndex(1), Err(Rejection::StorageError)),
         ];
+        let hot_key = HotKey {
+            prefix: vec![0, 255],
+            key_bytes: 2,
+            rate: Default::default(),
+            percent: 50,
+        };
         let body = json(&describe_topic_response(
             &topic_info(),
             &states,
             &[Vec::new(), Vec::new()],
+            &[Ok(vec![hot_key]), Err(Rejection::NotLeader)],
         ));
+        let hot_keys = |index: usize| body["partition_states"][index].get("hot_keys");
+        assert_eq!(hot_keys(0).unwrap()[0]["message_key_base64"], "AP8=");
+        assert_eq!(hot_keys(1), None);
         assert_eq!(body["partition_states"][0]["log_start_offset"], 10);
         assert_eq!(body["partition_states"][0]["high_watermark"], 30);
         assert_eq!(

@@ -169,6 +169,26 @@ pub fn outcome_unknown(cause: Rejection) -> Problem {
     problem.with_extension("outcome", &"unknown")
 }
 
+/// The error for an abort in one partition, if the coordinator of `id` knows the transaction.
+pub fn not_hanging(id: &str) -> Problem {
+    Problem::rejected(Rejection::InvalidTxnState)
+        .with_kind(
+            "transaction_not_hanging",
+            409,
+            "the transaction is not hanging",
+        )
+        .with_detail(format!(
+            "abort it in all partitions with DELETE /v1/transactions/{id}"
+        ))
+}
+
+/// The error for an abort in one partition, if no open transaction starts at `offset`.
+pub fn no_open_transaction(offset: Offset) -> Problem {
+    Problem::rejected(Rejection::TransactionalIdNotFound)
+        .with_kind("no_such_transaction", 404, "no such open transaction")
+        .with_detail(format!("no open transaction starts at offset {offset}"))
+}
+
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct TransactionResult<'a> {

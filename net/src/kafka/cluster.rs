@@ -58,6 +58,18 @@ pub fn metadata_topic(
             .collect(),
         ..MetadataResponseTopic::default()
     };
+    if let Some(table) = topic.slot_map.as_ref().map(|it| it.table()) {
+        let ranges = table.ranges().iter();
+        let (first_slots, partitions) = ranges
+            .map(|it| (it.0.cast_signed(), it.1.cast_signed()))
+            .unzip();
+        response.slot_table = corelog_wire::MetadataSlotTable {
+            partition_count: table.partitions().get().cast_signed(),
+            hash_seed: table.seed().cast_signed(),
+            first_slots,
+            partitions,
+        };
+    }
     if include_authorized_operations {
         response.topic_authorized_operations = catalog.operations(topic);
     }

@@ -4,6 +4,7 @@ use corelog_engine::controller::AdminCommand;
 use corelog_engine::encoding;
 use corelog_engine::health::BrokerHealth;
 use corelog_engine::ids::{CoreIndex, LogId, PartitionId};
+use corelog_engine::load::BrokerLoad;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::protocol::{ControlRequest, ReplicaReport};
 use corelog_engine::quota::QuotaReport;
@@ -48,9 +49,13 @@ pub enum ControllerResponse {
     /// The admin command was recorded, or was rejected with the given error.
     #[n(2)]
     CommandResult(#[n(0)] Result<(), DetailedRejection>),
-    /// The health of the responding broker, and its quota usage unless its build predates quotas.
+    /// The health of the responding broker, and its quota usage and load unless its build predates them.
     #[n(3)]
-    Health(#[n(0)] BrokerHealth, #[n(1)] Option<QuotaReport>),
+    Health(
+        #[n(0)] BrokerHealth,
+        #[n(1)] Option<QuotaReport>,
+        #[n(2)] Option<BrokerLoad>,
+    ),
 }
 
 /// Encodes a message.
@@ -167,6 +172,7 @@ pub(super) mod tests {
                         lagging: vec![LOG],
                     }],
                 },
+                None,
                 None,
             ),
             ControllerResponse::CommandResult(Ok(())),

@@ -142,6 +142,7 @@ pub(super) mod tests {
             ignores_min_insync: false,
             transaction: None,
             serial: None,
+            key_check: None,
         };
         ForwardedRequest::Request(RequestId(9), Box::new(Request::Publish(publish)))
     }

@@ -143,7 +143,7 @@ macro_rules! structures {
                 _: bool,
             ) -> Self {
                 let mut value = Self::default();
-                $(if ($versions).contains(&version) {
+                $(if ($versions).contains(&version) && source.fills(stringify!($field)) {
                     let nullable = $crate::definition::nullable!(version $(, $null)?);
                     value.$field = $crate::tests::sample::Sample::sample(source, version, nullable);
                 })*

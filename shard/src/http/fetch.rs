@@ -16,7 +16,8 @@ use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::Isolation;
 use corelog_net::http::fetch::{
-    FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response, plan_fetch,
+    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response,
+    plan_fetch,
 };
 use corelog_net::http::group::decode_partition_counts;
 use corelog_net::http::limits::PARTITIONS_MAX;
@@ -33,6 +34,9 @@ use crate::service::{Delivery, FetchParameters};
 
 /// Maximum wait for a member without partitions, because it may receive an assignment meanwhile.
 const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
+
+/// Maximum wait while partitions are withheld, because another request may commit the offsets that release them.
+const DRAINING_WAIT_MS: u64 = 1_000;
 
 /// How often a waiting fetch renews its lease and checks for new partitions: a third of the minimum
 /// session timeout.
@@ -65,12 +69,13 @@ pub(super) async fn fetch(
     if share::is_share_group(&context.service, group) {
         return Err(Rejection::WrongGroupType.into());
     }
-    let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
+    let mut wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     let (mut readable, mut counts) = match &request.fence {
         Some(fence) => assigned_partitions(context, group, fence).await?,
         None => all_partitions(context, &request.topics)?,
     };
-    let committed = committed_offsets(context, group, &request, &readable, wait_until).await?;
+    let (committed, uncommitted) =
+        committed_offsets(context, group, &request, &readable, wait_until).await?;
     let rotation = next_request_number() as usize;
     let planned = plan_fetch(&request, &readable, &committed, rotation);
     if let (Err(_), Some(fence)) = (&planned, &request.fence) {
@@ -81,6 +86,17 @@ pub(super) async fn fetch(
             .await?;
     }
     let mut planned = planned?;
+    for part in planned
+        .iter_mut()
+        .filter(|it| it.start == FetchStart::At(Offset::ZERO))
+    {
+        if uncommitted.contains(&(part.topic.clone(), part.partition)) {
+            part.start = FetchStart::Earliest;
+        }
+    }
+    if request.fence.is_none() && withhold_undrained(context, &request, &committed, &mut planned) {
+        wait_until = wait_until.min(context.shard.now().monotonic.plus_ms(DRAINING_WAIT_MS));
+    }
     let mut starts = Vec::new();
     let mut read = loop {
         starts.extend(resolve_starts(context, &planned[starts.len()..], request.isolation).await);
@@ -107,9 +123,17 @@ pub(super) async fn fetch(
         // All records of an added partition are newer than this request, so `from` does not apply.
         let previous = readable;
         (readable, counts) = all_partitions(context, &request.topics)?;
+        // The next request decides whether the partitions of a cutover are drained.
+        let is_cutover = |(topic, _): &&TopicPartition| {
+            (context.service.topic(topic, |it| it.slot_map.is_some())).unwrap_or(false)
+        };
+        if readable.difference(&previous).any(|it| is_cutover(&it)) {
+            wait_until = context.shard.now().monotonic;
+        }
         planned.extend(
             readable
                 .difference(&previous)
+                .filter(|it| !is_cutover(it))
                 .map(|(topic, partition)| PlannedFetch {
                     topic: topic.clone(),
                     partition: *partition,
@@ -123,6 +147,43 @@ pub(super) async fn fetch(
     context.response_reservation = Some(read.reservation);
     let encode = move || fetch_response(&read.messages, &read.partitions);
     Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)
+}
+
+/// Removes the partitions whose sources a reader without membership has not finished, and returns whether there are any.
+/// The coordinator does this for members.
+fn withhold_undrained(
+    context: &RequestContext,
+    request: &FetchRequest,
+    committed: &BTreeMap<TopicPartition, Offset>,
+    planned: &mut Vec<PlannedFetch>,
+) -> bool {
+    let count = planned.len();
+    for name in &request.topics {
+        let position = |index| {
+            let key = (name.clone(), PartitionIndex(index));
+            request.positions.get(&key).or(committed.get(&key)).copied()
+        };
+        let mut known = request.positions.keys().chain(committed.keys());
+        let has_started = known.any(|it| it.0 == *name);
+        // The read reports a deleted topic.
+        let _ = context.service.topic(name, |topic| {
+            let Some(map) = &topic.slot_map else { return };
+            // A reader that has started must not skip the messages that arrived while a partition was withheld.
+            let reads_all = |index| has_started && map.epoch_of(index) > 0;
+            let unread = |index| match request.from == FetchFrom::Earliest || reads_all(index) {
+                true => Offset::ZERO,
+                false => Offset(u64::MAX),
+            };
+            let undrained = map.undrained(|index| position(index).unwrap_or(unread(index)));
+            planned.retain(|it| it.topic != *name || !undrained.contains(&it.partition.get()));
+            for part in planned.iter_mut().filter(|it| it.topic == *name) {
+                if part.start == FetchStart::Latest && reads_all(part.partition.get()) {
+                    part.start = FetchStart::Earliest;
+                }
+            }
+        });
+    }
+    planned.len() < count
 }
 
 /// Renews the lease if the request is from a group member. Fails if its generation is stale, or if the
@@ -320,14 +381,15 @@ pub(super) fn all_partitions(
 }
 
 /// Returns the committed offsets of the readable partitions for which the request gives no
-/// position. Waits for the transactions that may change them (KIP-447).
+/// position. Waits for the transactions that may change them (KIP-447). Also returns the added partitions whose offset 0
+/// the coordinator has supplied, which may be below the log start.
 async fn committed_offsets(
     context: &RequestContext,
     group: &str,
     request: &FetchRequest,
     readable: &BTreeSet<TopicPartition>,
     wait_until: Monotonic,
-) -> Result<BTreeMap<TopicPartition, Offset>, Problem> {
+) -> Result<(BTreeMap<TopicPartition, Offset>, BTreeSet<TopicPartition>), Problem> {
     let requested: BTreeMap<PartitionId, &TopicPartition> = readable
         .iter()
         .filter(|topic_partition| !request.positions.contains_key(*topic_partition))
@@ -338,7 +400,7 @@ async fn committed_offsets(
         })
         .collect();
     if requested.is_empty() {
-        return Ok(BTreeMap::new());
+        return Ok(Default::default());
     }
     let offsets = OffsetFetch {
         fence: request.fence.clone(),
@@ -356,11 +418,14 @@ async fn committed_offsets(
         interval = interval_max.min(2 * interval);
         renew_lease(context, group, request, readable).await?;
     };
-    let by_name = offsets.into_iter().filter_map(|stored| {
-        let topic_partition = requested.get(&stored.partition)?;
-        Some(((*topic_partition).clone(), stored.offset))
-    });
-    Ok(by_name.collect())
+    let (mut committed, mut uncommitted) = (BTreeMap::new(), BTreeSet::new());
+    for stored in offsets {
+        if let Some(&key) = requested.get(&stored.partition) {
+            committed.insert(key.clone(), stored.offset);
+            uncommitted.extend((stored.commit_time_ms == 0).then(|| key.clone()));
+        }
+    }
+    Ok((committed, uncommitted))
 }
 
 /// Resolves the partition id and start offset of each planned fetch.

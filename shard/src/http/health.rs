@@ -99,6 +99,8 @@ mod tests {
             counters: Default::default(),
             budget_bytes: (0, 0),
             tail_cache_bytes: 0,
+            hot_keys: Vec::new(),
+            load: (0, 0),
             producer_state_bytes: (0, 0),
             preallocated_bytes: 0,
             connections_max: 0,

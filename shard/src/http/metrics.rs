@@ -7,6 +7,7 @@
 
 mod authentication;
 mod compaction;
+mod journal;
 mod exposition;
 mod faults;
 mod group_lags;
@@ -158,6 +159,7 @@ impl Collector for Snapshot {
         self.authentication(&mut out)?;
         self.protocols(&mut out)?;
         self.resources(&mut out)?;
+        self.journal(&mut out)?;
         self.compaction(&mut out)?;
         self.store_requests(&mut out)?;
         self.tiering(&mut out)?;

@@ -1,27 +1,38 @@
 //! `POST /v1/topics/{topic}/messages:publish`.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::TopicId;
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
+use corelog_engine::request::Published;
 use corelog_engine::time::Wall;
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::{
-    HttpResponse, MessageParameters, Problem, PublishContext, is_raw_payload, parse_body,
-    plan_publish, publish_response,
+    HttpResponse, MessageParameters, PlannedBatch, Problem, PublishContext, is_raw_payload,
+    parse_body, plan_publish, publish_response,
 };
+use corelog_runtime::sleep;
 use hyper::header::CONTENT_TYPE;
 
 use super::context::{RequestContext, next_request_number, offload_if_large};
 use super::{payloads, throttle};
 use crate::randomness::random_id;
-use crate::service::Service;
+use crate::service::{Produce, Service};
 
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
 pub(super) const PUBLISH_TIMEOUT_MS: u64 = 30_000;
+
+/// How long a request waits for paused slots, in milliseconds. A cutover may include a failover.
+const CUTOVER_WAIT_MS: u64 = 10_000;
+
+/// The first and the longest delay before paused messages are published again.
+const CUTOVER_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(250));
 
 /// Largest batch built from a request, even if the topic allows larger ones.
 const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
@@ -74,44 +85,136 @@ pub(super) async fn publish(
         }
         body
     };
-    let (service, now) = (&context.service, context.shard.now());
-    let (topic, publish_context) = publish_context(service, topic, now.wall)?;
-    let parameters = parameters.clone();
-    let planned = offload_if_large(service, body.len(), move || {
-        let body = match &upload_id {
-            Some(upload_id) => PublishBody::from_upload(&parameters, upload_id),
-            None if is_payload => PublishBody::from_raw_payload(&parameters, &body),
-            None => parse_body(&body)?,
-        };
-        plan_publish(&body, &publish_context)
+    let (service, now, name) = (&context.service, context.shard.now(), topic);
+    let (topic, mut current) = publish_context(service, name, now.wall)?;
+    let source = Source {
+        body,
+        is_payload,
+        upload_id,
+        parameters: parameters.clone(),
+    };
+    // Only a topic that may have a cutover needs the body again.
+    let retained = service.keeps_key_order(topic).then(|| source.clone());
+    let first = current.clone();
+    let planned = offload_if_large(service, source.body.len(), move || {
+        plan_publish(&source.parse()?, &first)
     });
     let mut plan = planned.await?;
     let mut produce = service.produce(now, PUBLISH_TIMEOUT_MS, false)?;
-    let partitions = plan.batches.iter().map(|batch| batch.partition);
-    service.wait_for_leaders(topic, partitions).await;
-    // Submit all batches, which fixes their order in each partition, before awaiting any response.
-    let mut pending = Vec::with_capacity(plan.batches.len());
-    for batch in &mut plan.batches {
-        // Move the buffer instead of cloning it: with a single owner, the base offset and epoch are
-        // written in place.
-        let bytes = std::mem::take(&mut batch.bytes);
-        pending.push(match produce.target(topic, batch.partition.get()) {
-            Ok(target) => {
-                produce
-                    .submit(target.allow_codec_overhead(), bytes, false)
-                    .await
-            }
-            // The topic was deleted during the wait, and the client knows it by name.
-            Err(Rejection::UnknownTopicId) => Err(Rejection::UnknownTopicOrPartition.into()),
-            Err(rejection) => Err(rejection.into()),
+    let mut outcomes = Vec::with_capacity(plan.batches.len());
+    let mut backoff = CUTOVER_BACKOFF.0;
+    loop {
+        let batches = &mut plan.batches[outcomes.len()..];
+        outcomes.extend(send(service, &mut produce, topic, &current, batches).await);
+        let Some(source) = &retained else { break };
+        if !outcomes.iter().any(|it| awaits_cutover(it, &current))
+            || context.shard.now().monotonic >= now.monotonic.plus_ms(CUTOVER_WAIT_MS)
+        {
+            break;
+        }
+        sleep(backoff).await;
+        backoff = CUTOVER_BACKOFF.1.min(2 * backoff);
+        let next = publish_context(service, name, now.wall);
+        let Some((_, next)) = next.ok().filter(|it| it.0 == topic) else {
+            break;
+        };
+        let results = std::mem::take(&mut plan.batches).into_iter().zip(outcomes);
+        let (rejected, kept): (Vec<_>, Vec<_>) =
+            results.partition(|it| awaits_cutover(&it.1, &current));
+        (plan.batches, outcomes) = kept.into_iter().unzip();
+        let rejected = Vec::from_iter(rejected.into_iter().map(|it| it.0));
+        (current.partitions, current.routing) = (next.partitions, next.routing);
+        let (source, current) = (source.clone(), current.clone());
+        let planned = offload_if_large(service, source.body.len(), move || {
+            plan.replan(&rejected, &source.parse()?, &current)?;
+            Ok::<_, Problem>(plan)
         });
-    }
-    let mut outcomes = Vec::with_capacity(pending.len());
-    for pending in pending {
-        let outcome = async { pending?.response().await }.await;
-        outcomes.push(outcome.map_err(|error| error.rejection));
+        plan = planned.await?;
     }
     Ok(publish_response(&plan, &outcomes))
+}
+
+/// The messages of a request, before they are parsed.
+#[derive(Clone)]
+struct Source {
+    body: Bytes,
+    is_payload: bool,
+    upload_id: Option<String>,
+    parameters: MessageParameters,
+}
+
+impl Source {
+    fn parse(&self) -> Result<PublishBody<'_>, Problem> {
+        Ok(match &self.upload_id {
+            Some(upload_id) => PublishBody::from_upload(&self.parameters, upload_id),
+            None if self.is_payload => PublishBody::from_raw_payload(&self.parameters, &self.body),
+            None => parse_body(&self.body)?,
+        })
+    }
+}
+
+/// Whether a batch was not stored, and may succeed once a cutover is complete and its partitions have leaders.
+fn awaits_cutover(outcome: &Result<Published, Rejection>, planned: &PublishContext) -> bool {
+    match outcome {
+        Err(Rejection::SlotPaused) => true,
+        Err(Rejection::NotLeader | Rejection::UnknownTopicOrPartition) => planned.routing.is_some(),
+        _ => false,
+    }
+}
+
+/// Publishes batches that were built with the context `planned`, and returns their outcomes.
+async fn send(
+    service: &Service,
+    produce: &mut Produce,
+    topic: TopicId,
+    planned: &PublishContext,
+    batches: &mut [PlannedBatch],
+) -> Vec<Result<Published, Rejection>> {
+    let partitions = batches.iter().map(|batch| batch.partition);
+    service.wait_for_leaders(topic, partitions).await;
+    let mut outcomes = vec![Err(Rejection::SlotPaused); batches.len()];
+    let mut unsent = Vec::from_iter(0..batches.len());
+    // A pause can end between two batches, so with a slot table each partition gets one batch per round.
+    while !unsent.is_empty() {
+        let mut seen = BTreeSet::new();
+        let is_next =
+            |index: &mut usize| planned.routing.is_none() || seen.insert(batches[*index].partition);
+        let round = Vec::from_iter(unsent.extract_if(.., is_next));
+        // Submit all batches, which fixes their order in each partition, before awaiting any response.
+        let mut pending = Vec::with_capacity(round.len());
+        for &index in &round {
+            // Move the buffer instead of cloning it: with a single owner, the base offset and epoch are
+            // written in place.
+            let bytes = std::mem::take(&mut batches[index].bytes);
+            pending.push(
+                match produce.target(topic, batches[index].partition.get()) {
+                    Ok(target) => {
+                        let target = target.routed_by(planned.routing.clone());
+                        produce
+                            .submit(target.allow_codec_overhead(), bytes, false)
+                            .await
+                    }
+                    // The topic was deleted during the wait, and the client knows it by name.
+                    Err(Rejection::UnknownTopicId) => {
+                        Err(Rejection::UnknownTopicOrPartition.into())
+                    }
+                    Err(rejection) => Err(rejection.into()),
+                },
+            );
+        }
+        for (index, pending) in round.into_iter().zip(pending) {
+            let outcome = async { pending?.response().await }.await;
+            let outcome = outcome.map_err(|error| error.rejection);
+            outcomes[index] = outcome;
+            if awaits_cutover(&outcome, planned)
+                || matches!(outcome, Err(Rejection::WrongPartition))
+            {
+                let follows = |it: &mut usize| batches[*it].partition == batches[index].partition;
+                (unsent.extract_if(.., follows)).for_each(|it| outcomes[it] = outcome);
+            }
+        }
+    }
+    outcomes
 }
 
 /// The size of the largest raw payload that is stored inline. `None` for a JSON body, or if the client
@@ -146,6 +249,7 @@ pub(super) fn publish_context(
     let (topic, partitions, rules) = service.publish_rules(name, now)?;
     let context = PublishContext {
         partitions: NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?,
+        routing: service.key_routing(topic),
         batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
         timestamp_range_ms: rules.timestamps_ms,
         inline_bytes_max: INLINE_BYTES_MAX,

@@ -231,14 +231,22 @@ pub(super) async fn skip(
     service.require_group(GroupAccess::Read, group)?;
     let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
     let (index, key) = body.target(partitions)?;
-    let log = PartitionId {
-        topic,
-        ..service.require_partition(&body.topic, index)?
-    };
-    Ok(skip_response(
-        index,
-        service.call_share(log, Skip(key.map(Into::into))).await?,
-    ))
+    let by_key = key.as_deref().filter(|_| !body.has_partition());
+    let candidates = service.topic(&body.topic, |it| {
+        Some(it.slot_map.as_ref()?.lineage(by_key?))
+    })?;
+    for index in candidates.unwrap_or_else(|| vec![index]) {
+        let log = PartitionId {
+            topic,
+            ..service.require_partition(&body.topic, index)?
+        };
+        let skipped = service.call_share(log, Skip(key.clone().map(Into::into)));
+        match skipped.await {
+            Err(Rejection::NotPaused) => {}
+            skipped => return Ok(skip_response(index, skipped?)),
+        }
+    }
+    Err(Rejection::NotPaused.into())
 }
 
 /// Restarts delivery at `targets`, which are partitions of one topic. Returns their previous start offsets.

@@ -9,8 +9,10 @@ use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::settings::SettingDescription;
 use corelog_engine::metadata::{Replica, Topic, Votes};
 use corelog_engine::operation::DescribeReplicas;
+use corelog_engine::partition::query::DescribeHotKeys;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_net::http::slots::SlotsView;
 use corelog_net::http::topics::{
     ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicInfo,
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
@@ -54,9 +56,9 @@ pub(super) async fn change(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_body(1).await?;
     let requested: ChangeTopicBody = parse_body(&body)?;
-    let access = match requested.partitions {
-        Some(_) => TopicAccess::Alter,
-        None => TopicAccess::AlterConfigs,
+    let access = match requested.partitions.is_some() || !requested.move_slots.is_empty() {
+        true => TopicAccess::Alter,
+        false => TopicAccess::AlterConfigs,
     };
     let (id, tag) = context
         .service
@@ -65,6 +67,7 @@ pub(super) async fn change(
         topic: id,
         settings: requested.settings.into_iter().collect(),
         partitions: requested.partitions,
+        moved_slots: requested.move_slots,
         expected: expected_tag(context.header(IF_MATCH), tag)?,
         validate_only: requested.validate_only,
         ..TopicChange::default()
@@ -96,19 +99,27 @@ pub(super) async fn describe(
 ) -> Result<HttpResponse, Problem> {
     let info = context
         .service
-        .administered_topic(topic, |found| topic_info(context, topic, found))?;
+        .administered_topic(topic, |found| TopicInfo {
+            slots: found.slot_map.as_deref().map(SlotsView::new),
+            ..topic_info(context, topic, found)
+        })?;
     let partitions: Vec<PartitionId> = (0..info.partitions)
         .map(|partition| PartitionId {
             topic: info.id,
             partition: PartitionIndex(partition),
         })
         .collect();
-    // Run both concurrently, because each waits for unavailable leaders.
+    // Run all concurrently, because each waits for unavailable leaders.
     let described = context.service.describe_partitions(&partitions);
     let match_offsets = context
         .service
         .call_each(partitions.iter().map(|id| Ok(DescribeReplicas(*id))));
-    let (described, responses) = zip(described, match_offsets).await;
+    let shows_keys = context.service.permits_hot_keys(info.id);
+    let queried = partitions.iter().filter(|_| shows_keys);
+    let hot_keys = context
+        .service
+        .call_each(queried.map(|id| Ok(DescribeHotKeys(*id))));
+    let ((described, responses), hot_keys) = zip(zip(described, match_offsets), hot_keys).await;
     let states: Vec<PartitionState> = partitions
         .iter()
         .map(|id| id.partition)
@@ -125,7 +136,9 @@ pub(super) async fn describe(
                 .catalog(|catalog| replica_states(catalog.placement(), &view, *id, &match_offsets))
         })
         .collect();
-    Ok(describe_topic_response(&info, &states, &replicas))
+    Ok(describe_topic_response(
+        &info, &states, &replicas, &hot_keys,
+    ))
 }
 
 /// Returns the placement, role and progress of a partition's replicas, using the match offsets
@@ -184,6 +197,7 @@ fn info_from_plan(context: &RequestContext, name: &str, plan: &TopicPlan) -> Top
         durability: plan.settings.durability,
         settings: explicit_settings(context, name, plan.settings.describe(plan.partitioner)),
         tag: plan.tag(),
+        slots: None,
     }
 }
 
@@ -195,6 +209,7 @@ fn topic_info(context: &RequestContext, name: &str, topic: &Topic) -> TopicInfo 
         durability: topic.settings.durability,
         settings: explicit_settings(context, name, topic.settings.describe(topic.partitioner)),
         tag: topic.tag(),
+        slots: None,
     }
 }
 

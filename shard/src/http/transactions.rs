@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::partition::query::DescribeOpenTransactions;
 use corelog_engine::rejection::Rejection;
@@ -17,8 +18,8 @@ use corelog_engine::transaction::{OpenTransaction, Outcome, Protocol, Transactio
 use corelog_net::http::offsets::CommitRequest;
 use corelog_net::http::transactions::{
     TransactionBody, TransactionPartition, TransactionRequest, aborted, assign_producer,
-    describe_transaction_response, list_transactions_response, open_transactions_response,
-    outcome_unknown, transaction_response,
+    describe_transaction_response, list_transactions_response, no_open_transaction, not_hanging,
+    open_transactions_response, outcome_unknown, transaction_response,
 };
 use corelog_net::http::{HttpResponse, Page, Problem, PublishPlan, parse_body};
 use corelog_runtime::spawn_local;
@@ -33,6 +34,8 @@ struct Prepared {
     request: TransactionRequest,
     /// The ids of `request.topics`.
     topics: Vec<TopicId>,
+    /// The slot table of each topic when the batches were built.
+    routings: Vec<Option<KeyRouting>>,
     plan: PublishPlan,
     commit: Option<(String, Commit)>,
     /// `None` if there are no messages.
@@ -102,6 +105,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let topics = request.topics.iter();
     let topics = topics.map(|name| publish_context(service, name, now.wall));
     let (topics, contexts): (Vec<_>, Vec<_>) = topics.collect::<Result<_, _>>()?;
+    let routings = contexts.iter().map(|it| it.routing.clone()).collect();
     let names = request.topics.clone();
     let plan = move || parse_body::<TransactionBody<'_>>(&body)?.plan(&names, &contexts);
     let plan = offload_if_large(service, bytes, plan).await?;
@@ -119,6 +123,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     Ok(Prepared {
         request,
         topics,
+        routings,
         plan,
         commit,
         produce,
@@ -192,6 +197,7 @@ async fn write(
             let mut pending = Vec::with_capacity(round.len());
             for (index, batch) in round {
                 let target = produce.target(prepared.topics[batch.topic], batch.partition.get())?;
+                let target = target.routed_by(prepared.routings[batch.topic].clone());
                 let bytes = std::mem::take(&mut batch.bytes);
                 let submitted = produce.submit(target.allow_codec_overhead(), bytes, false);
                 pending.push((index, submitted.await.map_err(|error| error.rejection)?));
@@ -279,18 +285,8 @@ pub(super) async fn abort_hanging(
                 .abort_transaction(partition, hanging.producer)
                 .await?
         }
-        Some((_, Some(id))) => {
-            return Err(
-                Problem::rejected(Rejection::InvalidTxnState).with_detail(format!(
-                    "the transaction is not hanging; abort it in all partitions with DELETE \
-                 /v1/transactions/{id}"
-                )),
-            );
-        }
-        None => {
-            let detail = format!("no open transaction starts at offset {offset}");
-            return Err(Problem::rejected(Rejection::TransactionalIdNotFound).with_detail(detail));
-        }
+        Some((_, Some(id))) => return Err(not_hanging(&id)),
+        None => return Err(no_open_transaction(offset)),
     }
     Ok(HttpResponse::no_content())
 }

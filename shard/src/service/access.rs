@@ -36,6 +36,13 @@ impl Service {
         self.catalog(|catalog| catalog.unaudited().topic_for(access, topic).is_ok())
     }
 
+    /// Whether the principal may see the topic's keys, and every broker can decode the query for them.
+    pub fn permits_hot_keys(&self, topic: TopicId) -> bool {
+        let level = self.shard.image(|image| image.feature_level());
+        level >= corelog_engine::metadata::FeatureLevel::SCALE
+            && self.permits_topic(TopicAccess::Read, topic)
+    }
+
     /// Checks that the principal may perform `action`. A denial is counted and audited.
     pub fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
         self.with_authorizer(|authorizer, _| authorizer.check(action))

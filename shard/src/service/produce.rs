@@ -9,6 +9,7 @@ use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
@@ -46,9 +47,16 @@ pub struct Produce {
 pub struct ProduceTarget {
     partition: PartitionId,
     rules: PublishRules,
+    routing: Option<KeyRouting>,
 }
 
 impl ProduceTarget {
+    /// Checks the keys with the slot table by which the broker itself chose the partition. If that table is outdated, the
+    /// batch fails with [`Rejection::SlotPaused`], as do all later ones of the same table.
+    pub fn routed_by(self, routing: Option<KeyRouting>) -> Self {
+        Self { routing, ..self }
+    }
+
     /// Lifts `max.message.bytes` for a batch that the broker itself filled up to that limit. The overhead
     /// of the topic's codec must not get it rejected.
     pub fn allow_codec_overhead(mut self) -> Self {
@@ -98,6 +106,7 @@ impl Produce {
             Ok(ProduceTarget {
                 partition: resolve_partition(topic, index)?,
                 rules: PublishRules::for_topic(&topic.settings, self.received),
+                routing: topic.slot_map.as_ref().map(|it| it.routing()),
             })
         })
     }
@@ -113,11 +122,11 @@ impl Produce {
         records: Bytes,
         follows_rejected: bool,
     ) -> Result<PendingPublish, PublishRejection> {
-        let ProduceTarget { partition, rules } = target;
+        let partition = target.partition;
         let service = &self.service;
         let bytes = records.len();
-        let batches = service
-            .prepare_batches(records, rules, &mut self.reservations)
+        let (batches, key_check) = service
+            .prepare_batches(records, target, &mut self.reservations)
             .await?;
         let is_transactional = |it: &VerifiedBatch| it.header.attributes.is_transactional();
         let transaction = match &self.transaction {
@@ -139,6 +148,7 @@ impl Produce {
             ignores_min_insync: self.ignores_min_insync,
             transaction,
             serial: None,
+            key_check,
         };
         let pending = service.send(partition, Request::Publish(publish));
         match pending.rejection() {
@@ -190,6 +200,18 @@ impl Service {
         })
     }
 
+    /// The slot table of a topic for which [`Self::publish_rules`] has succeeded.
+    pub fn key_routing(&self, topic: TopicId) -> Option<KeyRouting> {
+        self.shard
+            .image(|image| Some(image.slot_map(topic)?.routing()))
+    }
+
+    /// Whether a cutover may move the keys of such a topic.
+    pub fn keeps_key_order(&self, topic: TopicId) -> bool {
+        self.shard
+            .image(|image| image.topic(topic).is_some_and(|it| it.keeps_key_order()))
+    }
+
     /// Waits a limited time for the partitions to have leaders. A batch cannot be retried after a
     /// leader change, because its outcome is unknown, so this precedes [`Produce::submit`].
     pub async fn wait_for_leaders(
@@ -233,9 +255,10 @@ impl Service {
     async fn prepare_batches(
         &self,
         bytes: Bytes,
-        mut rules: PublishRules,
+        target: ProduceTarget,
         reservations: &mut Vec<Reservation>,
-    ) -> Result<VerifiedBatches, PublishRejection> {
+    ) -> Result<(VerifiedBatches, Option<KeyCheck>), PublishRejection> {
+        let mut rules = target.rules;
         // Recompression holds the decompressed batch and its output at the same time.
         rules.decompressed_bytes_max = rules
             .decompressed_bytes_max
@@ -246,9 +269,14 @@ impl Service {
                 .record_rejection(AdmissionRejection::BatchValidation)
         };
         let received_bytes = bytes.len();
-        let batches = self.validate(bytes, rules).await.inspect_err(count)?;
+        let mut validator = BatchValidator::new(bytes, rules);
+        if let Some(routing) = target.routing {
+            validator.check_keys(routing, target.partition.partition.get());
+        }
+        let batches = self.validate(&mut validator).await.inspect_err(count)?;
+        let key_check = validator.key_check();
         let Some(compression) = rules.compression.filter(|it| !batches.uses_codec(it.codec)) else {
-            return Ok(batches);
+            return Ok((batches, key_check));
         };
         let _permit = self.shard.validation_permits.acquire().await;
         let batches = self
@@ -262,16 +290,14 @@ impl Service {
             }
             reservations.push(reservation);
         }
-        Ok(batches)
+        Ok((batches, key_check))
     }
 
     async fn validate(
         &self,
-        bytes: Bytes,
-        rules: PublishRules,
+        validator: &mut BatchValidator,
     ) -> Result<VerifiedBatches, PublishRejection> {
         tenants::yield_if_due().await;
-        let mut validator = BatchValidator::new(bytes, rules);
         let mut permit = None;
         loop {
             match validator.step(VALIDATION_SLICE_BYTES)? {

@@ -249,8 +249,10 @@ impl Service {
             | ShareAction::Skip(_)
             | ShareAction::Reset(_)
             | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
-            // Brokers send this action without a principal.
-            ShareAction::FindHeld(_) => return Err(Rejection::ClusterAuthorizationFailed(None)),
+            // Brokers send these actions without a principal.
+            ShareAction::FindHeld(_) | ShareAction::IsDrained(_) => {
+                return Err(Rejection::ClusterAuthorizationFailed(None));
+            }
         };
         self.authorize_subscription(retry_topic, group, topic)
     }

@@ -44,11 +44,15 @@ impl Service {
 
     /// Alters the settings or the partition count of a topic.
     pub async fn alter_topic(&self, change: TopicChange) -> TopicResult {
-        let (adds_partitions, validate_only) = (change.partitions.is_some(), change.validate_only);
+        let adds_partitions = change.partitions.is_some() || !change.moved_slots.is_empty();
+        let validate_only = change.validate_only;
         let mut resource = format!("topic {}", self.audit_name(change.topic));
-        if let Some(count) = change.partitions {
+        if adds_partitions {
             self.authorize_topic(TopicAccess::Alter, change.topic)?;
-            resource += &format!(", partitions={count}");
+            resource += &match change.partitions {
+                Some(count) => format!(", partitions={count}"),
+                None => format!(", {} slot(s) moved", change.moved_slots.len()),
+            };
         }
         let changes_settings = change.replaces_settings
             || !change.settings.is_empty()

@@ -98,7 +98,12 @@ pub(crate) async fn run_controller(
                 None => return,
             },
             () = sleep_until(deadline) => driver.step(ControllerEvent::Tick),
-            _ = voter_checks.tick() => driver.rebalance_voters(),
+            _ = voter_checks.tick() => {
+                driver.rebalance_voters();
+                if driver.controller.is_active() {
+                    driver.step(ControllerEvent::Load(driver.health.cluster_load()));
+                }
+            }
         }
     }
 }
@@ -191,7 +196,8 @@ impl ControllerDriver {
         reply: oneshot::Sender<Vec<u8>>,
     ) {
         if message == ControllerMessage::Health {
-            return respond(Some(reply), &self.health.response());
+            let is_for_controller = *self.control.leader().borrow() == Some(broker);
+            return respond(Some(reply), &self.health.response(is_for_controller));
         }
         if let ControllerMessage::Request(core, partition, request) = message {
             if let Some(core) = self.cores.get(usize::from(core.get())) {
@@ -238,7 +244,7 @@ fn respond(reply: Option<oneshot::Sender<Vec<u8>>>, response: &ControllerRespons
     }
 }
 
-pub(super) async fn propose(control: Control, records: Vec<MetadataRecord>) {
+async fn propose(control: Control, records: Vec<MetadataRecord>) {
     if let Err(error) = control.propose(records).await {
         // The proposer reevaluates the metadata and proposes again.
         tracing::debug!(%error, "failed to commit a proposal");

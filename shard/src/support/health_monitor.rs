@@ -1,6 +1,7 @@
 //! Polls the local cores and the other brokers, and publishes the resulting [`ClusterView`] to the cores.
-//! The same polls carry quota usage and demand.
+//! The same polls carry quota usage and demand, and the write load.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use corelog_engine::health::{
     BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, HealthTracker, Observation,
 };
 use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::load::{BrokerLoad, ClusterLoad, LEADERS_REPORTED_MAX};
 use corelog_engine::metadata::BROKERS_MAX;
+use corelog_engine::time::Monotonic;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::reply;
@@ -28,6 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct HealthMonitor {
     observations: mpsc::Sender<(BrokerId, Observation)>,
     local: watch::Receiver<BrokerHealth>,
+    broker: BrokerId,
+    /// The recent load reports, with the times of their arrival.
+    loads: watch::Sender<BTreeMap<BrokerId, (Monotonic, BrokerLoad)>>,
     pub(super) quotas: QuotaDriver,
 }
 
@@ -39,6 +45,8 @@ impl HealthMonitor {
         let monitor = Self {
             observations,
             local,
+            broker,
+            loads: watch::Sender::new(BTreeMap::new()),
             quotas: QuotaDriver::new(cores.len()),
         };
         tokio::spawn(
@@ -50,10 +58,33 @@ impl HealthMonitor {
         monitor
     }
 
-    /// The response to a peer's poll.
-    pub(crate) fn response(&self) -> ControllerResponse {
+    /// The response to a peer's poll. Only the controller needs the load of each partition.
+    pub(crate) fn response(&self, is_for_controller: bool) -> ControllerResponse {
         let report = self.quotas.state().report(clock::monotonic());
-        ControllerResponse::Health(self.local.borrow().clone(), Some(report))
+        let loads = self.loads.borrow();
+        let mut load = loads.get(&self.broker).map(|(_, load)| load.clone());
+        if let Some(load) = load.as_mut().filter(|_| !is_for_controller) {
+            load.leaders.clear();
+        }
+        ControllerResponse::Health(self.local.borrow().clone(), Some(report), load)
+    }
+
+    /// The load of the brokers that have reported recently.
+    pub(crate) fn cluster_load(&self) -> ClusterLoad {
+        let loads = self.loads.borrow();
+        let reports = loads.iter().map(|(id, (_, load))| (*id, load.clone()));
+        reports.collect()
+    }
+
+    /// Also expires old reports. The local poll calls this even if no peer responds.
+    fn record_load(&self, from: BrokerId, load: Option<BrokerLoad>) {
+        let now = clock::monotonic();
+        self.loads.send_modify(|loads| {
+            loads.retain(|_, (at, _)| now.ms_since(*at) < CONTACT_TIMEOUT_MS);
+            if let Some(load) = load.filter(|it| it.leaders.len() <= LEADERS_REPORTED_MAX) {
+                loads.insert(from, (now, load));
+            }
+        });
     }
 
     /// Records a broker's response.
@@ -71,7 +102,7 @@ impl HealthMonitor {
     ) {
         let limit = Duration::from_millis(CONTACT_TIMEOUT_MS);
         loop {
-            let mut health = BrokerHealth::default();
+            let (mut health, mut load) = (BrokerHealth::default(), BrokerLoad::default());
             for (index, core) in (0..).map(CoreIndex).zip(&cores) {
                 let request = async {
                     let (sender, response) = reply();
@@ -79,7 +110,8 @@ impl HealthMonitor {
                     response.await.ok()
                 };
                 match timeout(limit, request).await {
-                    Ok(Some((report, usage))) => {
+                    Ok(Some((report, usage, core_load))) => {
+                        load.append(core_load);
                         self.quotas.state().on_core_usage(index, &usage);
                         health.disk_level = health.disk_level.max(report.disk_level);
                         health.degraded.extend(report.degraded);
@@ -88,6 +120,7 @@ impl HealthMonitor {
                 }
             }
             self.quotas.tick(&control, broker, &cores);
+            self.record_load(broker, (!health.has_stalled_core).then_some(load));
             collected.send_replace(health.clone());
             self.observe(broker, Observation::Health(health)).await;
             sleep(POLL_INTERVAL).await;
@@ -95,9 +128,10 @@ impl HealthMonitor {
     }
 
     async fn poll_peer(self, control: Control, peer: BrokerId) {
-        if let Some(ControllerResponse::Health(health, report)) =
+        if let Some(ControllerResponse::Health(health, report, load)) =
             send_to_broker(control, peer, ControllerMessage::Health).await
         {
+            self.record_load(peer, load);
             self.quotas
                 .state()
                 .on_report(peer, report.unwrap_or_default(), clock::monotonic());

@@ -33,6 +33,9 @@ pub struct PlanArguments {
     /// Records published per second during the daily peak. Defaults to three times the steady rate.
     #[arg(long, value_name = "RECORDS", value_parser = parse_count)]
     peak_records_per_s: Option<f64>,
+    /// Records per second of the busiest key during the peak. The plan fails if one partition cannot sustain them.
+    #[arg(long, value_name = "RECORDS", value_parser = parse_count)]
+    key_records_per_s: Option<f64>,
     /// Duration of the peak.
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "900s")]
     peak_duration: f64,
@@ -121,6 +124,7 @@ fn demand(arguments: &PlanArguments) -> Demand {
     Demand {
         steady_records_per_s: steady,
         peak_records_per_s: arguments.peak_records_per_s.unwrap_or(steady * 3.0),
+        key_records_per_s: arguments.key_records_per_s,
         peak_s: arguments.peak_duration,
         record_bytes: arguments.record_bytes.round(),
         retention_s: arguments.retention,

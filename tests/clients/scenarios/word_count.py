@@ -4,6 +4,7 @@ import collections
 import os
 import random
 import shutil
+import time
 
 from cluster import PARTITIONS, assert_equal, kill, launch, repeating, wait_for
 
@@ -31,7 +32,15 @@ def word_count(cluster, program):
         if changelog:
             assert cluster.setting(changelog, "cleanup.policy") == "compact"
             cluster.configure(changelog, {"segment.ms": "1000", "min.cleanable.dirty.ratio": "0.01"})
-        cluster.kill_each_broker(reader, 200, process)
+        for index in range(cluster.size):
+            with cluster.broker_killed(index):
+                target, deadline = reader.poll() + 200, time.monotonic() + 30
+                # librdkafka can hang when the group's coordinator leaves the metadata (its issue 5511). Only a restart helps.
+                wait_for("progress", lambda: reader.poll() >= target or program == "quix" and time.monotonic() > deadline, process)
+                if reader.poll() < target:
+                    kill(process)
+                    process = launch(program, cluster.brokers, state)
+                    reader.wait_for_more(200, process)
         if changelog:
             wait_for("compaction of the changelog", lambda: is_compacted(cluster, changelog), process)
         kill(process)

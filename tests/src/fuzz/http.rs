@@ -242,6 +242,7 @@ fn publish(body: &[u8]) {
     check_rejection(&parsed);
     let Ok(parsed) = parsed else { return };
     let context = PublishContext {
+        routing: None,
         partitions: NonZeroU32::MIN.saturating_add(2),
         batch_bytes_max: 1 << 20,
         inline_bytes_max: INLINE_BYTES_MAX,

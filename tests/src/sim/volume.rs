@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, OperationId,
+    is_journal_directory,
 };
 use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::log::Replay;
 
 use super::disk::{Disk, Files};
 use super::mutants::DiskMutator;
@@ -62,10 +64,37 @@ impl Volume {
     /// Copies the current files for a later rollback.
     pub fn snapshot(&self) -> Self {
         let copy = |(id, disk): (&PartitionId, &Disk)| (*id, Disk::with_files(disk.files.clone()));
-        Self {
+        let mut snapshot = Self {
             directories: self.directories.iter().map(copy).collect(),
             ..Self::default()
+        };
+        snapshot.replay_journal();
+        snapshot
+    }
+
+    /// Decodes the journal.
+    ///
+    /// # Panics
+    /// If it is corrupt. Only crashes and failed writes affect it.
+    pub fn journal(&self) -> Replay {
+        let directory = self.directories.first_key_value();
+        let directory = directory.filter(|it| is_journal_directory(it.0));
+        let files = directory.into_iter().flat_map(|(&partition, disk)| {
+            let files = disk.files.iter().flatten();
+            files.map(move |(&file, it)| (FileId { partition, file }, it.bytes.clone().into()))
+        });
+        Replay::new(files).expect("the journal should be intact")
+    }
+
+    /// Applies and removes the journal, as a broker does before its cores start.
+    pub fn replay_journal(&mut self) {
+        for (id, writes) in self.journal().writes {
+            let disk = self.directories.get_mut(&id.partition);
+            if let Some(file) = disk.and_then(|disk| disk.open(id.file).ok()) {
+                file.replay(&writes);
+            }
         }
+        self.directories.retain(|id, _| !is_journal_directory(id));
     }
 
     /// Returns the files of a partition if its directory exists.
@@ -111,7 +140,9 @@ impl Volume {
             return Some(Err(DiskError::Failed("input/output error".into())));
         }
         match &request {
-            DiskRequest::Write { file, parts, .. } if disk.file(file.file).is_some() => {
+            DiskRequest::Write { file, parts, .. }
+                if disk.file(file.file).is_some() && !is_journal_directory(&partition) =>
+            {
                 let is_misdirected = rng.one_in(self.faults.misdirected_one_in);
                 if is_misdirected {
                     disk.misdirect(parts, rng);
@@ -127,15 +158,20 @@ impl Volume {
             }
             _ => {}
         }
+        if is_journal_directory(&partition) {
+            return Some(disk.perform(&request));
+        }
         let result = early_result.unwrap_or_else(|| self.mutator.perform(disk, request, rng));
         self.mutator.mutate_result(result, rng)
     }
 
-    /// Whether the operation is an in-flight segment write.
+    /// Whether the operation is an in-flight write to a segment or the journal.
     pub fn is_writing_batches(&self, operation: OperationId) -> bool {
         let mut pending = self.directories.values().flat_map(|disk| &disk.pending);
         pending.any(|(id, request)| match request {
-            DiskRequest::Write { file, .. } if *id == operation => is_segment(&file.file),
+            DiskRequest::Write { file, .. } if *id == operation => {
+                matches!(file.file, LogFile::Segment(_) | LogFile::Journal(_))
+            }
             _ => false,
         })
     }
@@ -145,7 +181,7 @@ impl Volume {
         self.in_flight.len()
     }
 
-    /// Simulates a power loss.
+    /// Simulates a power loss, and the replay of the journal that precedes any later access.
     pub fn crash(&mut self, rng: &mut Rng) {
         self.in_flight.clear();
         self.failed_partitions.clear();
@@ -155,6 +191,7 @@ impl Volume {
             self.mutator.crash(*partition, disk, rng);
         }
         self.directories.retain(|_, disk| disk.files.is_some());
+        self.replay_journal();
     }
 
     /// Finds `content` in the partition's files and flips a bit in its middle byte. Returns `false`
@@ -181,7 +218,10 @@ impl Volume {
         let mut candidates = Vec::new();
         for (&partition, disk) in &mut self.directories {
             for (&file, contents) in disk.files.iter_mut().flatten() {
-                if !contents.bytes.is_empty() && predicate(&FileId { partition, file }) {
+                if !contents.bytes.is_empty()
+                    && !is_journal_directory(&partition)
+                    && predicate(&FileId { partition, file })
+                {
                     candidates.push((partition, contents));
                 }
             }

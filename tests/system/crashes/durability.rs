@@ -1,5 +1,6 @@
 //! SIGKILL and power loss under load.
 
+use std::fs;
 use std::time::Duration;
 
 use corelog_tests::broker::{Broker, Options};
@@ -7,7 +8,9 @@ use corelog_tests::crash::ledger::History;
 use corelog_tests::crash::load::{Addresses, Load};
 use corelog_tests::crash::{PARTITIONS, TOPIC, check};
 use corelog_tests::http::Connection;
+use corelog_tests::object_store::files;
 use corelog_tests::power_cut::rng::SplitMix64;
+use corelog_tests::scratch::Scratch;
 use corelog_tests::{kafka, message_api, power_cut, wait};
 use serde_json::json;
 
@@ -55,6 +58,28 @@ fn await_compaction(broker: &Broker) {
     });
 }
 
+/// With an odd seed, all small writes go through a journal whose files alternate often.
+fn options(seed: u64) -> Options {
+    if seed.is_multiple_of(2) {
+        return Options::default();
+    }
+    let journal = [
+        "--journal-partitions-min=1",
+        "--journal-bytes-per-core=512KiB",
+    ];
+    Options {
+        is_cluster_member: true,
+        arguments: journal.map(String::from).into(),
+        ..Options::default()
+    }
+}
+
+fn await_journal(broker: &Broker, seed: u64) {
+    wait::until("the journal is in use", || {
+        seed.is_multiple_of(2) || broker.counter("corelog_journal_appends_total").unwrap() > 0
+    });
+}
+
 fn sleep_up_to(ms: u64, rng: &mut SplitMix64) {
     std::thread::sleep(Duration::from_millis(rng.below(ms + 1)));
 }
@@ -81,9 +106,10 @@ fn seeds(crashes_per_disk: u64) -> impl Iterator<Item = u64> {
 
 fn run_kills(seed: u64) {
     let mut rng = SplitMix64::new(seed);
-    let mut broker = Broker::start(Options::default()).unwrap();
+    let mut broker = Broker::start(options(seed)).unwrap();
     create_topic(&broker);
     let load = Load::start(&addresses(&broker), seed);
+    await_journal(&broker, seed);
     for round in 0..KILLS_PER_DISK {
         sleep_up_to(500, &mut rng);
         broker.kill9().unwrap();
@@ -107,6 +133,43 @@ fn run_kills(seed: u64) {
         );
     }
     stop_and_verify(broker, load, seed);
+}
+
+#[test]
+fn journal_is_replayed_with_another_core_count_and_its_corruption_stops_the_broker() {
+    let scratch = Scratch::new("journal").unwrap();
+    let (data, journal) = (
+        scratch.path().join("data"),
+        scratch.path().join("data/journal"),
+    );
+    let with_cores = |cores| Options {
+        cores,
+        data_directory: Some(data.clone()),
+        ..options(1)
+    };
+    let mut broker = Broker::start(with_cores(2)).unwrap();
+    create_topic(&broker);
+    let load = Load::start(&addresses(&broker), 1);
+    await_journal(&broker, 1);
+    broker.kill9().unwrap();
+    let history = load.stop().history();
+
+    let file = files(&journal)
+        .into_iter()
+        .find(|it| it.ends_with("0.journal"))
+        .unwrap();
+    let original = fs::read(&file).unwrap();
+    fs::write(&file, vec![0; original.len()]).unwrap();
+    let error = Broker::start(with_cores(1)).unwrap_err().to_string();
+    assert!(
+        error.contains("0.journal") && error.contains("seed_brokers"),
+        "{error}"
+    );
+
+    fs::write(&file, original).unwrap();
+    let broker = Broker::start(with_cores(1)).unwrap();
+    let violations = check::check(&broker.kafka_address(), &history, &|| history.clone());
+    assert_eq!(violations.unwrap(), [""; 0]);
 }
 
 #[test]
@@ -134,12 +197,13 @@ fn run_power_cuts(seed: u64, is_randomized: bool, is_compacted: bool) {
         seed: is_randomized.then_some(seed),
         ..power_cut::Options::default()
     });
-    let mut broker = disk.start_broker();
+    let mut broker = disk.start_broker_with(options(seed));
     match is_compacted {
         true => create_compacted_topic(&broker),
         false => create_topic(&broker),
     }
     let load = Load::start(&addresses(&broker), seed);
+    await_journal(&broker, seed);
     if is_compacted {
         load.ledger().permit_compaction();
         await_compaction(&broker);

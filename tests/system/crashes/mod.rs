@@ -42,10 +42,14 @@ impl Disk {
     }
 
     fn start_broker(&self) -> Broker {
+        self.start_broker_with(Options::default())
+    }
+
+    fn start_broker_with(&self, options: Options) -> Broker {
         let data_directory = Some(self.scratch.path().join("mount/data"));
         Broker::start(Options {
             data_directory,
-            ..Options::default()
+            ..options
         })
         .unwrap()
     }

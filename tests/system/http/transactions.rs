@@ -178,6 +178,18 @@ fn reads_pass_invisible_offsets_and_stop_at_an_open_transaction() {
         }
     }
 
+    for (method, path, kind) in [
+        (
+            "GET",
+            "messages/3?isolation=read_committed",
+            "transaction_open",
+        ),
+        ("DELETE", "transactions/2", "transaction_not_hanging"),
+        ("DELETE", "transactions/3", "no_such_transaction"),
+    ] {
+        let response = fixture.send(method, &format!("{PARTITION}/{path}"), &Value::Null);
+        assert_eq!(response.json().unwrap()["type"], kind);
+    }
     assert_eq!(
         fixture.get(A)["partitions"],
         json!([{ "topic": "orders", "partition": 0 }])

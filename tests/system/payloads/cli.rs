@@ -30,9 +30,14 @@ fn run_in_little_memory(fixture: &Fixture, arguments: &str, last: &str) -> Vec<u
         .stdout(File::create(&path).unwrap())
         .spawn()
         .unwrap();
-    let mut peak_kib = 0;
+    let (id, mut peak_kib) = (child.id(), 0);
+    let executable = || fs::read_link(format!("/proc/{id}/exe")).ok();
+    // `spawn` can return while the child still shares the memory of this process.
+    while executable() == Some(std::env::current_exe().unwrap()) {
+        thread::yield_now();
+    }
     while child.try_wait().unwrap().is_none() {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+        let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix("RssAnon:"));

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use corelog_batch::payload::hex;
 use corelog_tests::access::Access;
 use corelog_tests::http::{Connection, Response};
-use corelog_tests::object_store::{directory_arguments, files};
+use corelog_tests::object_store::{all_files, directory_arguments};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
 use serde_json::{Value, json};
@@ -128,7 +128,7 @@ impl Fixture {
 
     /// The files of all payloads in the store, including incomplete ones.
     pub fn objects(&self) -> Vec<PathBuf> {
-        let mut paths = files(self.directory.path());
+        let mut paths = all_files(self.directory.path());
         paths.retain(|path| path.components().any(|it| it.as_os_str() == "payloads"));
         paths
     }

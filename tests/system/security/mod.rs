@@ -6,6 +6,7 @@ mod authentication;
 mod procedures;
 mod tokens;
 mod fairness;
+mod hot_keys;
 mod kafka_conformance;
 mod listeners;
 mod native_client;

@@ -4,6 +4,7 @@
 //! `./test system` runs these tests against the release binary.
 
 mod addresses;
+mod balancing;
 mod pools;
 mod recovery;
 

@@ -10,6 +10,9 @@ const GENERATOR: &str = "generator";
 /// Replication factor of the calibration topic when there are enough brokers.
 const REPLICAS_MAX: u32 = 3;
 
+/// From this many keys, a plan assumes that batches are as small as in [`Workload::MANY_KEYS`].
+const MANY_KEYS_MIN: u64 = 1_000;
+
 /// The capacities that a plan is based on. An `Err` explains why a capacity is unknown.
 #[derive(Clone, Debug)]
 pub struct Capacity {
@@ -35,6 +38,8 @@ pub struct PartitionCapacity {
     /// Number of distinct keys, if all records are keyed. It limits the number of partitions that
     /// receive records.
     pub keys: Option<u64>,
+    /// The measured limit for the records of one key, in records per second, if it applies to the demand.
+    pub key_records_per_s: Option<Interval>,
 }
 
 /// The combined throughput of the calibrated brokers.
@@ -51,6 +56,8 @@ pub struct ClusterCapacity {
     /// Replication factor during calibration. The work per record grows with the replication
     /// factor.
     pub measured_replicas: u32,
+    /// Whether the rate was measured with one record per batch.
+    pub has_small_batches: bool,
 }
 
 /// Producer parameters. Unset fields default to those of the best measured workload.
@@ -93,6 +100,7 @@ impl Capacity {
                 bound: Bound::Exact,
                 notes: note.into_iter().collect(),
                 keys: None,
+                key_records_per_s: None,
             }),
         };
         Self {
@@ -151,6 +159,8 @@ fn partition(
         bound,
         notes,
         keys: profile.keys.filter(|keys| *keys > 0),
+        key_records_per_s: keyed_cell(calibration, Workload::HOT_KEY, demand, profile)
+            .map(|cell| cell.records_per_s),
     })
 }
 
@@ -160,20 +170,42 @@ fn brokers(
     profile: ProducerProfile,
 ) -> Result<ClusterCapacity, String> {
     let partitions = calibration
-        .cells
-        .iter()
+        .grid_cells()
         .map(|cell| cell.workload.partitions);
     let max = partitions.max().ok_or("the calibration is empty")?;
     let workload = workload(calibration, demand, profile, |partitions| partitions == max)
         .ok_or("the calibration is empty")?;
-    let (records_per_s, limited_by) = predict_rate(calibration, &workload)?;
+    let many_keys = keyed_cell(calibration, Workload::MANY_KEYS, demand, profile)
+        .filter(|_| profile.keys >= Some(MANY_KEYS_MIN));
+    let (records_per_s, limited_by) = match many_keys {
+        Some(cell) => (cell.records_per_s, cell.limited_by.clone()),
+        None => predict_rate(calibration, &workload)?,
+    };
     Ok(ClusterCapacity {
+        has_small_batches: many_keys.is_some(),
         records_per_s,
         count: calibration.brokers.count.max(1),
         cores: calibration.brokers.cores.max(1),
         limited_by,
         measured_replicas: calibration.brokers.count.min(REPLICAS_MAX),
     })
+}
+
+/// The cell of a keyed workload, if its record size is within 10% of the demand's and the profile
+/// specifies no other producers.
+fn keyed_cell<'a>(
+    calibration: &'a Calibration,
+    workload: Workload,
+    demand: &Demand,
+    profile: ProducerProfile,
+) -> Option<&'a Cell> {
+    let applies = (0.9..=1.1).contains(&(demand.record_bytes / workload.record_bytes as f64))
+        && profile
+            .batch_bytes
+            .is_none_or(|it| it == workload.batch_bytes)
+        && profile.producers.is_none_or(|it| it == workload.producers);
+    let mut cells = calibration.cells.iter();
+    cells.find(|cell| applies && cell.workload == workload)
 }
 
 /// Returns the bound and caveats for a count derived from a measured rate, given the replication
@@ -235,7 +267,7 @@ fn workload(
         let by_distance = distance(left).total_cmp(&distance(right));
         by_distance.then_with(|| rate(right).total_cmp(&rate(left)))
     };
-    let all = || calibration.cells.iter();
+    let all = || calibration.grid_cells();
     let with_partitions = |cell: &&Cell| partitions(cell.workload.partitions);
     let cell = all()
         .filter(matches_profile)

@@ -26,6 +26,8 @@ pub struct Demand {
     pub steady_records_per_s: f64,
     /// Records published per second during the daily peak.
     pub peak_records_per_s: f64,
+    /// Records per second of the busiest key during the peak, if known.
+    pub key_records_per_s: Option<f64>,
     /// Peak duration, in seconds.
     pub peak_s: f64,
     /// Record size, in bytes.
@@ -55,6 +57,7 @@ impl Default for Demand {
         Self {
             steady_records_per_s: 1e6,
             peak_records_per_s: 3e6,
+            key_records_per_s: None,
             peak_s: 900.0,
             record_bytes: 1_000.0,
             retention_s: DAY_S,
@@ -106,6 +109,13 @@ impl Demand {
                 format_number(self.steady_records_per_s)
             ));
         }
+        let key_rate = self.key_records_per_s.unwrap_or(0.0);
+        require(
+            (0.0..=self.peak_records_per_s).contains(&key_rate),
+            "the rate of one key",
+            format_number(key_rate),
+            "at most the peak rate",
+        )?;
         if !(1.0..=RECORD_BYTES_MAX).contains(&self.record_bytes) {
             return Err(format!(
                 "record size {} is outside the supported range of 1 byte to 256 KiB",

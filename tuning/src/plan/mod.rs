@@ -59,7 +59,8 @@ impl Plan {
     /// Sizes a cluster for `demand`.
     ///
     /// # Errors
-    /// Fails if the demand, the partition capacity or the hardware parameters are invalid.
+    /// Fails if the demand, the partition capacity or the hardware parameters are invalid, or if one
+    /// key exceeds the capacity of a partition.
     pub fn new(demand: Demand, capacity: &Capacity, hardware: &Hardware) -> Result<Self, String> {
         demand.validate()?;
         let disk_values = [
@@ -73,8 +74,11 @@ impl Plan {
         for (name, value) in disk_values.into_iter().chain(partition_rates) {
             value.map_or(Ok(()), |value| require_positive(name, value))?;
         }
+        let mut partitions = sizing::partitions(&demand, capacity);
+        let key = sizing::key_utilization(&demand, capacity)?;
+        partitions.items.extend(key);
         let sections = vec![
-            sizing::partitions(&demand, capacity),
+            partitions,
             sizing::processors(&demand, capacity, hardware),
             sizing::disks(&demand, hardware),
             sizing::network(&demand),

@@ -236,16 +236,56 @@ fn measured(brokers: u32, change: impl FnOnce(&mut Demand)) -> Plan {
 }
 
 #[test]
-fn plan_warns_when_keys_are_fewer_than_partitions() {
-    let notes = |keys| {
+fn plan_rejects_a_key_above_the_capacity_of_a_partition() {
+    let plan = |keys, key_records_per_s, record_bytes| {
         let mut capacity = manual_capacity();
         capacity.partition.as_mut().unwrap().keys = keys;
-        let plan = Plan::new(Demand::default(), &capacity, &HARDWARE).unwrap();
-        item(&plan, "partitions_min").notes.join("\n")
+        let demand = Demand {
+            key_records_per_s,
+            record_bytes,
+            ..Demand::default()
+        };
+        Plan::new(demand, &capacity, &HARDWARE).map(|plan| plan.value("key_utilization"))
     };
-    assert!(notes(Some(74)).contains("74 keys cannot cover"));
-    assert_eq!(notes(Some(75)), "");
-    assert_eq!(notes(None), "");
+    assert_eq!(plan(None, None, 1_000.0), Ok(None));
+    assert_eq!(plan(None, Some(10_000.0), 1_000.0), Ok(Some(0.25)));
+    assert_eq!(plan(Some(75), Some(10.0), 1_000.0), Ok(Some(1.0)));
+    for rejected in [
+        plan(Some(74), None, 1_000.0),
+        plan(None, Some(40_001.0), 100.0),
+        plan(None, Some(10_001.0), 4_000.0),
+    ] {
+        assert!(rejected.unwrap_err().contains("split the key"));
+    }
+}
+
+#[test]
+fn keyed_measurements_replace_predictions_only_where_they_apply() {
+    let mut calibration = calibration(3);
+    for workload in crate::calibration::Workload::KEYED {
+        let mut cell = calibration.cells[0].clone();
+        (cell.workload, cell.records_per_s.median) = (workload, 37_500.0);
+        calibration.cells.push(cell);
+    }
+    let plan = |keys, key_records_per_s, record_bytes| {
+        let profile = ProducerProfile {
+            keys,
+            ..ProducerProfile::default()
+        };
+        let demand = Demand {
+            key_records_per_s,
+            record_bytes,
+            ..Demand::default()
+        };
+        let capacity = Capacity::from_calibration(&calibration, &demand, profile);
+        Plan::new(demand, &capacity, &HARDWARE).map(|plan| plan.value("cores"))
+    };
+    assert_eq!(plan(None, None, 1_000.0), Ok(Some(90.0)));
+    assert_eq!(plan(Some(100_000), None, 1_000.0), Ok(Some(360.0)));
+    let error = |rate, record_bytes| plan(None, Some(rate), record_bytes).err();
+    assert!(error(38_000.0, 1_000.0).unwrap().contains("split the key"));
+    assert_eq!(error(38_000.0, 100.0), None);
+    assert!(error(1.0, 50_000.0).unwrap().contains("cannot check"));
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub struct Grid {
 }
 
 impl Grid {
-    /// Every combination of record size and batch size, in four topologies.
+    /// Every combination of record size and batch size, in four topologies, and the keyed workloads.
     pub fn full() -> Self {
         let workloads = TOPOLOGIES.into_iter().flat_map(|topology| {
             let records = RECORD_BYTES.into_iter();
@@ -40,12 +40,13 @@ impl Grid {
                 .flat_map(move |record| BATCH_BYTES.map(|batch| workload(record, batch, topology)))
         });
         Self {
-            workloads: workloads.collect(),
+            workloads: workloads.chain(Workload::KEYED).collect(),
             repetitions: REPETITIONS,
         }
     }
 
-    /// The corners and center of the full grid, in two topologies, with two searches each.
+    /// The corners and center of the full grid, in two topologies, and the keyed workloads, with two
+    /// searches each.
     pub fn quick() -> Self {
         let [small, middle, large] = RECORD_BYTES;
         let [short, medium, long] = BATCH_BYTES;
@@ -59,6 +60,7 @@ impl Grid {
         Self {
             workloads: topology(single_partition)
                 .chain(topology(multi_partition))
+                .chain(Workload::KEYED)
                 .collect(),
             repetitions: (2, 2),
         }

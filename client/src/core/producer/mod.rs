@@ -25,6 +25,7 @@ mod message_id;
 mod outcome;
 mod partition_queue;
 mod record;
+mod reroute;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -159,6 +160,8 @@ pub struct ProducerCore {
     first_message_id: u128,
     /// Advances after each request, so that no partition starves.
     first_queue: usize,
+    /// The time of the latest call to `next_request`.
+    last_request_ms: u64,
 }
 
 /// Backoff state for metadata refreshes.
@@ -196,12 +199,13 @@ impl ProducerCore {
             rng: Rng::new((seed >> 64) as u64 ^ seed as u64),
             first_message_id: seed,
             first_queue: 0,
+            last_request_ms: 0,
         }
     }
 
     /// Registers a topic or raises its partition count. A lower count is ignored, because topics do
     /// not shrink. A higher count remaps keys, but each partition keeps the order of its queued
-    /// records.
+    /// records. The count of a topic with a slot table changes only with [`ProducerCore::set_slot_table`].
     pub fn set_topic(&mut self, name: &str, partition_count: NonZeroU32) {
         let index = match self.topics_by_name.get(name) {
             Some(index) => *index,
@@ -213,7 +217,7 @@ impl ProducerCore {
             }
         };
         if let Some(topic) = self.topics.get_mut(index) {
-            topic.grow(partition_count, &self.settings);
+            topic.set_partition_count(partition_count, &self.settings);
         }
     }
 
@@ -333,6 +337,7 @@ impl ProducerCore {
             id,
             tag,
             has_generated_id,
+            has_explicit_partition: record.partition.is_some(),
         };
         let context = AppendContext {
             settings: &self.settings,
@@ -456,6 +461,7 @@ impl ProducerCore {
     /// returns `None`.
     pub fn next_request(&mut self, metadata: &Metadata, now_ms: u64) -> Option<OutgoingProduce> {
         self.expire(now_ms);
+        self.last_request_ms = now_ms;
         if self.transaction_failure.is_some() {
             self.fail_all(&PublishFailure::TransactionAborted);
             return None;
@@ -464,6 +470,12 @@ impl ProducerCore {
             return None;
         };
         self.bump_epochs(identity);
+        for topic in 0..self.topics.len() {
+            if self.topics[topic].has_next_table() {
+                self.reroute_if_resolved(topic, now_ms);
+                self.bump_epochs(identity);
+            }
+        }
         // The epochs of this producer id are exhausted.
         if self.identity != ProducerIdState::Assigned(identity) {
             return None;
@@ -599,6 +611,7 @@ impl ProducerCore {
                 if queue.is_empty() {
                     continue;
                 }
+                self.metadata_refresh.needed |= queue.is_moved() && !queue.is_held;
                 let due_ms = queue.due_ms(&self.settings, self.in_flight_max);
                 if due_ms.is_none_or(|due_ms| due_ms > now_ms) {
                     continue;

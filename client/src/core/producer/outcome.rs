@@ -222,6 +222,8 @@ pub(super) struct PendingRecord {
     pub tag: u64,
     /// Whether the producer generated the message id.
     pub has_generated_id: bool,
+    /// Whether the caller chose the partition.
+    pub has_explicit_partition: bool,
 }
 
 /// The outcome of one record.

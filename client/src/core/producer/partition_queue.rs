@@ -42,6 +42,8 @@ pub(super) enum BatchState {
     Waiting,
     /// Awaiting the response to this request.
     Sent(SendId),
+    /// Rejected because a key has moved. The batch waits for the new slot table.
+    Moved,
 }
 
 /// An encoded batch that accepts no more records.
@@ -49,7 +51,7 @@ pub(super) enum BatchState {
 pub(super) struct ClosedBatch {
     bytes: Bytes,
     pub entries: Vec<PendingRecord>,
-    deadline_ms: u64,
+    pub deadline_ms: u64,
     /// The delivery timeout of the first record.
     pub timeout_ms: u64,
     /// The bytes charged against the producer's buffer limit.
@@ -75,7 +77,7 @@ impl ClosedBatch {
 
     /// Stops waiting for the response. A batch in an outstanding request may have been stored.
     fn abandon(mut self) -> Self {
-        self.may_be_stored |= self.state != BatchState::Waiting;
+        self.may_be_stored |= matches!(self.state, BatchState::Sent(_));
         self
     }
 }
@@ -124,6 +126,8 @@ pub(super) struct PartitionQueue {
     /// The broker expects a sequence that will never be sent, so the remaining batches need a new
     /// epoch.
     pub needs_epoch_bump: bool,
+    /// Whether only retries are sent, because the topic is about to switch to a new slot table.
+    pub is_held: bool,
     retry_at_ms: u64,
     /// A lower bound on the deadlines of all batches.
     earliest_deadline_ms: u64,
@@ -143,6 +147,7 @@ impl PartitionQueue {
             is_epoch_confirmed: false,
             next_sequence: 0,
             needs_epoch_bump: false,
+            is_held: false,
             retry_at_ms: 0,
             earliest_deadline_ms: u64::MAX,
             last_batch_bytes: 0,
@@ -153,6 +158,23 @@ impl PartitionQueue {
     /// Whether the queue has no pending batches.
     pub fn is_empty(&self) -> bool {
         self.open.is_none() && self.ready.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether the queue waits for a new slot table.
+    pub fn is_moved(&self) -> bool {
+        (self.in_flight.front()).is_some_and(|it| it.state == BatchState::Moved)
+    }
+
+    /// Whether no pending batch is stored or can still be. The batches after a moved one have a sequence gap.
+    pub fn is_resolved(&self) -> bool {
+        self.in_flight.is_empty() || (self.is_moved() && !self.is_awaiting_response())
+    }
+
+    /// Records that the broker has neither this batch nor, therefore, a later one.
+    pub fn on_moved(&mut self, index: usize) {
+        if let Some(batch) = self.in_flight.get_mut(index) {
+            batch.state = BatchState::Moved;
+        }
     }
 
     fn is_awaiting_response(&self) -> bool {
@@ -297,14 +319,17 @@ impl PartitionQueue {
         } else {
             1
         };
+        if self.is_moved() {
+            return None;
+        }
         if self.needs_epoch_bump {
-            return (!self.is_awaiting_response()).then_some(self.retry_at_ms);
+            return (!self.is_awaiting_response() && !self.is_held).then_some(self.retry_at_ms);
         }
         if let Some(waiting) = self.first_waiting() {
             // All earlier batches have been sent, so this one can follow.
             return (waiting < in_flight_max).then_some(self.retry_at_ms);
         }
-        if self.in_flight.len() >= in_flight_max {
+        if self.in_flight.len() >= in_flight_max || self.is_held {
             return None;
         }
         if !self.ready.is_empty() {
@@ -429,10 +454,11 @@ impl PartitionQueue {
             _ => producer,
         };
         let mut unconfirmed = Vec::new();
-        for batch in std::mem::take(&mut self.in_flight).into_iter().rev() {
+        for mut batch in std::mem::take(&mut self.in_flight).into_iter().rev() {
             if batch.may_be_stored {
                 unconfirmed.push(batch);
             } else {
+                batch.state = BatchState::Waiting;
                 self.ready.push_front(batch);
             }
         }

@@ -4,6 +4,7 @@ use corelog_wire::{ErrorCode, PartitionProduceResponse, ProduceResponse, WireStr
 
 use super::outcome::{BatchOutcome, Outcome, PublishFailure};
 use super::partition_queue::{ClosedBatch, PartitionQueue, ProducerIdentity};
+use super::reroute::WRONG_PARTITION;
 use super::{PartitionKey, ProducerCore, ProducerIdState, SendId};
 
 impl ProducerCore {
@@ -87,6 +88,8 @@ impl ProducerCore {
         // Only the coordinator can bump the epoch of a transaction, which aborts it.
         let can_bump_epoch = self.transactional_id.is_none();
         let durability = self.topics.get(key.topic).map(|topic| topic.durability);
+        let is_moved = code == WRONG_PARTITION
+            && (self.sent_batch(id, key).map(|it| it.1)).is_some_and(|it| self.is_moved(key, it));
         let Some((queue, index)) = self.sent_batch(id, key) else {
             return;
         };
@@ -94,6 +97,7 @@ impl ProducerCore {
         if let Some(batch) = queue.in_flight.get_mut(index) {
             batch.last_error = (!code.is_none()).then(|| (code, response.error_message.clone()));
             batch.may_be_stored |= is_ambiguous(code);
+            batch.may_be_stored &= code != WRONG_PARTITION;
             may_be_stored = batch.may_be_stored;
         }
         match code {
@@ -123,6 +127,10 @@ impl ProducerCore {
                 queue.retry(index, now_ms);
                 queue.needs_epoch_bump = true;
             }
+            WRONG_PARTITION if is_moved && can_bump_epoch => {
+                queue.on_moved(index);
+                self.metadata_refresh.needed = true;
+            }
             code if code.is_retriable() => {
                 self.metadata_refresh.needed |= needs_metadata_refresh(code);
                 self.retry(id, key, now_ms);
@@ -137,6 +145,7 @@ impl ProducerCore {
                     code,
                     message: response.error_message.clone(),
                 };
+                self.metadata_refresh.needed |= is_moved;
                 self.complete_in_flight(key, index, failure_outcome(may_be_stored, failure));
             }
         }
@@ -288,7 +297,10 @@ fn is_ambiguous(code: ErrorCode) -> bool {
 fn is_record_error(code: ErrorCode) -> bool {
     matches!(
         code,
-        ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::INVALID_TIMESTAMP | ErrorCode::INVALID_RECORD
+        ErrorCode::MESSAGE_TOO_LARGE
+            | ErrorCode::INVALID_TIMESTAMP
+            | ErrorCode::INVALID_RECORD
+            | WRONG_PARTITION
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use corelog_batch::partition_for_key;
+use corelog_batch::{SlotTable, partition_for_key};
 use corelog_wire::WireString;
 
 use super::outcome::Durability;
@@ -11,8 +11,8 @@ use super::record::{EnqueueError, ProducerRecord};
 use super::settings::ProducerSettings;
 use crate::core::Rng;
 
-/// The topic setting that selects the partitioner. This client supports only murmur2, Kafka's
-/// default.
+/// The topic setting that selects the partitioner. Without a slot table, this client supports only
+/// murmur2, Kafka's default.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
 const SUPPORTED_PARTITIONER: &str = "murmur2";
 
@@ -37,6 +37,10 @@ pub(super) struct TopicQueues {
     unsupported_partitioner: Option<WireString>,
     /// The current partition for keyless records, chosen on first use.
     sticky: Option<u32>,
+    /// The table with which the pending records were partitioned.
+    table: Option<SlotTable>,
+    /// A newer table, which applies once the sent batches are resolved.
+    next_table: Option<SlotTable>,
 }
 
 impl TopicQueues {
@@ -50,11 +54,53 @@ impl TopicQueues {
             partition_count: NonZeroU32::MIN,
             unsupported_partitioner: None,
             sticky: None,
+            table: None,
+            next_table: None,
+        }
+    }
+
+    /// Raises the partition count, unless a slot table determines it.
+    pub fn set_partition_count(&mut self, count: NonZeroU32, settings: &ProducerSettings) {
+        if self.table.is_none() && self.next_table.is_none() {
+            self.grow(count, settings);
+        }
+    }
+
+    /// Schedules the switch to `table`, if it is newer. Every cutover raises the partition count.
+    pub fn offer_table(&mut self, table: &SlotTable) {
+        let newest = self.next_table.as_ref().or(self.table.as_ref());
+        let is_newer = match newest {
+            Some(newest) => table.partitions() > newest.partitions(),
+            None => table.partitions() >= self.partition_count,
+        };
+        if is_newer {
+            self.next_table = Some(table.clone());
+            self.queues.iter_mut().for_each(|it| it.is_held = true);
+        }
+    }
+
+    pub fn has_next_table(&self) -> bool {
+        self.next_table.is_some()
+    }
+
+    /// Switches to the next table. The queues must be empty.
+    pub fn apply_next_table(&mut self, settings: &ProducerSettings) {
+        if let Some(table) = self.next_table.take() {
+            self.queues.iter_mut().for_each(|it| it.is_held = false);
+            self.grow(table.partitions(), settings);
+            self.table = Some(table);
+        }
+    }
+
+    pub fn partition_of_key(&self, key: &[u8]) -> u32 {
+        match &self.table {
+            Some(table) => table.partition_of(key),
+            None => partition_for_key(key, self.partition_count),
         }
     }
 
     /// Raises the partition count. A lower count is ignored, because topics do not shrink.
-    pub fn grow(&mut self, partition_count: NonZeroU32, settings: &ProducerSettings) {
+    fn grow(&mut self, partition_count: NonZeroU32, settings: &ProducerSettings) {
         self.partition_count = self.partition_count.max(partition_count);
         let existing = self.queues.len() as i32;
         let count = i32::try_from(self.partition_count.get()).unwrap_or(i32::MAX);
@@ -67,6 +113,8 @@ impl TopicQueues {
     pub fn on_recreated(&mut self, partition_count: NonZeroU32) {
         self.partition_count = partition_count;
         self.sticky = None;
+        (self.table, self.next_table) = (None, None);
+        self.queues.iter_mut().for_each(|it| it.is_held = false);
     }
 
     /// Applies the settings that concern producers. Other Kafka-compatible brokers have none of them
@@ -101,13 +149,12 @@ impl TopicQueues {
             );
         }
         match &self.unsupported_partitioner {
-            None => Ok(partition_for_key(
-                record.key.unwrap_or_default(),
-                partitions,
-            )),
-            Some(partitioner) => Err(EnqueueError::UnsupportedPartitioner {
-                partitioner: partitioner.clone(),
-            }),
+            Some(partitioner) if self.table.is_none() && self.next_table.is_none() => {
+                Err(EnqueueError::UnsupportedPartitioner {
+                    partitioner: partitioner.clone(),
+                })
+            }
+            _ => Ok(self.partition_of_key(record.key.unwrap_or_default())),
         }
     }
 

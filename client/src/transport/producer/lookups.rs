@@ -206,9 +206,11 @@ async fn refresh_topics<R: Runtime>(
             let previous_id = topic_ids.insert(name.clone(), topic.id);
             if previous_id.is_some_and(|previous_id| previous_id != topic.id) {
                 state.core.on_topic_recreated(name, count);
-            } else {
-                state.core.set_topic(name, count);
             }
+            if let Some(table) = &topic.slot_table {
+                state.core.set_slot_table(name, table);
+            }
+            state.core.set_topic(name, count);
         }
         state.metadata.clone_from(reported);
         state.authentication_failure = None;

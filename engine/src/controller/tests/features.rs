@@ -4,10 +4,15 @@ use alloc::string::ToString;
 
 use super::three_brokers;
 use super::world::World;
-use crate::controller::AdminCommand;
+use crate::controller::{
+    AdminCommand, TopicDefaults, TopicRequest, create_topic, ensure_transactions_topic,
+};
+use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
+use crate::metadata::tests::sequential_ids;
 use crate::metadata::{ApplyError, DetailedRejection, FeatureLevel, FeatureRange, MetadataRecord};
 use crate::rejection::Rejection;
+use crate::tenant::DEFAULT_TENANT;
 
 const OLD: FeatureRange = FeatureRange::SUPPORTED;
 const NEW: FeatureRange = FeatureRange {
@@ -64,6 +69,46 @@ fn level_rises_only_after_the_last_broker_is_upgraded() {
         lowered,
         Err(ApplyError::FeatureLevelDowngrade { .. })
     ));
+}
+
+#[test]
+fn transactions_and_compaction_are_rejected_until_all_brokers_support_them() {
+    let mut world = World::new(&[]);
+    let before = FeatureRange {
+        max: FeatureLevel::OBJECTS,
+        ..OLD
+    };
+    for broker in 1..=3 {
+        assert_eq!(install(&mut world, broker, before), Ok(before.max));
+    }
+    let compacted = TopicRequest {
+        tenant: DEFAULT_TENANT.into(),
+        name: "totals".into(),
+        partitions: 1,
+        replication_factor: 3,
+        configs: [("cleanup.policy".into(), Some("compact".into()))].into(),
+        ..TopicRequest::default()
+    };
+    let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
+    // The world uses the low ids.
+    let ids = &mut || ids().map(|it| !it);
+    for broker in 1..=3 {
+        let mut image = world.image.clone();
+        let rejected = ensure_transactions_topic(&image, &defaults, ids).unwrap_err();
+        assert_eq!(rejected.rejection, Rejection::UnsupportedVersion);
+        let plan = create_topic(&image, &compacted, &defaults, DiskLevel::Normal, ids).unwrap();
+        let applied = image.apply(&plan.records[0]);
+        assert!(matches!(
+            applied,
+            Err(ApplyError::FeatureLevelTooLow { .. })
+        ));
+        install(&mut world, broker, OLD).unwrap();
+    }
+    let plan = create_topic(&world.image, &compacted, &defaults, DiskLevel::Normal, ids).unwrap();
+    world.append(plan.records);
+    world.append(ensure_transactions_topic(&world.image, &defaults, ids).unwrap());
+    assert!(world.image.topic(plan.topic).is_some());
+    assert!(world.image.transactions_topic().is_some());
 }
 
 #[test]

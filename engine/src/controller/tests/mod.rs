@@ -4,6 +4,7 @@ mod balance;
 mod elections;
 mod failover;
 mod features;
+mod load_balance;
 mod membership;
 mod pools;
 mod random;
@@ -11,6 +12,7 @@ mod reassignment;
 mod replica_sets;
 mod replicas;
 mod retry_logs;
+mod scale;
 mod admin;
 mod world;
 

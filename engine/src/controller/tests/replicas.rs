@@ -38,9 +38,10 @@ pub(super) struct LeaderState {
 
 impl World {
     /// Creates the logs that the metadata assigns to running brokers.
-    pub(super) fn open_logs(&mut self) {
+    pub(super) fn open_logs(&mut self, ids: &[PartitionId]) {
         let mut records = Vec::new();
-        for (id, partition) in self.image.partitions() {
+        for &id in ids {
+            let partition = self.image.partition(id).unwrap();
             for replica in &partition.replicas {
                 if !replica.marked_lost
                     && !replica.initialized
@@ -143,9 +144,15 @@ impl World {
     ) {
         let ControlRequest::Handover { epoch, to } = request;
         let deadline = self.now_ms + HANDOVER_MS;
-        for log in self.logs.values_mut() {
-            if log.broker == broker
-                && log.partition == partition
+        self.mark_changed(partition);
+        for replica in self
+            .image
+            .partition(partition)
+            .iter()
+            .flat_map(|it| &it.replicas)
+        {
+            if let Some(log) = self.logs.get_mut(&replica.log_id)
+                && log.broker == broker
                 && let Some(leader_state) = log
                     .leadership
                     .as_mut()

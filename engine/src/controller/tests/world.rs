@@ -68,6 +68,10 @@ pub(super) struct World {
     pub(super) blocked_links: BTreeSet<(BrokerId, BrokerId)>,
     /// Disables the simulated replicas, so that the test sends all reports.
     pub(super) is_scripted: bool,
+    /// If set, only the replicas of these partitions run in the next tick, which suits large clusters.
+    pub(super) changed: Option<BTreeSet<PartitionId>>,
+    /// The core count of brokers that start.
+    pub(super) cores: u16,
     pub(super) faults: Faults,
     pub(super) logs: BTreeMap<LogId, Log>,
     pub(super) committed: BTreeMap<PartitionId, Rc<Vec<u64>>>,
@@ -98,6 +102,8 @@ impl World {
             isolated: BTreeSet::new(),
             blocked_links: BTreeSet::new(),
             is_scripted: false,
+            changed: None,
+            cores: 2,
             faults: Faults::default(),
             logs: BTreeMap::new(),
             committed: BTreeMap::new(),
@@ -172,7 +178,7 @@ impl World {
             broker,
             incarnation,
             zone: zone.to_string(),
-            cores: 2,
+            cores: self.cores,
             addresses: Vec::new(),
         };
         let records = start_broker_with_levels(&self.image, &start, levels)?;
@@ -303,13 +309,25 @@ impl World {
                     ids.into_iter().for_each(|id| self.check_invariants(id));
                 }
                 Ok(Applied::Replicas(id)) => self.check_invariants(id),
+                Ok(Applied::TopicCreated(topic)) => {
+                    if let Some(changed) = &mut self.changed {
+                        changed.extend(self.image.topic(topic).unwrap().iter().map(|it| it.0));
+                    }
+                }
                 Ok(_) => {}
                 Err(_) => break,
             }
         }
     }
 
+    pub(super) fn mark_changed(&mut self, id: PartitionId) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(id);
+        }
+    }
+
     fn check_invariants(&mut self, id: PartitionId) {
+        self.mark_changed(id);
         let Some(partition) = self.image.partition(id) else {
             return;
         };
@@ -351,7 +369,7 @@ impl World {
         );
     }
 
-    fn step(&mut self, index: usize, event: ControllerEvent) {
+    pub(super) fn step(&mut self, index: usize, event: ControllerEvent) {
         let mut effects = Vec::new();
         let now = self.now();
         let mut counter = self.counter;
@@ -488,8 +506,16 @@ impl World {
             }
         }
         if !self.is_scripted {
-            self.open_logs();
-            let logs: Vec<LogId> = self.logs.keys().copied().collect();
+            let ids: Vec<PartitionId> = match &mut self.changed {
+                Some(changed) => core::mem::take(changed).into_iter().collect(),
+                None => self.image.partitions().map(|it| it.0).collect(),
+            };
+            self.open_logs(&ids);
+            let replicas = ids.iter().flat_map(|id| &self.partition(*id).replicas);
+            let logs: Vec<LogId> = match self.changed {
+                Some(_) => replicas.map(|it| it.log_id).collect(),
+                None => self.logs.keys().copied().collect(),
+            };
             for log in logs {
                 if self.random(100) >= self.faults.stall_percent {
                     self.follow_metadata(log);

@@ -208,7 +208,7 @@ impl Shares {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         let state = match action {
-            ShareAction::Describe | ShareAction::ListPaused(..) => {
+            ShareAction::Describe | ShareAction::ListPaused(..) | ShareAction::IsDrained(_) => {
                 self.logs.readable(log, partitions, cx.env)?
             }
             _ => self.logs.writable(log, partitions, cx.env)?,

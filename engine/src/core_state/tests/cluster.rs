@@ -13,7 +13,7 @@ use super::harness::{OFFSETS, ORDERS, partition};
 use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::OperationId;
-use crate::effect::{Effect, Effects, Event, Report};
+use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, TopicId};
 use crate::log::tests::disk::Disk;
 use crate::log::tests::rng::Rng;
@@ -28,7 +28,7 @@ use crate::request::{RequestId, RequestResult};
 use crate::tenant::DEFAULT_TENANT;
 use crate::time::{Monotonic, Now, Wall};
 
-pub use clients::{publish, publish_as};
+pub use clients::{fetch, publish, publish_as};
 
 const CORE: CoreIndex = CoreIndex(0);
 
@@ -66,6 +66,8 @@ pub struct Cluster {
     /// Directed links (from, to) that drop all messages.
     blocked_links: BTreeSet<(u32, u32)>,
     pub reports: Vec<(u32, Report)>,
+    /// Requests to other partitions, to which the test responds.
+    pub calls: Vec<(u32, CallId)>,
     pub controller_reports: Vec<(u32, LogId, ReplicaReport)>,
     /// Whether elections complete automatically.
     pub auto_assign_leaders: bool,
@@ -107,6 +109,7 @@ impl Cluster {
             messages: VecDeque::new(),
             blocked_links: BTreeSet::new(),
             reports: Vec::new(),
+            calls: Vec::new(),
             controller_reports: Vec::new(),
             auto_assign_leaders: true,
             topic_settings: TopicSettings::default(),
@@ -305,7 +308,8 @@ impl Cluster {
                         self.messages.push_back((broker, to.0, message));
                     }
                 }
-                Effect::Call { .. } | Effect::CreateDeadLetterTopic(_) | Effect::Store { .. } => {
+                Effect::Call { id, .. } => self.calls.push((broker, id)),
+                Effect::CreateDeadLetterTopic(_) | Effect::Store { .. } => {
                     unreachable!("the test has no share groups and no store")
                 }
                 Effect::ReportToController(partition, log_id, report) => {

@@ -36,7 +36,7 @@ fn cluster(configure: impl Fn(&mut CoreSettings)) -> Cluster {
     cluster
 }
 
-fn set(cluster: &mut Cluster, values: &[(&str, &str)]) {
+pub(super) fn set(cluster: &mut Cluster, values: &[(&str, &str)]) {
     let values = Vec::from_iter(values.iter().map(|it| (it.0.into(), Some(it.1.into()))));
     let topic = cluster.image.topic(ORDERS).unwrap();
     let (expected, settings) = (topic.tag(), topic.settings.with_configs(&values).unwrap().0);
@@ -75,15 +75,16 @@ fn publish(cluster: &mut Cluster, builder: BatchBuilder) -> Result<(), Rejection
         ignores_min_insync: false,
         transaction: None,
         serial: None,
+        key_check: None,
     };
     cluster.call(1, Request::Publish(publish)).map(drop)
 }
 
-fn put(cluster: &mut Cluster, records: &[(u8, u8)]) {
+pub(super) fn put(cluster: &mut Cluster, records: &[(u8, u8)]) {
     put_with(cluster, BatchOptions::default(), records).unwrap();
 }
 
-fn settle(cluster: &mut Cluster) {
+pub(super) fn settle(cluster: &mut Cluster) {
     for _ in 0..SETTLE_MS / 1_000 {
         for broker in 1..=3 {
             if cluster.is_up(broker) {
@@ -103,7 +104,7 @@ fn segments(cluster: &mut Cluster, broker: u32) -> BTreeMap<LogFile, Bytes> {
 }
 
 /// The batches on a broker's disk, which must be valid and contiguous.
-fn batches(cluster: &mut Cluster, broker: u32) -> Vec<(BatchHeader, Bytes)> {
+pub(super) fn batches(cluster: &mut Cluster, broker: u32) -> Vec<(BatchHeader, Bytes)> {
     let segments = segments(cluster, broker).into_values();
     let batches =
         Vec::from_iter(segments.flat_map(|it| corelog_batch::batches(it).map_while(Result::ok)));

@@ -474,6 +474,7 @@ impl Broker {
             ignores_min_insync: false,
             transaction: None,
             serial: None,
+            key_check: None,
         }));
         match response? {
             Response::Published(published) => Ok(published),

@@ -12,6 +12,7 @@ mod groups;
 mod harness;
 mod large_batches;
 mod health;
+mod long_history;
 mod lookups;
 mod repair;
 mod min_insync;

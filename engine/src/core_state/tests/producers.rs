@@ -30,6 +30,7 @@ fn send(broker: &mut Broker, to: PartitionId, producer_id: i64, sequence: i32) -
         ignores_min_insync: false,
         transaction: None,
         serial: None,
+        key_check: None,
     }))
 }
 
@@ -139,9 +140,9 @@ fn expired_producer_is_accepted_and_counted() {
     assert_eq!(broker.core.counters().unknown_producers, 1);
 }
 
-const HORIZON_MS: u64 = 10_000;
+pub(super) const HORIZON_MS: u64 = 10_000;
 
-fn broker_with_capacity(entries: usize) -> Broker {
+pub(super) fn broker_with_capacity(entries: usize) -> Broker {
     Broker::with(|settings| {
         settings.producers = ProducerLimits {
             horizon_ms: HORIZON_MS,

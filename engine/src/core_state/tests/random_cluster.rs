@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_batch::{BatchBuilder, BatchOptions, SlotTable};
 
 use super::cluster::{Cluster, orders};
 use super::harness::ORDERS;
 use crate::batch_validation::VerifiedBatches;
-use crate::ids::{BrokerId, LogId, Offset};
+use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
 use crate::log::tests::rng::Rng;
+use crate::metadata::slots::{KeyCheck, SlotsMoved};
+use crate::metadata::{FeatureRange, MetadataRecord, PartitionAssignment, ReplicaAssignment};
 use crate::partition::Role;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
@@ -26,6 +28,7 @@ fn publish(batches: VerifiedBatches) -> Request {
         ignores_min_insync: false,
         transaction: None,
         serial: None,
+        key_check: None,
     })
 }
 
@@ -38,6 +41,17 @@ fn record(value: u64) -> Request {
     publish(VerifiedBatches::from_internal(
         builder.build().unwrap().freeze(),
     ))
+}
+
+/// Marks a publish as checked against the table of slot epoch 1.
+fn checked(mut request: Request, has_foreign_key: bool) -> Request {
+    if let Request::Publish(publish) = &mut request {
+        publish.key_check = Some(KeyCheck {
+            epoch: 1,
+            has_foreign_key,
+        });
+    }
+    request
 }
 
 /// A producer that sends one record at a time and retries until it is stored.
@@ -82,6 +96,8 @@ struct Simulation {
     /// The value that consumers or producers observed at each offset.
     observed: BTreeMap<Offset, String>,
     values: u64,
+    /// The values that were rejected because their key has moved.
+    moved: BTreeSet<String>,
 }
 
 impl Simulation {
@@ -110,6 +126,7 @@ impl Simulation {
             sent: Vec::new(),
             observed: BTreeMap::new(),
             values: 0,
+            moved: BTreeSet::new(),
         }
     }
 
@@ -148,6 +165,10 @@ impl Simulation {
                     producer.waiting = None;
                     self.observe(published.first_offset, &value);
                 }
+                Some(Err(Rejection::WrongPartition)) => {
+                    self.moved.insert(producer.value());
+                    producer.waiting = None;
+                }
                 // The producer waits for each response, so its sequence cannot have gaps.
                 Some(Err(Rejection::OutOfOrderSequence(_) | Rejection::DuplicateSequence)) => {
                     panic!("unexpected sequence error for {producer:?}")
@@ -161,7 +182,12 @@ impl Simulation {
         let index = self.random.below(self.producers.len() as u64) as usize;
         let leader = self.cluster.image.partition(orders()).unwrap().leader.0;
         if self.producers[index].waiting.is_none() && self.cluster.is_up(leader) {
-            let id = self.cluster.send(leader, self.producers[index].request());
+            let mut request = self.producers[index].request();
+            // The receiving broker may or may not know of the cutover.
+            if self.cluster.image.slot_map(ORDERS).is_some() && self.random.one_in(2) {
+                request = checked(request, true);
+            }
+            let id = self.cluster.send(leader, request);
             self.producers[index].waiting = Some((leader, id));
         }
     }
@@ -269,7 +295,7 @@ impl Simulation {
             self.leader()
                 .unwrap_or_else(|| panic!("no leader: {state}"))
         });
-        let id = self.cluster.send(leader, record(u64::MAX));
+        let id = self.cluster.send(leader, checked(record(u64::MAX), false));
         self.cluster.advance_ms(3_000);
         let last = self.cluster.published(leader, id).unwrap().unwrap();
         self.cluster.assert_logs_match();
@@ -353,6 +379,53 @@ fn acknowledged_and_consumed_records_survive_random_faults() {
     }
     // Guard against a vacuous run.
     assert!(observed > 100 * seeds && epochs > 10 * seeds);
+}
+
+/// The cutover moves the keys of all records except the one that ends the run.
+#[test]
+fn moved_keys_stay_below_the_cutover_offset_despite_random_faults() {
+    let mut rejected = 0;
+    for seed in 0..env_number("SEEDS").unwrap_or(40) {
+        std::println!("seed {seed}");
+        let mut simulation = Simulation::new(seed);
+        (0..1_000).for_each(|_| simulation.random_step());
+        let lagging = simulation.random_broker();
+        let cluster = &mut simulation.cluster;
+        let level = FeatureRange::SUPPORTED.max;
+        cluster.commit(MetadataRecord::FeatureLevel { level });
+        cluster.pause_metadata(lagging, true);
+        let topic = cluster.image.topic(ORDERS).unwrap();
+        let replica = |broker| ReplicaAssignment {
+            broker: BrokerId(broker),
+            log_id: LogId([250 + broker as u8; 16]),
+            core: CoreIndex(0),
+        };
+        let moved = SlotsMoved {
+            topic: ORDERS,
+            expected: topic.tag(),
+            settings: topic.settings.clone(),
+            added: std::vec![PartitionAssignment {
+                leader: BrokerId(1),
+                replicas: Vec::from_iter((1..=3).map(replica)),
+            }],
+            table: SlotTable::murmur2(2.try_into().unwrap()).into(),
+        };
+        cluster.commit(MetadataRecord::SlotsMoved(moved.into()));
+        (0..2_000).for_each(|_| simulation.random_step());
+        simulation.heal_and_verify();
+        let map = simulation.cluster.image.slot_map(ORDERS).unwrap();
+        let cutover = map.sources(1).next().unwrap().1.unwrap();
+        simulation.observed.pop_last();
+        for (offset, value) in &simulation.observed {
+            assert!(
+                *offset < cutover,
+                "{value} is at {offset}, not below {cutover}"
+            );
+            assert!(!simulation.moved.contains(value), "{value} was rejected");
+        }
+        rejected += simulation.moved.len();
+    }
+    assert!(rejected > 0);
 }
 
 /// Must run alone, because breaking a rule affects the whole process.

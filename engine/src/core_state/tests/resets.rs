@@ -89,15 +89,27 @@ fn reset_of_committed_records_waits_for_recovery_record() {
 
 #[test]
 fn reset_never_removes_committed_records_above_its_offset() {
-    for (offset, rejections) in [(5, 1), (9, 1), (10, 0)] {
+    // A leader that has evicted the preceding epoch sends none, which contradicts nothing.
+    let conflict = Some(LeaderEpoch(1));
+    for (offset, epoch, rejections) in [
+        (5, conflict, 1),
+        (9, conflict, 1),
+        (10, conflict, 0),
+        (5, None, 0),
+    ] {
         let mut cluster = Cluster::new();
         fill_log(&mut cluster, 1, 0, 10);
+        cluster.auto_assign_leaders = false;
+        cluster.elect(orders());
+        cluster.run();
+        cluster.assign_leader(orders(), log_of(ORDERS, 1));
+        cluster.run();
         cluster.isolate(3, true);
         let reset = Reset {
-            epoch: LeaderEpoch(0),
+            epoch: LeaderEpoch(1),
             log_start_offset: Preceding {
                 offset: Offset(offset),
-                epoch: None,
+                epoch,
             },
             history: std::vec![],
             producers: bytes::Bytes::new(),

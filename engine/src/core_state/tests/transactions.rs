@@ -1,15 +1,19 @@
-//! Transactions on one broker.
+//! Transactions on one broker, and reads of them from a follower.
 
 use std::boxed::Box;
 use std::vec::Vec;
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 
+use super::cluster::{self, Cluster, orders};
 use super::harness::{BILLS, Broker, ORDERS, partition};
 use crate::batch_validation::VerifiedBatches;
+use crate::controller::ensure_transactions_topic;
+use crate::effect::Event;
 use crate::ids::{
     Offset, PartitionId, Producer, ProducerEpoch, ProducerId, TenantId, TransactionSerial,
 };
+use crate::metadata::{FeatureLevel, MetadataRecord};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, FindOffset, OffsetQuery, Publish, Request, Response};
@@ -113,6 +117,7 @@ fn publish(
             protocol,
         })),
         serial: None,
+        key_check: None,
     })
 }
 
@@ -147,26 +152,94 @@ fn read(broker: &mut Broker) -> (Vec<i64>, u64) {
             client_zone: None,
             isolation: Isolation::ReadCommitted,
         };
-        let Ok(Response::Fetched(mut partitions)) = broker.call(Request::Fetch(fetch)) else {
-            panic!("the fetch failed");
-        };
-        let fetched = partitions.remove(0).result.unwrap();
-        let mut visibility = fetched.visibility();
-        let batches = fetched
-            .batches
-            .iter()
-            .cloned()
-            .flat_map(corelog_batch::batches)
-            .flatten();
-        let visible =
-            batches.filter(|it| visibility.is_visible(&it.0, &it.1) && it.0.record_count > 0);
-        (
-            Vec::from_iter(visible.map(|it| it.0.base_offset)),
-            fetched.stable_end().0,
-        )
+        visible_offsets(broker.call(Request::Fetch(fetch)).unwrap())
     });
     assert_eq!(first, second);
     first
+}
+
+fn visible_offsets(response: Response) -> (Vec<i64>, u64) {
+    let Response::Fetched(mut partitions) = response else {
+        panic!("the fetch failed");
+    };
+    let fetched = partitions.remove(0).result.unwrap();
+    let mut visibility = fetched.visibility();
+    let chunks = fetched.batches.iter().cloned();
+    let batches = chunks.flat_map(corelog_batch::batches).flatten();
+    let visible = batches.filter(|it| visibility.is_visible(&it.0, &it.1) && it.0.record_count > 0);
+    let offsets = Vec::from_iter(visible.map(|it| it.0.base_offset));
+    (offsets, fetched.stable_end().0)
+}
+
+/// Like [`read`], from broker 2 for a consumer in its zone.
+fn read_from_follower(cluster: &mut Cluster) -> (Vec<i64>, u64) {
+    cluster.advance_ms(1_000);
+    let mut request = cluster::fetch(0, Some("2".into()), Monotonic(0));
+    if let Request::Fetch(fetch) = &mut request {
+        fetch.isolation = Isolation::ReadCommitted;
+    }
+    visible_offsets(cluster.call(2, request).unwrap())
+}
+
+const PRODUCER: Producer = Producer {
+    id: ProducerId(7),
+    epoch: ProducerEpoch(0),
+};
+
+/// The test acts as the coordinator.
+#[test]
+fn follower_serves_only_transactions_with_a_committed_marker() {
+    let mut cluster = Cluster::new();
+    let level = FeatureLevel::TRANSACTIONS;
+    cluster.commit(MetadataRecord::FeatureLevel { level });
+    let mut ids = crate::metadata::tests::sequential_ids();
+    let ids = &mut || ids().map(|it| !it);
+    let records = ensure_transactions_topic(&cluster.image, &Default::default(), ids);
+    cluster.commit(records.unwrap().remove(0));
+    cluster.run();
+    let mut visible = Vec::new();
+    for (index, outcome) in (0..).zip([Abort, Commit, Abort, Commit]) {
+        let (first, serial) = (2 * index, TransactionSerial(index + 1));
+        let request = cluster.send(1, publish(orders(), PRODUCER, index as i32, V1));
+        let (_, id) = cluster.calls.pop().unwrap();
+        let result = Ok(Response::Transaction(TransactionResponse::Added(serial)));
+        cluster.step(1, Event::Response { id, result });
+        cluster.run();
+        cluster.published(1, request).unwrap().unwrap();
+        cluster.restart(2);
+        assert_eq!(read_from_follower(&mut cluster), (visible.clone(), first));
+
+        // Only the follower stores the marker at first.
+        [1, 3].into_iter().for_each(|it| cluster.stall(it, true));
+        let marker = Marker {
+            producer: PRODUCER,
+            serial: Some(serial),
+            outcome,
+        };
+        cluster.send(1, Request::Marker(orders(), marker));
+        assert_eq!(read_from_follower(&mut cluster), (visible.clone(), first));
+        let follower = cluster.replica(2, orders());
+        assert_eq!(follower.log().durable_end(), Offset(first + 2));
+        assert_eq!(follower.high_watermark(), Offset(first + 1));
+
+        [1, 3].into_iter().for_each(|it| cluster.stall(it, false));
+        visible.extend((outcome == Commit).then_some(first as i64));
+        assert_eq!(
+            read_from_follower(&mut cluster),
+            (visible.clone(), first + 2)
+        );
+    }
+}
+
+/// A cluster below [`FeatureLevel::TRANSACTIONS`] cannot have coordinators.
+#[test]
+fn transactional_write_is_rejected_without_coordinators() {
+    let mut broker = Broker::new();
+    for protocol in [V1, V2] {
+        let result = write(&mut broker, PRODUCER, 0, protocol);
+        assert_eq!(result, Err(Rejection::TransactionUnverified));
+    }
+    assert_eq!(read(&mut broker), (Vec::new(), 0));
 }
 
 #[test]
@@ -342,6 +415,29 @@ fn delayed_marker_does_not_end_the_next_transaction() {
     LOGS.iter()
         .for_each(|it| _ = broker.call(Request::Marker(*it, marker)).unwrap());
     assert_eq!(read(&mut broker), (Vec::new(), 3));
+}
+
+#[test]
+fn flood_of_empty_transactions_is_throttled_and_evicts_no_recent_marker() {
+    let mut broker = super::producers::broker_with_capacity(16);
+    let marker = |broker: &mut Broker, id| {
+        let marker = Marker {
+            producer: Producer {
+                id: ProducerId(id),
+                epoch: ProducerEpoch::ZERO,
+            },
+            serial: Some(TransactionSerial(1)),
+            outcome: Commit,
+        };
+        let response = broker.call(Request::Marker(LOGS[0], marker))?;
+        Ok(matches!(response, Response::Published(it) if it.is_duplicate))
+    };
+    let results = Vec::from_iter((0..200).map(|id| marker(&mut broker, id)));
+    broker.advance_ms(super::producers::HORIZON_MS / 2);
+    assert_eq!(marker(&mut broker, 0), Ok(true));
+    assert_eq!(results[199], Err(Rejection::Overloaded));
+    (0..3).for_each(|_| broker.advance_ms(super::producers::HORIZON_MS));
+    assert_eq!(marker(&mut broker, 199), Ok(false));
 }
 
 #[test]

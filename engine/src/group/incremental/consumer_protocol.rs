@@ -11,10 +11,12 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::group::TopicAssignment;
 
 /// Partition indexes by topic name.
-pub(super) type NamedPartitions = Vec<(String, Vec<u32>)>;
+pub(in crate::group) type NamedPartitions = Vec<(String, Vec<u32>)>;
 
 /// Returns the subscribed topics and the owned partitions (KIP-429), or `None` for malformed input.
-pub(super) fn decode_subscription(mut bytes: &[u8]) -> Option<(BTreeSet<String>, NamedPartitions)> {
+pub(in crate::group) fn decode_subscription(
+    mut bytes: &[u8],
+) -> Option<(BTreeSet<String>, NamedPartitions)> {
     let input = &mut bytes;
     let version = input.try_get_i16().ok()?;
     let topics = list(input, string)?;
@@ -51,6 +53,21 @@ pub(in crate::group) fn encode_assignment(topics: &[TopicAssignment]) -> Bytes {
             .iter()
             .for_each(|index| out.put_u32(*index));
     })
+}
+
+/// Replaces the partitions of a well-formed assignment, and keeps its version and user data.
+pub(in crate::group) fn replace_partitions(assignment: &[u8], topics: &NamedPartitions) -> Bytes {
+    let (version, mut rest) = assignment.split_at(2);
+    partitions(&mut rest).expect("the assignment was decoded before");
+    let mut out = version.to_vec();
+    out.put_u32(topics.len() as u32);
+    for (name, indexes) in topics {
+        put_string(&mut out, name);
+        out.put_u32(indexes.len() as u32);
+        indexes.iter().for_each(|index| out.put_u32(*index));
+    }
+    out.put_slice(rest);
+    out.into()
 }
 
 /// Encodes version 0 of either message: a list, followed by empty user data.

@@ -107,6 +107,7 @@ impl Group {
                 .settings
                 .bytes_max
                 .saturating_sub(ctx.other_bytes + self.bytes - own_bytes),
+            offsets: (group_type != GroupType::Share).then_some(&self.offsets),
         };
         if let Some(group) = &mut self.incremental {
             group.handle(id, action, &scope, ctx)?;

@@ -32,7 +32,8 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 #[cfg(test)]
-pub(super) use consumer_protocol::{decode_assignment, encode_assignment};
+pub(super) use consumer_protocol::encode_assignment;
+pub(super) use consumer_protocol::{decode_assignment, decode_subscription, replace_partitions};
 pub(super) use heartbeat::validate_heartbeat;
 pub use subscription::{GroupMetadata, Pattern};
 
@@ -274,7 +275,9 @@ impl IncrementalGroup {
 
     /// Advances the group epoch if the topics have changed or there is another `reason`.
     fn set_topics(&mut self, topics: Topics, reason: Option<&'static str>, scope: &Scope<'_>) {
-        self.metadata_version = Some(scope.metadata.version);
+        // Withheld partitions also depend on the offsets, so every request resolves them again.
+        let is_final = topics.values().all(|it| it.withheld.is_empty());
+        self.metadata_version = is_final.then_some(scope.metadata.version);
         if topics != self.topics {
             self.advance_epoch(reason.unwrap_or("a subscribed topic changed"));
             (self.topics, self.topics_epoch) = (topics, self.epoch);
@@ -342,7 +345,12 @@ impl IncrementalGroup {
             .map(|(id, it)| (*id, it.partitions, &subscribers[&it.name][..]));
         let previous: Vec<_> = self.members.values().map(|it| &it.target).collect();
         let targets = self.assignor().assign(topics, &previous);
-        for (member, target) in self.members.values_mut().zip(targets) {
+        let withheld = self.topics.iter().flat_map(|(id, it)| {
+            (!it.withheld.is_empty()).then(|| (*id, Vec::from_iter(it.withheld.iter().copied())))
+        });
+        let withheld = member::by_topic::flatten(withheld);
+        for (member, mut target) in self.members.values_mut().zip(targets) {
+            target.retain(|it| !withheld.contains(it));
             member.target = target;
         }
         for id in self.select(|it| it.has_left) {

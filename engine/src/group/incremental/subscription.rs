@@ -12,7 +12,9 @@ use regex_automata::util::syntax;
 use super::consumer_protocol::NamedPartitions;
 use super::member::{Profile, by_topic};
 use super::{Partitions, check_partition_count};
-use crate::ids::TopicId;
+use crate::group::draining::undrained;
+use crate::group::record::StoredOffset;
+use crate::ids::{PartitionId, TopicId};
 use crate::metadata::{Image, OFFSETS_TOPIC, Topic};
 use crate::rejection::Rejection;
 use crate::tenant::{AccessPolicy, Action, Authorizer, Principal, TopicAccess};
@@ -40,6 +42,9 @@ pub(super) struct SubscribedTopic {
     pub name: String,
     #[n(1)]
     pub partitions: u32,
+    /// The partitions whose sources the group has not drained.
+    #[cbor(n(2), skip_if = "BTreeSet::is_empty")]
+    pub withheld: BTreeSet<u32>,
 }
 
 pub(super) type Topics = BTreeMap<TopicId, SubscribedTopic>;
@@ -49,6 +54,8 @@ pub(super) struct Scope<'a> {
     pub metadata: GroupMetadata<'a>,
     pub tenant: &'a str,
     pub bytes_max: usize,
+    /// The committed offsets. `None` for a share group, whose retry logs enforce draining.
+    pub offsets: Option<&'a BTreeMap<PartitionId, StoredOffset>>,
 }
 
 impl Scope<'_> {
@@ -70,6 +77,8 @@ impl Scope<'_> {
                 SubscribedTopic {
                     name: it.name.clone(),
                     partitions: it.partition_count(),
+                    withheld: (self.offsets.map(|offsets| undrained(it, offsets)))
+                        .unwrap_or_default(),
                 },
             )
         };

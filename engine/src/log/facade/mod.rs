@@ -494,6 +494,11 @@ impl Log {
         self.store.state.latest().history.iter().copied()
     }
 
+    /// The log start offset to which the history was pruned. It may not be durable yet.
+    pub fn pending_start(&self) -> Offset {
+        self.store.state.latest().start
+    }
+
     /// The epoch of the newest history entry.
     pub fn epoch(&self) -> Option<LeaderEpoch> {
         self.store.state.latest().epoch()

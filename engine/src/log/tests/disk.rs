@@ -21,6 +21,7 @@ use std::vec::Vec;
 use bytes::Bytes;
 use corelog_engine::disk::{DiskError, DiskReply, DiskRequest, DiskResult, LogFile, OperationId};
 use corelog_engine::effect::Effect;
+use corelog_engine::ids::Position;
 use corelog_engine::limits::BLOCK_BYTES;
 
 use super::rng::Rng;
@@ -84,6 +85,18 @@ impl File {
     fn write(&mut self, at: usize, parts: &[Bytes]) {
         let end = self.write_sectors(at, parts, || true);
         self.durable_bytes = self.durable_bytes.max(end);
+    }
+
+    /// Durably applies the records of a journal.
+    pub fn replay(&mut self, writes: &[(Position, Bytes)]) {
+        for (position, bytes) in writes {
+            let range = position.get() as usize..position.get() as usize + bytes.len();
+            self.grow(range.end);
+            self.written_bytes = self.written_bytes.max(range.end);
+            self.bytes[range].copy_from_slice(bytes);
+        }
+        self.durable_bytes = self.bytes.len();
+        self.unsynced.clear();
     }
 
     /// Writes to a volatile cache, from which a crash may lose any sector.
@@ -340,6 +353,9 @@ impl Disk {
                 file.durable_bytes = file.bytes.len();
             }
             DiskRequest::Replace { file, content } => {
+                if matches!(file.file, LogFile::Journal(_)) {
+                    self.files.get_or_insert_default();
+                }
                 let files = self.files.as_mut().ok_or(DiskError::Missing)?;
                 let mut new = File::new(content.to_vec());
                 new.written_bytes = content.len();

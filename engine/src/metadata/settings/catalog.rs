@@ -115,9 +115,9 @@ settings! {
     Durability, "corelog.durability", Choice(&["one-disk", "two-zones"]),
         "Where an acknowledged record is stored: one-disk (one broker) or two-zones. Defaults to two-zones for a replicated topic.";
     KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
-        "strict forbids adding partitions, which would move keys, and retries that reorder a key; relaxed allows both.";
-    Partitioner, "corelog.partitioner", Choice(&["murmur2"]),
-        "The hash that maps keys to partitions. Fixed at creation.";
+        "strict keeps the order of each key across retries and added partitions; relaxed allows both to reorder a key.";
+    Partitioner, "corelog.partitioner", Choice(&["murmur2", "routed"]),
+        "Maps keys to partitions: murmur2 like Kafka's Java client, or routed, with a table of movable slots. Fixed at creation.";
     MaxMessageBytes, "max.message.bytes", int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64),
         "Largest record batch in bytes, after compression. At most 32 MiB.";
     TimestampType, "message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]),

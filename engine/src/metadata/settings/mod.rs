@@ -43,8 +43,7 @@ pub enum Partitioner {
     #[default]
     #[n(0)]
     Murmur2,
-    /// A hash of tenant, topic and key. Reserved in the storage format, but rejected at creation
-    /// until clients implement it. Otherwise the keys of existing topics would move once they did.
+    /// A hash of tenant, topic and key. It selects a slot, and the topic's slot table maps that to a partition.
     #[n(1)]
     Routed,
 }
@@ -88,7 +87,7 @@ pub enum KeyOrder {
     #[default]
     #[n(0)]
     Relaxed,
-    /// Adding partitions is rejected, because slots cannot yet be moved without reordering.
+    /// Partitions are added with a cutover ([`super::slots`]).
     #[n(1)]
     Strict,
 }
@@ -308,7 +307,11 @@ impl TopicSettings {
             };
             settings.set(setting, value)?;
             if setting == Setting::Partitioner {
-                partitioner = Some(Partitioner::Murmur2);
+                let is_routed = value.trim() == Partitioner::Routed.name();
+                partitioner = Some(match is_routed {
+                    true => Partitioner::Routed,
+                    false => Partitioner::Murmur2,
+                });
             }
         }
         let (min, max) = (Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs);

@@ -266,8 +266,6 @@ fn valid_settings_apply_and_errors_name_the_key() {
         ("cleanup.policy", "shrink"),
         ("cleanup.policy", "compact,"),
         ("corelog.partitioner", "random"),
-        // No client implements this partitioner yet.
-        ("corelog.partitioner", "routed"),
         ("corelog.durability", "none"),
         ("corelog.durability", "two-zones"),
         ("corelog.key_order", "maybe"),

@@ -347,6 +347,40 @@ fn object_records() -> (Vec<MetadataRecord>, Vec<Image>) {
     (records, vec![image, deleted])
 }
 
+/// The records of a cutover, and a snapshot with its slot map.
+fn cutover_records() -> (Vec<MetadataRecord>, Image) {
+    let mut image = Image::new();
+    let mut records = initial_records();
+    apply_all(&mut image, &records[..4]);
+    image.feature_level = FeatureLevel::SCALE;
+    let MetadataRecord::TopicCreated(mut created) = records.swap_remove(4) else {
+        panic!("not a topic");
+    };
+    created.partitioner = Partitioner::Routed;
+    let (topic, mut added) = (created.topic, created.partitions.clone());
+    added[0].replicas[0].log_id = LogId([9; 16]);
+    let mut records = vec![MetadataRecord::TopicCreated(created)];
+    apply_all(&mut image, &records);
+    let created = image.topic(topic).unwrap();
+    let table = created.current_slots().grown(2).unwrap();
+    // The hash is part of the format too.
+    assert_eq!(table.slot_of(b"key"), Some(31_107));
+    records.push(MetadataRecord::SlotsMoved(Box::new(slots::SlotsMoved {
+        topic,
+        expected: created.tag(),
+        settings: created.settings.clone(),
+        added,
+        table: table.into(),
+    })));
+    records.push(MetadataRecord::CutoverRecorded {
+        source: created.iter().next().unwrap().0,
+        slot_epoch: 1,
+        offset: Offset(5),
+    });
+    apply_all(&mut image, &records[1..]);
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -368,11 +402,13 @@ fn stored_form_is_stable() {
     let (tenant_records, tenant_image) = tenant_records();
     let (delivery_records, delivery_image) = delivery_records();
     let (object_records, object_images) = object_records();
+    let (cutover_records, cutover_image) = cutover_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
         (vec![delivery_image], delivery_records),
         (object_images, object_records),
+        (vec![cutover_image], cutover_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -260,7 +260,7 @@ fn contract_agrees_with_key_order_and_subscriptions() {
     )
     .unwrap();
     assert_eq!(
-        shop.change(orders, "", Some(4)),
+        shop.change(orders, "cleanup.policy=compact", Some(4)),
         Err(Rejection::InvalidPartitions)
     );
     shop.subscribe("workers", orders).unwrap();

@@ -26,7 +26,7 @@ use super::key_map::KeyMap;
 use crate::context::Context;
 use crate::effect::Report;
 use crate::ids::{Offset, PartitionId, ProducerId};
-use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COMPACTION_IO_BYTES};
 use crate::log::{
     BatchChunks, ClosedSegment, LogError, LogPhase, MERGED_OFFSETS_MAX, ReadId, ReadStatus,
     RewriteStatus,
@@ -36,8 +36,8 @@ use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
 use crate::producer::batch_producer;
 
-/// The work of one step, in bytes.
-const STEP_BYTES: isize = 128 << 10;
+/// The work of one step, in bytes. A publish waits for several steps, and each key in one is a cache miss.
+const STEP_BYTES: isize = 12 << 10;
 /// The cost of a batch in addition to that of its records, in bytes.
 const BATCH_COST_BYTES: usize = 128;
 /// Segments are merged only within this fraction of `retention.ms`, because the result expires with the last of them.
@@ -245,7 +245,7 @@ impl Pass {
             let up_to = self.segments.back().map_or(limit, |it| it.end);
             match store
                 .log
-                .read_in_background(self.next, SCAN_READ_BYTES, up_to, disk)
+                .read_in_background(self.next, COMPACTION_IO_BYTES, up_to, disk)
             {
                 ReadStatus::Pending(read) => self.reading = Some(read),
                 ReadStatus::Ready(_) => {

@@ -10,6 +10,8 @@
 //! 3. The leader's epoch entries are added in order, each after all preceding records are matched
 //!    and durable, and before any batch at or above its offset. Entries that the leader lacks are
 //!    removed first.
+//! 4. Where the leader has evicted its entries, they are derived from the epochs of its batches,
+//!    under the same conditions.
 
 use alloc::vec::Vec;
 
@@ -52,7 +54,9 @@ pub fn next_step(
     if log.phase() != LogPhase::Ready {
         return Step::Wait;
     }
-    let has_preceding = contains_preceding(log, &message.preceding);
+    // The leader omits the epoch if it has evicted the entry.
+    let is_matched = message.preceding.epoch.is_none() && message.preceding.offset <= *match_offset;
+    let has_preceding = is_matched || contains_preceding(log, &message.preceding);
     if message.reset.is_some() {
         if !has_preceding || must_reset {
             return Step::Reset;
@@ -106,6 +110,13 @@ pub fn next_step(
     if log.end() > offset {
         return Step::Truncate(offset);
     }
+    if message
+        .history
+        .first()
+        .is_some_and(|oldest| first.epoch < oldest.epoch)
+    {
+        return append_evicted_epoch(message, first, log);
+    }
     let next_entry = missing().next().map(|entry| entry.first_offset);
     let is_before = |batch: &&StoredBatch| next_entry.is_none_or(|next| batch.end <= next);
     let count = message.batches.iter().take_while(is_before).count();
@@ -116,6 +127,26 @@ pub fn next_step(
         return Step::Reject;
     }
     Step::Append(count)
+}
+
+/// Returns the next action for the batch `first`, which starts at the log end and is older than the
+/// leader's history. The batch does not reveal epochs without records, so a local entry is removed
+/// only if the batch contradicts it.
+fn append_evicted_epoch(message: &LeaderMessage, first: &StoredBatch, log: &Log) -> Step {
+    let entry = EpochStart {
+        epoch: first.epoch,
+        first_offset: first.first,
+    };
+    if log.epoch() == Some(entry.epoch) {
+        let batches = message.batches.iter();
+        return Step::Append(batches.take_while(|it| it.epoch == entry.epoch).count());
+    }
+    let newer = || log.history().filter(|local| local.epoch > entry.epoch);
+    match newer().next() {
+        None => add_entry(&entry, log),
+        Some(local) if local.first_offset < entry.first_offset => Step::Reject,
+        Some(_) => Step::RemoveEpochs(newer().map(|local| local.epoch).collect()),
+    }
 }
 
 /// Whether the log has the record that `preceding` identifies. Records below the log start are
@@ -158,10 +189,11 @@ fn remove_stale_epochs(message: &LeaderMessage, matched: Offset, log: &Log) -> O
     let is_on_leader = |local: &EpochStart| {
         // Once older entries are deleted, an entry at the log start also covers earlier offsets.
         let may_be_older = local.first_offset <= log_start_offset.offset;
-        message.history.iter().any(|remote| {
-            let offset_matches = remote.first_offset == local.first_offset
-                || (may_be_older && remote.first_offset < local.first_offset);
-            remote.epoch == local.epoch && offset_matches
+        let history = &message.history;
+        let found = history.binary_search_by_key(&local.epoch, |remote| remote.epoch);
+        found.is_ok_and(|index| {
+            let remote = history[index].first_offset;
+            remote == local.first_offset || (may_be_older && remote < local.first_offset)
         })
     };
     let is_stale = |local: &EpochStart| {
@@ -207,12 +239,17 @@ fn add_next_epoch<'a>(
         true => ready.next(),
         false => ready.last(),
     }?;
+    Some(add_entry(entry, log))
+}
+
+/// Adds `entry` once the log ends at its offset and is durable.
+fn add_entry(entry: &EpochStart, log: &Log) -> Step {
     let first = entry.first_offset;
-    Some(if log.end() > first && holds(Rule::EntryTruncates) {
+    if log.end() > first && holds(Rule::EntryTruncates) {
         Step::Truncate(first)
     } else if log.durable_end() < first && holds(Rule::EntryOnceDurable) {
         Step::Wait
     } else {
         Step::AddEpoch(*entry)
-    })
+    }
 }

@@ -85,7 +85,7 @@ pub struct CompactionProgress {
 pub struct Preceding {
     /// The offset after that record.
     pub offset: Offset,
-    /// The epoch of that record, or `None` if there is no preceding record.
+    /// The epoch of that record, or `None` if there is no such record or its epoch entry was evicted.
     pub epoch: Option<LeaderEpoch>,
 }
 
@@ -110,7 +110,8 @@ pub struct Append {
     /// to send.
     pub preceding: Preceding,
     /// The leader's epoch history, starting at the preceding record's epoch. The whole history is
-    /// sent until the follower has acknowledged the leader's epoch.
+    /// sent until the follower has acknowledged the leader's epoch. It lacks the entries that the
+    /// leader has evicted.
     pub history: Vec<EpochStart>,
     /// An upper bound on the append time of the last batch, in milliseconds.
     pub append_time_ms: u64,

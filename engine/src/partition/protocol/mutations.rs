@@ -1,7 +1,7 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
 //! controller rules, and then the rules behind the invariants of [`crate::share`], [`crate::tier`], [`crate::objects`],
-//! [`crate::transaction`] and [`crate::partition::compaction`].
+//! [`crate::transaction`], [`crate::partition::compaction`] and the journal of [`crate::log`].
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -194,11 +194,17 @@ pub enum Rule {
     FatalErrorConfirmed,
     /// A transaction starts at its first write. If broken, it starts at the producer's previous marker.
     TransactionStartsAtWrite,
+    /// The journal flushes a tail before a request that overlaps it. If broken, the request starts at once.
+    TailFlushedFirst,
+    /// A segment's journal records are canceled before it is truncated or replaced. If broken, they are replayed.
+    RecordsCanceled,
+    /// A generation of the journal is retired once its records are flushed. If broken, it is retired at once.
+    FlushedBeforeRetired,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 81] = [
+    pub const ALL: [Self; 84] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -280,6 +286,9 @@ impl Rule {
         Self::PlaceholderOfEpoch,
         Self::FatalErrorConfirmed,
         Self::TransactionStartsAtWrite,
+        Self::TailFlushedFirst,
+        Self::RecordsCanceled,
+        Self::FlushedBeforeRetired,
     ];
 
     /// Whether the rule belongs to the replication protocol.

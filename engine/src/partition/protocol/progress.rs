@@ -11,7 +11,7 @@
 
 use alloc::collections::VecDeque;
 
-use super::message::{Acknowledge, Diverge};
+use super::message::{Acknowledge, Diverge, Preceding};
 use super::mutations::{Rule, holds};
 use super::settings::ReplicationSettings;
 use crate::ids::{LeaderEpoch, LogId, Offset};
@@ -68,6 +68,8 @@ pub struct FollowerProgress {
     pub is_voter: bool,
     mode: Mode,
     next_offset: Offset,
+    /// The end and epoch of the last batch that was sent or looked up.
+    last_read: Preceding,
     match_offset: Option<Offset>,
     /// The timestamp of the last message sent before `match_offset` was acknowledged. A response to
     /// any later message must reflect that acknowledgment.
@@ -104,6 +106,7 @@ impl FollowerProgress {
             is_voter,
             mode: Mode::Probing,
             next_offset,
+            last_read: Preceding::default(),
             match_offset: None,
             acknowledged_after: Monotonic::default(),
             in_flight: VecDeque::new(),
@@ -211,12 +214,14 @@ impl FollowerProgress {
     }
 
     /// Handles a rejected append. `local_epoch_end` is the leader's newest epoch at or below the
-    /// one in the response, with its end offset.
+    /// one in the response, with its end offset. `history_start` is the offset of the leader's oldest
+    /// epoch entry.
     pub fn on_diverge(
         &mut self,
         divergence: &Diverge,
         local_epoch_end: Option<(LeaderEpoch, Offset)>,
         log_start_offset: Offset,
+        history_start: Offset,
         now: Monotonic,
     ) {
         self.record_response(divergence.sent_at, now);
@@ -237,7 +242,8 @@ impl FollowerProgress {
         }
         let common_end = match local_epoch_end {
             Some((_, end)) => divergence.end.min(end),
-            None => divergence.end.min(log_start_offset),
+            // The logs may share an epoch whose entry the leader has evicted.
+            None => divergence.end.min(log_start_offset.max(history_start)),
         };
         // Every round must move backward, regardless of the response.
         let next = if common_end < divergence.rejected_offset {
@@ -313,6 +319,25 @@ impl FollowerProgress {
         self.last_contact = self.last_contact.max(Some(sent_at.min(now)));
     }
 
+    /// Whether batches may be read for this follower now.
+    pub fn may_read(&self) -> bool {
+        !self.is_reading && !self.is_paused && !self.is_lost()
+    }
+
+    /// The record before `offset`, if it ends the last batch that was sent or looked up.
+    pub fn preceding(&self, offset: Offset) -> Option<Preceding> {
+        Some(self.last_read).filter(|it| it.offset == offset)
+    }
+
+    /// Records the epoch of the record before the next offset, and makes the next message due.
+    pub fn record_lookup(&mut self, epoch: LeaderEpoch) {
+        self.last_read = Preceding {
+            offset: self.next_offset,
+            epoch: Some(epoch),
+        };
+        self.last_sent_at = None;
+    }
+
     /// Returns the kind of message to send now.
     pub fn next_message(
         &self,
@@ -323,8 +348,7 @@ impl FollowerProgress {
     ) -> NextMessage {
         let has_capacity = self.in_flight_bytes < window_bytes;
         let has_more = self.mode == Mode::Streaming && self.next_offset < log.end && has_capacity;
-        let may_read = !self.is_reading && !self.is_paused;
-        if (has_more || self.needs_reset_base(log.start)) && may_read {
+        if (has_more || self.needs_reset_base(log.start)) && self.may_read() {
             return NextMessage::Batches;
         }
         match self.next_deadline(log, settings) {
@@ -392,10 +416,11 @@ impl FollowerProgress {
         self.timestamp
     }
 
-    /// Records that batches up to `end` are in flight.
-    pub fn record_sent(&mut self, end: Offset, bytes: usize) {
-        self.next_offset = end;
-        self.in_flight.push_back((end, bytes));
+    /// Records that batches up to the record `last` are in flight.
+    pub fn record_sent(&mut self, last: Preceding, bytes: usize) {
+        self.next_offset = last.offset;
+        self.last_read = last;
+        self.in_flight.push_back((last.offset, bytes));
         self.in_flight_bytes += bytes;
     }
 }

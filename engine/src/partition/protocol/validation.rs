@@ -5,6 +5,7 @@
 //!    epoch.
 //! 2. Its batches are complete, have valid checksums, continue from the preceding offset without
 //!    gaps, and have the epochs that the history assigns to their offsets.
+//! 3. Batches below the first entry of its history have older epochs, which never decrease.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -44,7 +45,7 @@ pub struct LeaderMessage {
     pub sent_at: Monotonic,
     /// Epoch entries that the leader lacks were removed, except those that the log must retain.
     pub stale_epochs_removed: bool,
-    /// The number of steps executed for this message.
+    /// The number of steps executed for this message since it last appended a batch.
     pub steps: usize,
     /// The message has no batches, so the leader expects an immediate response.
     pub is_probe: bool,
@@ -100,6 +101,13 @@ impl StoredBatch {
             epoch,
         })
     }
+
+    fn as_preceding(&self) -> Preceding {
+        Preceding {
+            offset: self.end,
+            epoch: Some(self.epoch),
+        }
+    }
 }
 
 impl LeaderMessage {
@@ -115,21 +123,29 @@ impl LeaderMessage {
             append.high_watermark,
         ])?;
         let mut batches = VecDeque::new();
-        let mut expected = append.preceding.offset;
+        let mut expected = append.preceding;
         let mut bytes = 0;
         for chunk in append.batches {
             for batch in corelog_batch::batches(chunk) {
                 let (header, encoded) = batch.map_err(|_| MalformedMessage("truncated batch"))?;
                 let batch = StoredBatch::validate(&header, encoded)?;
-                if batch.first != expected {
+                if batch.first != expected.offset {
                     return Err(MalformedMessage("batch offsets are not contiguous"));
                 }
-                if epoch_at(&append.history, batch.first) != Some(batch.epoch) {
+                let has_valid_epoch = match epoch_at(&append.history, batch.first) {
+                    Some(epoch) => batch.epoch == epoch,
+                    None => append.history.first().is_some_and(|oldest| {
+                        expected.epoch <= Some(batch.epoch)
+                            && batch.epoch < oldest.epoch
+                            && batch.end <= oldest.first_offset
+                    }),
+                };
+                if !has_valid_epoch {
                     return Err(MalformedMessage(
                         "batch epoch does not match the epoch history",
                     ));
                 }
-                expected = batch.end;
+                expected = batch.as_preceding();
                 bytes += batch.bytes.len();
                 batches.push_back(batch);
             }
@@ -198,10 +214,7 @@ impl LeaderMessage {
     pub fn take_batches(&mut self, count: usize) -> Vec<StoredBatch> {
         let taken: Vec<StoredBatch> = self.batches.drain(..count).collect();
         if let Some(last) = taken.last() {
-            self.preceding = Preceding {
-                offset: last.end,
-                epoch: Some(last.epoch),
-            };
+            self.preceding = last.as_preceding();
         }
         taken
     }

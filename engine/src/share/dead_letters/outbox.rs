@@ -180,6 +180,7 @@ impl Outbox {
                 ignores_min_insync: false,
                 transaction: None,
                 serial: None,
+                key_check: None,
             });
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, *partition, publish));

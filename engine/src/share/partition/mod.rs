@@ -28,6 +28,7 @@ mod selection;
 mod settlement;
 mod failures;
 mod admin;
+mod draining;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,7 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use self::buffers::{Buffers, Needs};
+use self::draining::Draining;
 use self::entry::{Entry, KeyHash};
 use self::parked::CopyRef;
 use self::reads::Reader;
@@ -96,6 +98,7 @@ pub struct SharePartition {
     snapshots: Snapshots,
     outbox: Outbox,
     redrives: Redrives,
+    draining: Draining,
     /// The dead letters that the outbox is waiting for.
     outbox_batch: Vec<CopyRef>,
     /// Messages are read ahead until this time.
@@ -135,6 +138,7 @@ impl SharePartition {
             snapshots: Snapshots::new(Reader::new(log, 0)),
             outbox: Outbox::new(log),
             redrives: Redrives::new(log),
+            draining: Draining::default(),
             outbox_batch: Vec::new(),
             demand_until: Monotonic(0),
             lease_messages: 0,
@@ -188,6 +192,15 @@ impl SharePartition {
         if self.exceeds_dead_letter_rate(cx) {
             return Availability::Empty;
         }
+        if !self.draining.check(self.log, cx) {
+            if !cx.effects.is_empty() {
+                self.next_wake = Some(cx.now.monotonic);
+            }
+            return match self.draining.is_querying() {
+                true => Availability::Reading,
+                false => Availability::Empty,
+            };
+        }
         let has_more_work = self.fill_window(cx);
         let Buffers { source, copies, .. } = &self.buffers;
         match Selection::new((1, 0, 0), &self.state, source, copies, cx) {
@@ -211,7 +224,7 @@ impl SharePartition {
     pub fn lease(&mut self, request: &LeaseRequest, cx: &mut ShareContext) -> Option<Leased> {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
         self.lease_messages = request.messages_max;
-        if self.exceeds_dead_letter_rate(cx) {
+        if self.exceeds_dead_letter_rate(cx) || !self.draining.check(self.log, cx) {
             return None;
         }
         self.fill_window(cx);
@@ -263,6 +276,11 @@ impl SharePartition {
                     return Err(Rejection::OffsetOutOfRange(None));
                 }
                 admin::reset(offset, state);
+                if cx.image.slot_map(self.source.topic).is_some() {
+                    // The sources may be reset after this partition, so only the next fetch checks them.
+                    self.draining.reset();
+                    self.demand_until = Monotonic(0);
+                }
                 self.rescan = Rescan::default();
                 self.buffers.source.release_below(u64::MAX);
                 ShareResponse::Done
@@ -276,6 +294,10 @@ impl SharePartition {
             ShareAction::FindHeld(ranges) => {
                 let may_hold = |(from, to): &(Offset, Offset)| self.may_hold(from.0..to.0);
                 ShareResponse::Held(ranges.iter().map(may_hold).collect())
+            }
+            ShareAction::IsDrained(offset) => {
+                let is_finished = admin::status(state).start_offset >= offset;
+                ShareResponse::Drained(self.draining.check(self.log, cx) && is_finished)
             }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::Redriven(self.redrives.find_redriven(sequences))
@@ -303,6 +325,8 @@ impl SharePartition {
             }
         } else if token == Redrives::TOKEN {
             self.redrives.on_response(result, cx);
+        } else if token == Draining::TOKEN {
+            self.draining.on_response(&result, cx.now.monotonic);
         } else if self.snapshots.reader.owns(token) {
             self.snapshots.on_response(result, state, cx);
         } else {
@@ -326,6 +350,9 @@ impl SharePartition {
         }
         let has_expired = retention::expire(state, source, &mut self.rescan, expiring, cx);
         admin::redrive(&mut self.redrives, state, redriving, cx);
+        if self.reads_source(cx) {
+            self.draining.check(self.log, cx);
+        }
         let has_more_work = self.fill_window(cx) || has_expired;
         self.submit_dead_letters(cx);
         if !cx.is_congested {
@@ -493,6 +520,8 @@ impl SharePartition {
             admission::window_capacity(state, cx) == 0 && state.window.counts().ready == 0;
         if self.exceeds_dead_letter_rate(cx) {
             Some(Stall::DeadLetterRate)
+        } else if self.draining.is_stalled() && self.has_demand(cx) {
+            Some(Stall::Draining)
         } else if self.outbox.is_failing() {
             Some(Stall::DeadLetterTopic)
         } else if self.buffers.readers().any(Reader::is_failing) {
@@ -522,6 +551,7 @@ impl SharePartition {
                 due,
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),
+                self.draining.next_wake().filter(|_| self.reads_source(cx)),
             ])
             .flatten()
             .min()

@@ -224,7 +224,9 @@ impl<'a> Selection<'a> {
         cx: &mut ShareContext,
     ) -> Leased {
         self.parts.sort_unstable_by_key(|it| it.first);
-        let batches = self.encode(source);
+        let slots = cx.image.slot_map(source.topic);
+        let slot_epoch = slots.map_or(0, |it| it.epoch_of(source.partition.get()));
+        let batches = self.encode(source, slot_epoch);
         self.parts.dedup_by(|next, part| {
             let run = state.window.find(next.first);
             let is_same_run =
@@ -290,8 +292,9 @@ impl<'a> Selection<'a> {
         }
     }
 
-    fn encode(&self, source: PartitionId) -> Vec<Bytes> {
-        let new_encoder = || DeliveryEncoder::new(source, self.contract);
+    fn encode(&self, source: PartitionId, slot_epoch: u32) -> Vec<Bytes> {
+        let new_encoder =
+            || DeliveryEncoder::new(source, self.contract).with_slot_epoch(slot_epoch);
         let (mut batches, mut encoder) = (Vec::new(), new_encoder());
         let (mut previous_end, mut spare_bytes) = (0, self.bytes_left);
         let mut groups = self.parts.chunk_by(Part::shares_batch).peekable();

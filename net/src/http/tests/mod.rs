@@ -23,6 +23,7 @@ const NOW_MS: u64 = 1_700_000_000_000;
 
 fn context() -> PublishContext {
     PublishContext {
+        routing: None,
         partitions: NonZeroU32::new(4).unwrap(),
         batch_bytes_max: BATCH_BYTES_MAX,
         inline_bytes_max: INLINE_BYTES_MAX,

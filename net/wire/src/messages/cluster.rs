@@ -89,6 +89,19 @@ structures! {
         is_internal: bool [1..];
         partitions: Vec<MetadataResponsePartition> [0..];
         topic_authorized_operations: i32 [8..] default [AUTHORIZED_OPERATIONS_UNKNOWN];
+        /// A corelog extension, sent only for a topic whose brokers check the partition of each key.
+        slot_table: MetadataSlotTable [9..] tag [10000];
+    }
+
+    /// Maps the keys of a topic to its partitions.
+    MetadataSlotTable {
+        /// The partition count, or 0 if the topic has no table.
+        partition_count: i32 [9..];
+        hash_seed: i32 [9..];
+        /// The first slot of each range of slots. Empty for the murmur2 partitioner.
+        first_slots: Vec<i32> [9..];
+        /// The partition of each range.
+        partitions: Vec<i32> [9..];
     }
 
     /// A partition, its leader and its replicas.

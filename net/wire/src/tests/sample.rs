@@ -30,6 +30,11 @@ impl Source {
         Self { state: seed, fill }
     }
 
+    /// Full samples omit the extension of Metadata, so that their layouts remain those of Apache Kafka.
+    pub(crate) fn fills(&self, field: &str) -> bool {
+        self.fill != Fill::Full || field != "slot_table"
+    }
+
     pub(crate) fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;

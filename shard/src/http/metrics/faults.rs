@@ -59,7 +59,7 @@ impl Snapshot {
             "Requests rejected by the core, by the error label returned to clients",
             summed,
         )?;
-        let counters: [CounterDefinition; 13] = [
+        let counters: [CounterDefinition; 14] = [
             (
                 "corelog_group_rebalances_started",
                 "Group rebalances started",
@@ -74,6 +74,11 @@ impl Snapshot {
                 "corelog_group_members_evicted",
                 "Group members removed after a session timeout or rebalance timeout",
                 |core| core.members_evicted,
+            ),
+            (
+                "corelog_cutover_proposals",
+                "Cutover offsets that partition leaders have proposed after key slots moved",
+                |core| core.cutover_proposals,
             ),
             (
                 "corelog_log_failures",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use corelog_engine::ids::{CoreIndex, PartitionId};
+use corelog_engine::load::Traffic;
 use corelog_engine::metadata::Image;
 use corelog_engine::request::PartitionDescription;
 
@@ -32,6 +33,8 @@ pub(super) struct TopicTotals {
     remote_bytes: u64,
     records: u64,
     unstable_records: u64,
+    /// The highest rates of any hot key.
+    hot_key: Traffic,
 }
 
 /// Collects per-topic totals and, below [`PARTITIONS_MAX`] partitions, per-partition values.
@@ -75,6 +78,13 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
             partitions.push((labels, log_state));
         }
     }
+    for (id, rate) in cores.iter().flat_map(|(_, core)| &core.hot_keys) {
+        if let Some(topic) = image.topic(*id) {
+            let totals = topics.entry((&topic.tenant, &topic.name)).or_default();
+            totals.hot_key.records = totals.hot_key.records.max(rate.records);
+            totals.hot_key.bytes = totals.hot_key.bytes.max(rate.bytes);
+        }
+    }
     let topics = topics
         .into_iter()
         .take(TOPICS_MAX)
@@ -115,6 +125,16 @@ impl Snapshot {
             "corelog_follower_lag_records",
             "Maximum follower lag, in committed records, over the partitions that the core leads",
             self.by_core(|core| core.follower_lag),
+        )?;
+        out.gauges(
+            "corelog_replica_load_bytes_per_second",
+            "Write load of all replicas on the core",
+            self.by_core(|core| core.load.0),
+        )?;
+        out.gauges(
+            "corelog_leader_load_bytes_per_second",
+            "Write load of the partitions that the core leads",
+            self.by_core(|core| core.load.1),
         )
     }
 
@@ -147,6 +167,16 @@ impl Snapshot {
             "corelog_topic_remote_bytes",
             "Bytes in the remote tier of the topic's partitions on this broker",
             topics(|totals| totals.remote_bytes),
+        )?;
+        out.gauges(
+            "corelog_topic_hot_key_records_per_second",
+            "Highest record rate of a hot key in the topic's partitions that this broker leads",
+            topics(|totals| totals.hot_key.records),
+        )?;
+        out.gauges(
+            "corelog_topic_hot_key_bytes_per_second",
+            "Highest byte rate of a hot key in the topic's partitions that this broker leads",
+            topics(|totals| totals.hot_key.bytes),
         )?;
         let partitions = |value: fn(&PartitionDescription) -> u64| {
             let partitions = self.logs.partitions.iter();

@@ -45,6 +45,8 @@ fn snapshot() -> Snapshot {
         io_backend: crate::IoBackend::Epoll,
         budget_bytes: (10, 20),
         tail_cache_bytes: 5,
+        hot_keys: Vec::new(),
+        load: (0, 0),
         producer_state_bytes: (0, 0),
         preallocated_bytes: 0,
         connections_max: 9,

@@ -1,4 +1,4 @@
-// Generates the load of benches/delivery.py and benches/transactions.py with franz-go, and prints the result as one JSON line.
+// Generates the load of the scripts in benches/ with franz-go, and prints the result as one JSON line.
 package main
 
 import (
@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,10 +22,10 @@ import (
 const deliverAt = "corelog.deliver-at"
 
 var (
-	mode       = flag.String("mode", "", "publish, fetch, accept, reject, commit or first")
-	bootstrap  = flag.String("bootstrap", "", "address of a broker")
+	mode       = flag.String("mode", "", "publish, fetch, accept, reject, commit, first, create, wait or keyed")
+	bootstrap  = flag.String("bootstrap", "", "comma-separated broker addresses")
 	topic      = flag.String("topic", "", "topic")
-	group      = flag.String("group", "", "share group")
+	group      = flag.String("group", "", "share group, or consumer group in the mode keyed")
 	records    = flag.Int("records", 0, "number of records to publish or consume")
 	partitions = flag.Int("partitions", 0, "create the topic with this many partitions")
 	size       = flag.Int("record-bytes", 1000, "size of a value")
@@ -32,8 +33,8 @@ var (
 	keyPrefix  = flag.String("key-prefix", "", "prefix of the keys")
 	delayMs    = flag.Int("delay-ms", 0, "spread delivery times between this delay and twice this delay")
 	fetchMax   = flag.Int("fetch-records", 500, "records per share fetch")
-	producers  = flag.Int("producers", 1, "number of transactional producers")
-	duration   = flag.Duration("duration", time.Second, "how long to commit transactions")
+	producers  = flag.Int("producers", 1, "number of producers")
+	duration   = flag.Duration("duration", time.Second, "how long to measure")
 	ctx        = context.Background()
 )
 
@@ -44,7 +45,7 @@ func check(err error) {
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(*bootstrap))...)
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*bootstrap, ",")...))...)
 	check(err)
 	return client
 }
@@ -182,6 +183,10 @@ func main() {
 		result = commit()
 	case "first":
 		result = first()
+	case "create", "wait":
+		result = create()
+	case "keyed":
+		result = keyed()
 	default:
 		log.Fatalf("unknown mode %q", *mode)
 	}

@@ -189,6 +189,7 @@ impl Broker {
         let mut corrupted = Vec::new();
         let mut directories = Vec::new();
         for disk in &mut self.disks {
+            disk.replay_journal();
             corrupted.extend(std::mem::take(&mut disk.corrupted));
             directories.extend(std::mem::take(&mut disk.directories));
         }

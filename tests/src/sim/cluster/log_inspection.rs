@@ -1,9 +1,11 @@
 //! Reads batches directly from a replica's files and memory, so that checks do not depend on the
 //! engine's fetch path.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
-use corelog_engine::disk::LogFile;
+use corelog_engine::disk::{FileId, LogFile};
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::partition::Replica;
 
@@ -52,15 +54,22 @@ fn collect_contiguous(mut bytes: &[u8], from: u64, next: &mut u64, batches: &mut
     }
 }
 
-/// Returns the batches in a partition's segment files from offset `from`, which must be a batch
+/// Returns the batches in a partition's segment files and journal from offset `from`, which must be a batch
 /// boundary.
 pub fn on_disk(disk: &Volume, partition: PartitionId, from: u64) -> Vec<StoredBatch> {
     let mut batches = Vec::new();
     let Some(files) = disk.files(partition) else {
         return batches;
     };
-    let segments = files.iter().filter_map(|(file, contents)| match file {
-        LogFile::Segment(base) => Some((base.get(), contents)),
+    let journal = disk.journal().writes;
+    let segments = files.iter().filter_map(|(&file, contents)| match file {
+        LogFile::Segment(base) => {
+            let mut contents = Cow::Borrowed(contents);
+            if let Some(writes) = journal.get(&FileId { partition, file }) {
+                contents.to_mut().replay(writes);
+            }
+            Some((base.get(), contents))
+        }
         _ => None,
     });
     let segments: Vec<_> = segments.collect();

@@ -433,6 +433,8 @@ fn random_core_settings(rng: &mut Rng) -> CoreSettings {
     core.log.write_bytes_max = rng.pick(&[4 << 10, 16 << 10, 8 << 20]);
     core.log.parallel_bytes_min = rng.pick(&[1, 4 << 10, 64 << 10]);
     core.log.extend_below_bytes = rng.pick(&[0, 512 << 10]);
+    core.journal.bytes = rng.pick(&[16 << 10, 64 << 10, 256 << 10]);
+    core.journal.partitions_min = rng.pick(&[1, 1, 2, usize::MAX]);
     core
 }
 

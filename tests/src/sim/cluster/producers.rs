@@ -174,6 +174,7 @@ impl World {
             ignores_min_insync: false,
             transaction: self.transactions.reference_of(sent[0]),
             serial: None,
+            key_check: None,
         });
         self.send_request(pending, request)
     }

@@ -162,6 +162,8 @@ impl World {
 
     fn stored_topics(&self, id: BrokerId) -> impl Iterator<Item = TopicId> {
         let directories = self.broker(id).disks.iter().flat_map(|it| &it.directories);
+        let directories =
+            directories.filter(|it| !corelog_engine::disk::is_journal_directory(it.0));
         directories.filter_map(|(id, disk)| disk.files.as_ref().map(|_| id.topic))
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use corelog_engine::broker::DeletionStep;
 use corelog_engine::disk::OperationId;
 use corelog_engine::effect::{Effect, Effects, Event, Report};
-use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, TopicId};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId, TopicId};
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::request::{Request, RequestId};
 use corelog_engine::store::{StoreId, StoreResult};
@@ -464,7 +464,9 @@ impl World {
                     || format!("{partition} on broker {id}, core {core}"),
                 )?;
                 ensure(
-                    self.ledger.history(partition).is_some(),
+                    self.ledger.history(partition).is_some()
+                        || partition
+                            == corelog_engine::disk::journal_directory(CoreIndex(core as u16)),
                     "a core accesses only its own partitions",
                     || trace_format::request(operation, &request),
                 )?;

@@ -148,7 +148,7 @@ impl Measurement {
             producers: Some(u16::try_from(workload.producers).unwrap_or(u16::MAX)),
             record_bytes: workload.record_bytes as usize,
             batch_bytes: workload.batch_bytes as usize,
-            batches_per_request: 1,
+            batches_per_request: workload.batches_per_request(),
             in_flight,
             linger_ms: LINGER_MS,
             keys: workload.keys,

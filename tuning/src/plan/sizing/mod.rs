@@ -1,11 +1,13 @@
 //! The sizing formulas of a capacity plan.
 
+mod keys;
 mod network;
 mod partitions;
 mod peak;
 mod processors;
 mod storage;
 
+pub use self::keys::key_utilization;
 pub use self::network::network;
 pub use self::partitions::partitions;
 pub use self::peak::peak;

@@ -3,7 +3,7 @@
 use super::{divide_by_rate, round_up};
 use crate::plan::capacity::{Capacity, PartitionCapacity};
 use crate::plan::item::{Estimate, PlanItem};
-use crate::plan::quantity::{Unit, pluralize};
+use crate::plan::quantity::Unit;
 use crate::plan::{Demand, Section};
 
 /// Computes the number of partitions needed at the peak rate.
@@ -80,16 +80,7 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
             item = item.with_input(name, round_up(estimate.median), Unit::Count);
         }
     }
-    let mut notes = capacity.notes.clone();
-    let min_partitions = round_up(unrounded.median);
-    notes.extend(capacity.keys.filter(|keys| (*keys as f64) < min_partitions).map(|keys| {
-        format!(
-            "{} cannot cover the required partitions, because each key maps to one partition; \
-             adding partitions will not achieve the required rate",
-            pluralize(keys, "key", "keys")
-        )
-    }));
-    items.push(item.with_notes(notes));
+    items.push(item.with_notes(capacity.notes.clone()));
     let with_headroom = unrounded.map(|partitions| round_up(partitions * (1.0 + demand.headroom)));
     items.push(
         PlanItem::new(

@@ -111,6 +111,10 @@ fn scaling_bound(
         demand.replicas,
         &measured.limited_by,
     );
+    if measured.has_small_batches {
+        let note = "measured with many keys and one record per batch: larger batches need fewer";
+        notes.push(note.to_owned());
+    }
     if brokers <= f64::from(measured.count) {
         return (replica_bound, notes);
     }

@@ -293,3 +293,45 @@ fn keyless_records_fill_batches_and_use_all_partitions() {
     let full = batches.iter().filter(|batch| batch.record_count() > 10);
     assert!(full.count() >= 8 * 4, "{batches:?}");
 }
+
+/// The first batch was stored although its response was lost. The next two follow their key to the new partition.
+#[test]
+fn cutover_moves_only_the_records_that_are_not_stored() {
+    let metadata = metadata();
+    let mut producer = established_producer(no_linger(), &metadata);
+    let table = |ranges| corelog_batch::SlotTable::from_parts(PARTITIONS, 0, ranges).unwrap();
+    let key = (0_u8..)
+        .map(|it| [it])
+        .find(|it| table(Vec::new()).partition_of(it) == 0)
+        .unwrap();
+    let record = ProducerRecord {
+        key: Some(&key),
+        ..ProducerRecord::to("t")
+    };
+    let [lost, rejected, later] = [1, 2, 3].map(|tag| {
+        producer.publish(&record, tag, 0).unwrap();
+        producer.next_request(&metadata, 0).unwrap()
+    });
+    producer.on_send_failed(lost.id, true, 0);
+    let codes = [
+        ErrorCode::INVALID_PARTITIONS,
+        ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+    ];
+    for (send, code) in [rejected, later].iter().zip(codes) {
+        producer.on_response(send.id, &response_to(send, |_| code), 0);
+    }
+    assert!(producer.take_metadata_refresh(0));
+    producer.set_slot_table("t", &table(vec![(0, 3)]));
+    producer.publish(&record, 4, 0).unwrap();
+    let mut sent = Vec::new();
+    while let Some(send) = producer.next_request(&metadata, 100) {
+        sent.extend(headers(&send).iter().map(|it| (it.0, it.1.record_count)));
+        producer.on_response(send.id, &response_to(&send, |_| ErrorCode::NONE), 100);
+    }
+    assert_eq!(sent, [(0, 1), (3, 3)]);
+    let outcomes = outcomes(&mut producer);
+    let records = outcomes.iter().flat_map(BatchOutcome::records);
+    let stored = Vec::from_iter(records.filter(|it| it.result.is_ok()).map(|it| it.tag));
+    assert_eq!(stored, [1, 2, 3, 4]);
+    assert!(producer.is_drained());
+}

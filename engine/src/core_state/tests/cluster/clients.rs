@@ -118,7 +118,7 @@ impl Cluster {
     }
 }
 
-fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) -> Request {
+pub fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) -> Request {
     Request::Fetch(Fetch {
         partitions: std::vec![FetchPartition {
             partition: orders(),
@@ -161,5 +161,6 @@ pub fn publish_as(producer_id: i64, to: PartitionId, sequence: i32) -> Request {
         ignores_min_insync: false,
         transaction: None,
         serial: None,
+        key_check: None,
     })
 }

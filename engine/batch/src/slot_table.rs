@@ -1,0 +1,83 @@
+//! The mapping of keys to partitions in a topic that keeps key order while it grows.
+//!
+//! Invariants:
+//! 1. The ranges are empty, or they start at slot 0, ascend, and lie below [`ROUTED_SLOTS`].
+//! 2. Every range belongs to a partition below the partition count.
+
+use std::num::NonZeroU32;
+
+use crate::partitioner::{murmur2, murmur2_with_seed, partition_for_key, to_positive};
+
+/// The number of key slots of a topic with the `routed` partitioner.
+pub const ROUTED_SLOTS: u32 = 1 << 16;
+
+/// Maps keys to partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotTable {
+    partitions: NonZeroU32,
+    seed: u32,
+    ranges: Vec<(u32, u32)>,
+}
+
+impl SlotTable {
+    /// The table of the `murmur2` partitioner, which matches Kafka's Java client.
+    pub const fn murmur2(partitions: NonZeroU32) -> Self {
+        Self {
+            partitions,
+            seed: 0,
+            ranges: Vec::new(),
+        }
+    }
+
+    /// The first table of a topic with the `routed` partitioner. Each partition has an equal range of slots.
+    pub fn routed(tenant: &str, topic: &str, partitions: NonZeroU32) -> Self {
+        let count = partitions.get().min(ROUTED_SLOTS);
+        let first_slot = |index| (u64::from(index * ROUTED_SLOTS) / u64::from(count)) as u32;
+        Self {
+            partitions,
+            seed: murmur2(format!("{tenant}/{topic}").as_bytes()).cast_unsigned(),
+            ranges: (0..count).map(|index| (first_slot(index), index)).collect(),
+        }
+    }
+
+    /// Rebuilds a table from its parts. Returns `None` if they are inconsistent.
+    pub fn from_parts(partitions: u32, seed: u32, ranges: Vec<(u32, u32)>) -> Option<Self> {
+        let is_valid = ranges.first().is_none_or(|it| it.0 == 0)
+            && ranges.is_sorted_by(|left, right| left.0 < right.0)
+            && (ranges.iter()).all(|it| it.0 < ROUTED_SLOTS && it.1 < partitions);
+        is_valid.then_some(Self {
+            partitions: NonZeroU32::new(partitions)?,
+            seed,
+            ranges,
+        })
+    }
+
+    /// The partition count.
+    pub const fn partitions(&self) -> NonZeroU32 {
+        self.partitions
+    }
+
+    /// The seed of the `routed` hash, which is derived from the tenant and the topic.
+    pub const fn seed(&self) -> u32 {
+        self.seed
+    }
+
+    /// The first slot and the partition of each range of slots, in slot order. Empty for `murmur2`.
+    pub fn ranges(&self) -> &[(u32, u32)] {
+        &self.ranges
+    }
+
+    /// The slot of `key`, or `None` for `murmur2`, whose slots cannot move individually.
+    pub fn slot_of(&self, key: &[u8]) -> Option<u32> {
+        let slot = || to_positive(murmur2_with_seed(key, self.seed)) % ROUTED_SLOTS;
+        (!self.ranges.is_empty()).then(slot)
+    }
+
+    /// The partition of `key`.
+    pub fn partition_of(&self, key: &[u8]) -> u32 {
+        match self.slot_of(key) {
+            Some(slot) => self.ranges[self.ranges.partition_point(|it| it.0 <= slot) - 1].1,
+            None => partition_for_key(key, self.partitions),
+        }
+    }
+}

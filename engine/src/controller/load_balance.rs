@@ -1,0 +1,158 @@
+//! Moves leaders away from brokers whose measured write load stays above that of others.
+//!
+//! Load takes precedence over the leader counts that `balance` equalizes. The thresholds keep the
+//! two from undoing each other's moves.
+//!
+//! Invariants:
+//! 1. A move for load starts only after its broker has been overloaded for `balance_after_ms`. It
+//!    lowers the higher load of the two brokers, so the reverse move does not qualify.
+//! 2. A move for counts may not leave a difference in load of half the size that starts a move for load.
+//! 3. A partition that has moved for load stays on its new leader for [`PIN_MS`].
+//! 4. Without current reports, or below [`DIFFERENCE_MIN`], load has no effect.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::pools::{Pool, tenant_of};
+use super::view::View;
+use super::work_queue::WorkQueue;
+use crate::ids::{BrokerId, LogId, PartitionId};
+use crate::load::{ClusterLoad, WINDOW_MS};
+use crate::metadata::Partition;
+use crate::time::Monotonic;
+
+/// Smaller differences between the loads of two brokers or cores are ignored.
+const DIFFERENCE_MIN: u64 = 1_000_000;
+
+const PIN_MS: u64 = 10 * 60_000;
+
+/// Whether the load `high` exceeds `low` by a quarter of itself, and by enough to matter.
+pub(super) fn is_uneven(high: u64, low: u64) -> bool {
+    high.saturating_sub(low) >= DIFFERENCE_MIN.max(high / 4)
+}
+
+/// The load reports, and the history that keeps leaders from moving back and forth.
+#[derive(Debug, Default)]
+pub(super) struct LoadBalancer {
+    reports: ClusterLoad,
+    /// Since when each broker has continuously had a leader that should move.
+    overloaded_since: BTreeMap<BrokerId, Monotonic>,
+    /// The target and the start of each recent move. `leader_moves_max` per window bounds the entries.
+    moved: BTreeMap<PartitionId, (BrokerId, Monotonic)>,
+    next_round: Monotonic,
+}
+
+impl LoadBalancer {
+    pub(super) fn set_reports(&mut self, reports: ClusterLoad) {
+        self.reports = reports;
+    }
+
+    /// Starts the leadership transfers that are due.
+    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue) {
+        let now = view.now;
+        if now < self.next_round {
+            return;
+        }
+        self.next_round = now.plus_ms(WINDOW_MS);
+        self.moved.retain(|_, (_, at)| now.ms_since(*at) < PIN_MS);
+        let mut led: BTreeMap<_, _> = self.reports.iter().map(|(id, it)| (*id, it.led)).collect();
+        let mut brokers = Vec::from_iter(led.keys().copied());
+        brokers.sort_by_key(|id| Reverse(led[id]));
+        let transfers = queue.iter().filter(|(_, it)| it.handover_target.is_some());
+        let mut moves_left = view
+            .settings
+            .leader_moves_max
+            .saturating_sub(transfers.count());
+        let previous = core::mem::take(&mut self.overloaded_since);
+        for from in brokers {
+            while let Some((id, load, (to, log_id))) = self.best_move(from, &led, view, queue) {
+                let since = previous.get(&from).copied().unwrap_or(now);
+                self.overloaded_since.insert(from, since);
+                let is_due =
+                    moves_left > 0 && now.ms_since(since) >= view.settings.balance_after_ms;
+                let Some(partition) = view.image.partition(id).filter(|_| is_due) else {
+                    break;
+                };
+                queue.enqueue(id, partition, now).handover_target = Some(log_id);
+                self.moved.insert(id, (to, now));
+                led.entry(from)
+                    .and_modify(|it| *it = it.saturating_sub(load));
+                led.entry(to).and_modify(|it| *it = it.saturating_add(load));
+                moves_left -= 1;
+            }
+        }
+    }
+
+    /// The partition, load and target of the move that brings `from` closest to another broker.
+    fn best_move(
+        &self,
+        from: BrokerId,
+        led: &BTreeMap<BrokerId, u64>,
+        view: &View<'_>,
+        queue: &WorkQueue,
+    ) -> Option<(PartitionId, u64, (BrokerId, LogId))> {
+        let high = led[&from];
+        if !led.values().any(|low| is_uneven(high, *low)) {
+            return None;
+        }
+        let moves = self.reports[&from]
+            .leaders
+            .iter()
+            .filter_map(|&(id, load)| {
+                let partition = view.image.partition(id).filter(|it| {
+                    it.leader == from && view.is_settled(it) && !self.is_pinned(id, it, view)
+                })?;
+                let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
+                let targets = partition.replicas.iter().filter(|it| {
+                    view.accepts_leaders(it.broker) && pool.fit(it.broker) == pool.fit(from)
+                });
+                let (low, target) = targets
+                    .filter_map(|it| Some((*led.get(&it.broker)?, (it.broker, it.log_id))))
+                    .min()?;
+                // The margin keeps measurement noise from justifying the reverse move.
+                let margin = high.checked_sub(low)?.checked_sub(load)?;
+                (is_uneven(high, low) && margin >= high / 8 && !queue.contains(id)).then_some((
+                    Reverse(load.min(margin)),
+                    id,
+                    load,
+                    target,
+                ))
+            });
+        moves.min().map(|(_, id, load, target)| (id, load, target))
+    }
+
+    /// A transfer that failed is repeated after `balance_after_ms`.
+    fn is_pinned(&self, id: PartitionId, partition: &Partition, view: &View<'_>) -> bool {
+        self.moved.get(&id).is_some_and(|&(to, at)| {
+            partition.leader == to || view.now.ms_since(at) < view.settings.balance_after_ms
+        })
+    }
+
+    /// Whether a move for counts may transfer the partition to `to`, in addition to the `planned` moves.
+    pub(super) fn permits(
+        &self,
+        (id, partition): (PartitionId, &Partition),
+        to: BrokerId,
+        planned: &[(PartitionId, BrokerId, BrokerId)],
+        view: &View<'_>,
+    ) -> bool {
+        if self.is_pinned(id, partition, view) {
+            return false;
+        }
+        let load_of = |id, from| self.reports.get(&from).map_or(0, |it| it.of_leader(id));
+        if load_of(id, partition.leader) == 0 {
+            return true;
+        }
+        let [source, target] = [partition.leader, to].map(|broker| {
+            let moves = planned.iter().copied().chain([(id, partition.leader, to)]);
+            let led = self.reports.get(&broker).map_or(0, |it| it.led);
+            moves.fold(led, |led, (id, from, to)| match broker {
+                _ if broker == from => led.saturating_sub(load_of(id, from)),
+                _ if broker == to => led.saturating_add(load_of(id, from)),
+                _ => led,
+            })
+        });
+        target.saturating_sub(source) < DIFFERENCE_MIN.max(target / 4) / 2
+    }
+}

@@ -1,0 +1,172 @@
+//! Leader balancing and core placement by measured load.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::world::World;
+use crate::controller::{ControllerEvent, TopicDefaults, TopicRequest, create_topic};
+use crate::disk::DiskLevel;
+use crate::ids::{BrokerId, PartitionId};
+use crate::load::{BrokerLoad, ClusterLoad};
+use crate::tenant::DEFAULT_TENANT;
+
+const MB: u64 = 1_000_000;
+
+/// Three brokers. Broker `1 + i % 3` leads partition `i`.
+fn cluster(partitions: usize) -> (World, Vec<PartitionId>) {
+    let mut world = World::new(&["a", "b", "c"]);
+    let orders = [&[1, 2, 3][..], &[2, 3, 1], &[3, 1, 2]];
+    let assignments = Vec::from_iter(orders.into_iter().cycle().take(partitions));
+    let ids = world.create_topic("orders", &assignments);
+    let mut cluster = (world, ids);
+    // Brokers accept leaders after a minute.
+    run(&mut cluster, 61, |_| 0);
+    cluster
+}
+
+/// Runs with the given load for each partition index, reported with up to 5% of noise. Returns the
+/// number of leader changes and each broker's load at the end.
+fn run(
+    (world, ids): &mut (World, Vec<PartitionId>),
+    seconds: u64,
+    load: impl Fn(usize) -> u64,
+) -> (u32, [u64; 3]) {
+    let epochs = |world: &World| {
+        ids.iter()
+            .map(|id| world.partition(*id).leader_epoch.0)
+            .sum()
+    };
+    let before: u32 = epochs(world);
+    let mut led = [0; 3];
+    let (mut requests, mut active_until) = (world.requests.len(), 3);
+    for second in 0..seconds {
+        if core::mem::replace(&mut requests, world.requests.len()) != requests {
+            active_until = second + 3;
+        }
+        // Simulating the replicas is slow, and necessary only during a leader change.
+        world.is_scripted = second >= active_until;
+        world.tick_ms = if world.is_scripted { 500 } else { 100 };
+        let noise = Vec::from_iter(ids.iter().map(|_| 95 + world.random(11)));
+        let reports = world.running.keys().map(|&broker| {
+            let replicas = ids.iter().enumerate().map(|(index, &id)| {
+                let is_led = world.leader(id) == Some(broker);
+                (id, load(index) * noise[index] / 100, is_led)
+            });
+            (broker, BrokerLoad::of_core(replicas))
+        });
+        let reports = ClusterLoad::from_iter(reports);
+        led = [1, 2, 3].map(|id| reports.get(&BrokerId(id)).map_or(0, |it| it.led));
+        world.step(0, ControllerEvent::Load(reports));
+        world.run(1_000);
+    }
+    (epochs(world) - before, led)
+}
+
+/// Broker 1 initially leads all busy partitions.
+fn skewed(load: u64) -> impl Fn(usize) -> u64 {
+    move |index| load * u64::from(index.is_multiple_of(3))
+}
+
+#[test]
+fn sustained_load_is_spread_and_idle_partitions_restore_the_counts() {
+    let mut cluster = cluster(18);
+    assert_eq!(run(&mut cluster, 55, skewed(10 * MB)).0, 0);
+    let (_, led) = run(&mut cluster, 60, skewed(10 * MB));
+    assert!(
+        led.iter().all(|it| it.abs_diff(20 * MB) < 2 * MB),
+        "{led:?}"
+    );
+    for (_, broker) in cluster.0.image.brokers() {
+        assert!((5..=7).contains(&broker.leader_count()));
+    }
+    assert_eq!(run(&mut cluster, 700, skewed(10 * MB)).0, 0);
+}
+
+#[test]
+fn light_brief_and_indivisible_loads_move_nothing() {
+    let mut cluster = cluster(9);
+    assert_eq!(run(&mut cluster, 100, skewed(MB / 4)).0, 0);
+    for _ in 0..3 {
+        assert_eq!(run(&mut cluster, 45, skewed(50 * MB)).0, 0);
+        assert_eq!(run(&mut cluster, 15, skewed(0)).0, 0);
+    }
+    let one_hot_partition = |index| 50 * MB * u64::from(index == 0);
+    assert_eq!(run(&mut cluster, 100, one_hot_partition).0, 0);
+}
+
+#[test]
+fn leader_counts_do_not_undo_a_move_for_load() {
+    let mut cluster = cluster(9);
+    let load = |index| if index == 0 { 50 * MB } else { 2 * MB };
+    assert_eq!(run(&mut cluster, 100, load).0, 2);
+    assert_eq!(
+        cluster.0.image.broker(BrokerId(1)).unwrap().leader_count(),
+        1
+    );
+    assert_eq!(run(&mut cluster, 700, load).0, 0);
+}
+
+#[test]
+fn busy_leaders_return_to_a_restarted_broker() {
+    let mut cluster = cluster(12);
+    cluster.0.kill(1, true);
+    run(&mut cluster, 10, |_| 5 * MB);
+    cluster.0.start(1);
+    assert_eq!(run(&mut cluster, 55, |_| 5 * MB).1[0], 0);
+    let (moves, led) = run(&mut cluster, 100, |_| 5 * MB);
+    assert!(moves == 4 && led[0] > 18 * MB, "{moves} {led:?}");
+}
+
+#[test]
+fn random_loads_converge() {
+    for seed in 0..6 {
+        let mut cluster = cluster(12);
+        cluster.0.set_seed(seed);
+        let loads = Vec::from_iter((0..12).map(|_| cluster.0.random(4).pow(3) * MB));
+        let (moves, _) = run(&mut cluster, 800, |index| loads[index]);
+        let (later, led) = run(&mut cluster, 700, |index| loads[index]);
+        assert!(
+            moves <= 12 && later == 0,
+            "seed {seed}: {moves} {later} {led:?}"
+        );
+    }
+}
+
+#[test]
+fn new_partitions_prefer_idle_cores_within_a_bound() {
+    let mut world = World::new(&["a", "b", "c"]);
+    // Returns how many of the new partitions are on each core.
+    let mut create = |partitions, cores: [u64; 2]| {
+        let load = BrokerLoad {
+            cores: cores.into(),
+            replica_max: 10 * MB,
+            ..BrokerLoad::default()
+        };
+        let defaults = TopicDefaults {
+            load: ClusterLoad::from([1, 2, 3].map(|id| (BrokerId(id), load.clone()))),
+            ..TopicDefaults::default()
+        };
+        let request = TopicRequest {
+            tenant: DEFAULT_TENANT.to_string(),
+            name: world.counter.to_string(),
+            partitions,
+            replication_factor: -1,
+            ..TopicRequest::default()
+        };
+        let (image, mut id) = (world.image.clone(), || world.next_id());
+        let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut id).unwrap();
+        world.append(plan.records);
+        let mut counts = [0; 2];
+        for partition in &world.image.topic(plan.topic).unwrap().partitions {
+            let core = partition.replicas[0].core;
+            assert!(partition.replicas.iter().all(|it| it.core == core));
+            counts[usize::from(core.0)] += 1;
+        }
+        counts
+    };
+    assert_eq!(create(4, [20 * MB, 18 * MB]), [2, 2]);
+    assert_eq!(create(1, [20 * MB, 0]), [0, 1]);
+    assert_eq!(create(10, [20 * MB, 0]), [4, 6]);
+    let on_busy_core: u32 = (0..40).map(|_| create(1, [20 * MB, 0])[0]).sum();
+    assert!((10..20).contains(&on_busy_core), "{on_busy_core}");
+}

@@ -1,0 +1,224 @@
+//! The control plane of 30 brokers with 32 cores each. The cluster has 100,000 partitions under
+//! `./test --long`, and 3,000 otherwise. Each step prints its cost, which `--nocapture` shows.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::world::World;
+use crate::controller::{ControllerSettings, TopicDefaults, TopicRequest, create_topic};
+use crate::disk::DiskLevel;
+use crate::ids::BrokerId;
+use crate::metadata::{Broker, Image, MetadataRecord};
+use crate::tenant::DEFAULT_TENANT;
+
+const BROKERS: u32 = 30;
+const ZONES: [&str; 3] = ["a", "b", "c"];
+const SMALL_TOPIC_PARTITIONS: usize = 100;
+const RECORD_BYTES_MAX: usize = 1 << 20;
+
+/// What a step added to the metadata log.
+#[derive(Debug, Default)]
+struct Cost {
+    /// The log entries that the controller proposed.
+    entries: usize,
+    elections: usize,
+    bytes: usize,
+}
+
+/// Performs `action`, and runs until the cluster is stable and `done` holds.
+fn step(
+    world: &mut World,
+    name: &str,
+    action: impl FnOnce(&mut World),
+    done: impl Fn(&World) -> bool,
+) -> Cost {
+    let (first, proposals, started_ms) = (world.records.len(), world.proposals, world.now_ms);
+    action(world);
+    let is_stable = |world: &World| {
+        world
+            .image
+            .partitions()
+            .all(|(id, it)| it.established_epoch == it.leader_epoch && world.leader(id).is_some())
+    };
+    while !(done(world) && is_stable(world)) {
+        assert!(world.now_ms < started_ms + 600_000, "{name} did not finish");
+        world.run(500);
+    }
+    let mut cost = Cost {
+        entries: world.proposals - proposals,
+        ..Cost::default()
+    };
+    for record in &world.records[first..] {
+        let bytes = record.encode().len();
+        assert!(bytes <= RECORD_BYTES_MAX, "{name}: record of {bytes} bytes");
+        cost.bytes += bytes;
+        if let MetadataRecord::ElectionsStarted(elections) = record {
+            cost.elections += elections.len();
+        }
+    }
+    std::println!(
+        "{name}: {cost:?} in {} simulated ms",
+        world.now_ms - started_ms
+    );
+    cost
+}
+
+fn cluster(brokers: u32, cores: u16) -> World {
+    let settings = ControllerSettings {
+        balance_after_ms: 5_000,
+        replace_after_ms: 20_000,
+        ..ControllerSettings::default()
+    };
+    let mut world = World::with_settings(&[], settings);
+    world.cores = cores;
+    world.changed = Some(Default::default());
+    for (broker, zone) in (1..=brokers).zip(ZONES.into_iter().cycle()) {
+        world.start_in_zone(BrokerId(broker), zone);
+    }
+    world.run(2_000);
+    world
+}
+
+fn create(world: &mut World, index: usize, partitions: usize) {
+    let request = TopicRequest {
+        tenant: DEFAULT_TENANT.into(),
+        name: alloc::format!("topic-{index}"),
+        partitions: partitions as i32,
+        replication_factor: 3,
+        ..TopicRequest::default()
+    };
+    let (image, defaults) = (core::mem::take(&mut world.image), TopicDefaults::default());
+    let ids = &mut || world.next_id();
+    let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, ids);
+    world.image = image;
+    world.append(plan.unwrap().records);
+    world.run(10);
+}
+
+/// Restarts a broker, and lets its replicas catch up.
+fn restart(world: &mut World, broker: u32) {
+    world.start(broker);
+    let ids = Vec::from_iter(world.image.replicas_on(BrokerId(broker)).map(|it| it.0));
+    ids.into_iter().for_each(|id| world.mark_changed(id));
+}
+
+/// The lowest and the highest count.
+fn range(counts: impl Iterator<Item = u32>) -> (u32, u32) {
+    counts.fold((u32::MAX, 0), |(min, max), it| (min.min(it), max.max(it)))
+}
+
+fn range_by_broker(world: &World, count: fn(&Broker) -> u32) -> (u32, u32) {
+    range(
+        world
+            .running
+            .keys()
+            .map(|id| count(world.image.broker(*id).unwrap())),
+    )
+}
+
+/// The range of the leader counts of all cores of the cluster.
+fn leaders_per_core(world: &World) -> (u32, u32) {
+    let mut counts = BTreeMap::new();
+    for broker in world.running.keys() {
+        counts.extend((0..world.cores).map(|core| ((*broker, core), 0)));
+    }
+    for (_, partition) in world.image.partitions() {
+        let leader = partition.replica_on(partition.leader).unwrap();
+        *counts.get_mut(&(leader.broker, leader.core.0)).unwrap() += 1;
+    }
+    range(counts.into_values())
+}
+
+fn are_leaders_balanced(world: &World) -> bool {
+    let (min, max) = range_by_broker(world, Broker::leader_count);
+    max - min <= 4 + max / 10
+}
+
+#[test]
+fn control_plane_cost_is_proportional_to_the_affected_partitions() {
+    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|it| it == "1");
+    let partitions = if is_long { 100_000 } else { 3_000 };
+    let world = &mut cluster(BROKERS, 32);
+
+    // One topic has a tenth of the partitions.
+    let create_all = |world: &mut World| {
+        create(world, 0, partitions / 10);
+        for index in 1..=partitions * 9 / 10 / SMALL_TOPIC_PARTITIONS {
+            create(world, index, SMALL_TOPIC_PARTITIONS);
+        }
+    };
+    let cost = step(world, "creation", create_all, |_| true);
+    assert_eq!((cost.entries, cost.elections), (0, 0));
+    assert!(cost.bytes <= 350 * partitions);
+    let (min, max) = range_by_broker(world, Broker::replica_count);
+    assert!(max - min <= 1, "{min} to {max} replicas per broker");
+    let (min, max) = range_by_broker(world, Broker::leader_count);
+    assert!(max - min <= 2, "{min} to {max} leaders per broker");
+    let cores = world
+        .image
+        .brokers()
+        .flat_map(|it| it.1.replicas_per_core());
+    let (min, max) = range(cores.copied());
+    assert!(max - min <= 1, "{min} to {max} replicas per core");
+    let (min, max) = leaders_per_core(world);
+    std::println!("{min} to {max} leaders per core");
+    assert!(max - min <= 4 + max / 4);
+
+    let snapshot = world.image.encode_snapshot();
+    std::println!("snapshot: {} bytes", snapshot.len());
+    assert!(snapshot.len() <= 200 * partitions);
+    assert!(Image::decode_snapshot(&snapshot).unwrap() == world.image);
+
+    let fail_over = |world: &mut World| {
+        world.set_active(0, false);
+        world.set_active(0, true);
+        world.run(12_000);
+    };
+    assert_eq!(step(world, "new controller", fail_over, |_| true).bytes, 0);
+
+    let zone = Vec::from_iter((1..=BROKERS).step_by(ZONES.len()));
+    for (name, brokers) in [("broker", &[2][..]), ("zone", &zone)] {
+        let leaders = |id: &u32| world.image.broker(BrokerId(*id)).unwrap().leader_count();
+        let led = brokers.iter().map(leaders).sum::<u32>() as usize;
+        let kill = |world: &mut World| brokers.iter().for_each(|it| world.kill(*it, false));
+        let cost = step(world, &alloc::format!("{name} failure"), kill, |_| true);
+        assert_eq!(cost.elections, led);
+        assert!(cost.entries <= 6 + led / 500 && cost.bytes <= 200 * led);
+        // The other two replicas share the leaders equally.
+        let (_, max) = range_by_broker(world, Broker::leader_count);
+        assert!(max as usize <= partitions / BROKERS as usize * 8 / 5);
+
+        let start = |world: &mut World| brokers.iter().for_each(|it| restart(world, *it));
+        let cost = step(
+            world,
+            &alloc::format!("{name} return"),
+            start,
+            are_leaders_balanced,
+        );
+        assert!(cost.elections <= led * 11 / 10);
+        // The last moves finish before the next failure.
+        world.run(30_000);
+    }
+
+    let broker = |world: &World| world.image.broker(BrokerId(3)).unwrap().clone();
+    let (replicas, led) = (broker(world).replica_count(), broker(world).leader_count());
+    let is_replaced = |world: &World| broker(world).replica_count() == 0;
+    let cost = step(world, "replacement", |it| it.kill(3, true), is_replaced);
+    assert!(cost.elections <= (replicas + 3 * led) as usize);
+    assert!(cost.entries <= 4 * replicas as usize);
+    let (_, max) = range_by_broker(world, Broker::replica_count);
+    assert!(max <= replicas * 10 / 9 + 3, "{max} replicas on one broker");
+}
+
+#[test]
+fn leaders_use_all_cores_if_the_replication_factor_divides_their_number() {
+    for cores in [3, 6, 12] {
+        let world = &mut cluster(3, cores);
+        create(world, 0, 30 * usize::from(cores));
+        let (min, max) = leaders_per_core(world);
+        assert!(
+            max - min <= 4,
+            "{min} to {max} leaders on each of {cores} cores"
+        );
+    }
+}

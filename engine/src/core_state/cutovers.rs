@@ -1,0 +1,154 @@
+//! The part of partition leaders in a cutover ([`crate::metadata::slots`]).
+//!
+//! A leader that has applied a cutover appends no further message of a moved key. Every later leader has applied it too,
+//! because its election follows the cutover in the metadata log. Otherwise that election would have fenced this leader first.
+//!
+//! Invariants:
+//! 1. A cutover offset is proposed only when it is committed, and is at least the log end at which a leader with a
+//!    committed epoch entry had applied the cutover. It is therefore valid in every later epoch.
+//! 2. [`Rejection::WrongPartition`] means that no attempt to publish the batch is stored, or ever will be.
+
+use alloc::collections::BTreeMap;
+
+use crate::context::Context;
+use crate::effect::Effect;
+use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
+use crate::log::LogPhase;
+use crate::metadata::{Image, MetadataRecord, Topic};
+use crate::partition::{Partitions, Replica};
+use crate::producer::SequenceCheck;
+use crate::rejection::Rejection;
+use crate::request::Publish;
+
+/// The sources that this core leads, and whose cutover offset is not committed yet.
+#[derive(Debug, Default)]
+pub(super) struct Cutovers {
+    waiting: BTreeMap<PartitionId, Fence>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Fence {
+    slot_epoch: u32,
+    leader_epoch: LeaderEpoch,
+    end: Offset,
+}
+
+impl Cutovers {
+    /// Proposes the missing offsets of all topics. Called once a second, which repeats lost proposals.
+    pub fn maintain(&mut self, partitions: &Partitions, cx: &mut Context) {
+        let (env, previous) = (cx.env, core::mem::take(&mut self.waiting));
+        for topic in env.image.topics() {
+            self.advance(topic, &previous, partitions, cx);
+        }
+    }
+
+    /// Starts the cutover that has added partitions to `topic`, if there is one.
+    pub fn start(&mut self, topic: &Topic, partitions: &Partitions, cx: &mut Context) {
+        self.advance(topic, &BTreeMap::new(), partitions, cx);
+    }
+
+    fn advance(
+        &mut self,
+        topic: &Topic,
+        previous: &BTreeMap<PartitionId, Fence>,
+        partitions: &Partitions,
+        cx: &mut Context,
+    ) {
+        let Some(map) = &topic.slot_map else { return };
+        for (slot_epoch, source, offset) in map.retained_cutovers() {
+            let id = PartitionId {
+                topic: topic.id,
+                partition: PartitionIndex(source),
+            };
+            let Some(leader) = partitions.get(id).filter(|it| is_ready(it)) else {
+                continue;
+            };
+            match offset {
+                Some(offset) if offset > leader.store.log_start() => {}
+                Some(_) => propose(id, slot_epoch, Offset::ZERO, cx),
+                None => {
+                    let (leader_epoch, end) = (leader.epoch(), leader.log().end());
+                    let earlier = previous.get(&id);
+                    let earlier = earlier.filter(|it| {
+                        (it.slot_epoch, it.leader_epoch) == (slot_epoch, leader_epoch)
+                    });
+                    let fence = Fence {
+                        slot_epoch,
+                        leader_epoch,
+                        end: earlier.map_or(end, |it| it.end.min(end)),
+                    };
+                    self.waiting.insert(id, fence);
+                    self.on_high_watermark(id, partitions, cx);
+                }
+            }
+        }
+    }
+
+    pub fn on_high_watermark(
+        &mut self,
+        id: PartitionId,
+        partitions: &Partitions,
+        cx: &mut Context,
+    ) {
+        if let Some(&fence) = self.waiting.get(&id)
+            && let Some(leader) = partitions.get(id).filter(|it| is_ready(it))
+            && leader.epoch() == fence.leader_epoch
+            && leader.high_watermark() >= fence.end
+        {
+            self.waiting.remove(&id);
+            cx.counters.cutover_proposals += 1;
+            propose(id, fence.slot_epoch, fence.end, cx);
+        }
+    }
+}
+
+fn is_ready(replica: &Replica) -> bool {
+    replica.is_ready_leader() && replica.log().phase() == LogPhase::Ready
+}
+
+fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Context) {
+    cx.emit(Effect::Propose(MetadataRecord::CutoverRecorded {
+        source,
+        slot_epoch,
+        offset,
+    }));
+}
+
+/// Checks that the partition owns the keys of a publish, and is not paused.
+pub(super) fn check_keys(
+    publish: &Publish,
+    leader: &Replica,
+    image: &Image,
+) -> Result<(), Rejection> {
+    let Some(map) = image.slot_map(publish.partition.topic) else {
+        return match publish.key_check {
+            // The receiving core knows of a cutover that this core has not applied yet.
+            Some(check) if check.has_foreign_key => Err(Rejection::SlotPaused),
+            _ => Ok(()),
+        };
+    };
+    let check = publish.key_check.unwrap_or_default();
+    let is_undecided =
+        check.epoch < map.epoch() || map.is_paused(publish.partition.partition.get());
+    // Dead letters go to a fixed partition, whatever their keys.
+    let is_outbox = (publish.batches.start()).is_some_and(|it| it.producer.id.is_outbox());
+    if is_outbox || !(is_undecided || check.has_foreign_key) {
+        return Ok(());
+    }
+    if !is_ready(leader) {
+        return Err(Rejection::SlotPaused);
+    }
+    // The retry of a batch that was appended before the cutover must be reported as a duplicate.
+    if let [only] = publish.batches.batches()
+        && !matches!(
+            leader.producers().check(&only.header),
+            SequenceCheck::NoProducerId | SequenceCheck::Next | SequenceCheck::UnknownProducer
+        )
+    {
+        return Ok(());
+    }
+    match is_undecided || check.epoch > map.epoch() {
+        true => Err(Rejection::SlotPaused),
+        false => Err(Rejection::WrongPartition),
+    }
+}

@@ -1,0 +1,148 @@
+//! Replication of a log whose records span more leader epochs than its epoch history holds.
+
+use std::vec::Vec;
+
+use corelog_batch::BatchHeader;
+
+use super::cluster::{Cluster, log_of, orders};
+use super::compaction::{batches, put, set, settle};
+use super::harness::ORDERS;
+use crate::effect::Report;
+use crate::ids::{BrokerId, CoreIndex, Offset};
+use crate::limits::HISTORY_ENTRIES_MAX;
+use crate::metadata::{FeatureRange, MetadataRecord, ReplicaAssignment};
+use crate::request::Request;
+
+/// Starts a new epoch in which broker 1 leads.
+fn reelect(cluster: &mut Cluster) {
+    cluster.controller_reports.clear();
+    cluster.elect(orders());
+    cluster.run();
+    cluster.assign_leader(orders(), log_of(ORDERS, 1));
+    cluster.run();
+}
+
+fn add_learner(cluster: &mut Cluster, broker: u32) {
+    cluster.commit(MetadataRecord::ReplicaAdded {
+        replaces: None,
+        partition: orders(),
+        replica: ReplicaAssignment {
+            broker: BrokerId(broker),
+            log_id: log_of(ORDERS, broker),
+            core: CoreIndex(0),
+        },
+    });
+}
+
+/// The leader epoch of each offset from `start`, according to the batches on a broker's disk.
+fn epochs(cluster: &mut Cluster, broker: u32, start: i64) -> Vec<(i64, i32)> {
+    let offsets = |(it, _): (BatchHeader, _)| {
+        (it.base_offset.max(start)..it.next_offset()).map(move |offset| (offset, it.leader_epoch))
+    };
+    Vec::from_iter(batches(cluster, broker).into_iter().flat_map(offsets))
+}
+
+#[track_caller]
+fn assert_catches_up(cluster: &mut Cluster, broker: u32) {
+    cluster.isolate(broker, false);
+    cluster.advance_ms(3_000);
+    let is_failure = |it: &&(u32, Report)| {
+        matches!(
+            it.1,
+            Report::LogStopped(..) | Report::PeerMessageRejected(..)
+        )
+    };
+    assert!(cluster.reports.iter().find(is_failure).is_none());
+    assert_eq!(cluster.log(broker).0, cluster.log(1).0);
+    assert!(cluster.log(broker) == cluster.log(1));
+    let start = cluster.replica(1, orders()).log().start().to_wire();
+    assert_eq!(epochs(cluster, broker, start), epochs(cluster, 1, start));
+}
+
+/// The cases share one cluster, because filling the history takes most of the time.
+#[test]
+fn replicas_copy_records_of_evicted_epochs() {
+    let mut cluster = Cluster::empty(8, |it| it.tail_cache_bytes = 0);
+    cluster.commit(MetadataRecord::FeatureLevel {
+        level: FeatureRange::SUPPORTED.max,
+    });
+    cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
+    cluster.run();
+    cluster.auto_assign_leaders = false;
+    (4..=6).for_each(|broker| add_learner(&mut cluster, broker));
+    cluster.advance_ms(1_000);
+
+    // Broker 4 stops at offset 2, inside a run of batches that compaction will replace.
+    put(&mut cluster, &[(1, 1)]);
+    reelect(&mut cluster);
+    put(&mut cluster, &[(1, 2)]);
+    cluster.isolate(4, true);
+    put(&mut cluster, &[(1, 3)]);
+    for value in 4..8 {
+        reelect(&mut cluster);
+        put(&mut cluster, &[(1, value), (value, 1)]);
+    }
+    cluster.advance_ms(1_000);
+
+    // Brokers 5 and 6 receive a record that is never committed, and then an epoch entry.
+    let end = cluster.log(1).0;
+    cluster.isolate(2, true);
+    cluster.isolate(3, true);
+    cluster.stall(1, true);
+    cluster.send_publish(1, orders(), 0);
+    cluster.run();
+    for broker in [5, 6] {
+        assert_eq!(cluster.log(broker).0, end + 1);
+        cluster.isolate(broker, true);
+    }
+    cluster.stall(1, false);
+    cluster.restart(1);
+    cluster.run();
+    assert_eq!(cluster.log(1).0, end);
+
+    // Broker 3 stays isolated, and the only open link is between brokers 1 and 2.
+    cluster.isolate(2, false);
+    (3..=6).for_each(|broker| cluster.isolate(broker, true));
+    for epoch in 0..HISTORY_ENTRIES_MAX + 10 {
+        reelect(&mut cluster);
+        if epoch % 100 == 0 || epoch < 8 {
+            put(&mut cluster, &[(1, 8), (100, 1)]);
+        }
+    }
+    assert_eq!(
+        cluster.replica(1, orders()).log().epoch_of(Offset(end + 9)),
+        None
+    );
+
+    // A voter that lags, a replica that has diverged, and a new replica.
+    assert_catches_up(&mut cluster, 3);
+    assert_catches_up(&mut cluster, 5);
+    add_learner(&mut cluster, 7);
+    // The copy resumes in another epoch.
+    cluster.run();
+    while cluster.log(7).0 < 3 {
+        if !cluster.complete_one() && !cluster.deliver_one() {
+            cluster.tick(20);
+        }
+    }
+    reelect(&mut cluster);
+    assert_catches_up(&mut cluster, 7);
+
+    let eager = [("segment.ms", "1000"), ("min.cleanable.dirty.ratio", "0")];
+    set(&mut cluster, &eager);
+    set(&mut cluster, &[("cleanup.policy", "compact,delete")]);
+    settle(&mut cluster);
+    let placeholder = batches(&mut cluster, 1)[1].0;
+    assert_eq!((placeholder.base_offset, placeholder.next_offset()), (1, 3));
+    assert_catches_up(&mut cluster, 4);
+
+    // The log start moves into a batch whose epoch was evicted.
+    cluster.send(1, Request::DeleteRecords(orders(), Some(Offset(6))));
+    cluster.advance_ms(1_000);
+    assert_eq!(cluster.replica(1, orders()).log().start(), Offset(6));
+    assert_catches_up(&mut cluster, 6);
+    add_learner(&mut cluster, 8);
+    assert_catches_up(&mut cluster, 8);
+    cluster.restart(8);
+    assert_catches_up(&mut cluster, 8);
+}

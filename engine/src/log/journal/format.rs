@@ -1,0 +1,182 @@
+//! The journal's file format (`docs/formats.md`) and its replay.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::corruption::Corruption;
+use crate::disk::{FileId, LogFile};
+use crate::ids::{Offset, PartitionId, PartitionIndex, Position, TopicId};
+use crate::limits::BLOCK_BYTES;
+use crate::log::frame::{self, Format};
+
+const FORMAT: Format = Format {
+    magic: *b"corelogJ",
+    version: 1,
+    name: "journal",
+};
+
+/// Tag (8), CRC-32C (4), length of the records (4), sequence number (8).
+const GROUP_HEADER_BYTES: usize = 24;
+/// Topic (16), partition (4), base offset (8), position (4), length (4).
+pub(super) const RECORD_HEADER_BYTES: usize = 36;
+
+/// The first block of a file. Writing it invalidates the groups of earlier generations.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Header {
+    pub generation: u64,
+    pub salt: u64,
+}
+
+impl Header {
+    pub fn encode(self) -> Bytes {
+        let body = [self.generation, self.salt].map(u64::to_be_bytes);
+        frame::encode(&FORMAT, body.as_flattened()).into()
+    }
+
+    fn decode(file: &[u8]) -> Result<Self, String> {
+        let block = &file[..file.len().min(BLOCK_BYTES)];
+        let mut body = frame::decode(&FORMAT, block).map_err(|error| error.into_reason())?;
+        match (body.try_get_u64(), body.try_get_u64()) {
+            (Ok(generation), Ok(salt)) => Ok(Self { generation, salt }),
+            _ => Err(String::from("journal header is too short")),
+        }
+    }
+
+    /// Starts the group at `position`. The secret salt keeps an old record's content from passing for a group.
+    fn tag(self, position: u64) -> u64 {
+        self.salt ^ self.generation.rotate_left(32) ^ position
+    }
+
+    /// The sequence number and the records of the group at `position`, if it is valid.
+    fn group(self, file: &Bytes, position: usize) -> Option<(u64, Bytes)> {
+        let mut header = file.get(position..position + GROUP_HEADER_BYTES)?;
+        if header.get_u64() != self.tag(position as u64) {
+            return None;
+        }
+        let (crc, length, sequence) = (header.get_u32(), header.get_u32(), header.get_u64());
+        let records =
+            position + GROUP_HEADER_BYTES..position + GROUP_HEADER_BYTES + length as usize;
+        (crc32c::crc32c(file.get(position + 12..records.end)?) == crc)
+            .then(|| (sequence, file.slice(records)))
+    }
+}
+
+/// Encodes the records of one durable write.
+pub(super) struct GroupBuilder(Vec<u8>);
+
+impl GroupBuilder {
+    pub fn new(record_bytes: usize) -> Self {
+        let mut bytes = Vec::with_capacity(GROUP_HEADER_BYTES + record_bytes);
+        bytes.resize(GROUP_HEADER_BYTES, 0);
+        Self(bytes)
+    }
+
+    /// Adds the bytes at `position` of a segment. A record without bytes cancels the partition's earlier records.
+    pub fn push(&mut self, partition: PartitionId, base: Offset, position: u64, parts: &[Bytes]) {
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        self.0.put_slice(partition.topic.bytes());
+        self.0.put_u32(partition.partition.0);
+        self.0.put_u64(base.get());
+        self.0
+            .put_u32(u32::try_from(position).expect("segment exceeds 4 GiB"));
+        self.0.put_u32(length as u32);
+        parts.iter().for_each(|part| self.0.put_slice(part));
+    }
+
+    pub fn finish(mut self, header: Header, position: u64, sequence: u64) -> Bytes {
+        let length = (self.0.len() - GROUP_HEADER_BYTES) as u32;
+        self.0[..8].copy_from_slice(&header.tag(position).to_be_bytes());
+        self.0[12..16].copy_from_slice(&length.to_be_bytes());
+        self.0[16..24].copy_from_slice(&sequence.to_be_bytes());
+        let crc = crc32c::crc32c(&self.0[12..]);
+        self.0[8..12].copy_from_slice(&crc.to_be_bytes());
+        self.0.into()
+    }
+}
+
+/// The steps that restore the segments from the journal of one core. They can be repeated after a crash.
+#[derive(Debug, Default)]
+pub struct Replay {
+    /// The bytes to write at each position, without padding. Each segment is then synced. A missing one is skipped.
+    pub writes: BTreeMap<FileId, Vec<(Position, Bytes)>>,
+    /// The journal files, which are then removed durably, one after the other.
+    pub files: Vec<FileId>,
+}
+
+impl Replay {
+    /// Decodes the files of a journal directory.
+    ///
+    /// # Errors
+    /// If a header is invalid, or an invalid group is not the last one and therefore was not torn by a crash.
+    pub fn new(files: impl IntoIterator<Item = (FileId, Bytes)>) -> Result<Self, Corruption> {
+        let corrupt = |file, position: usize, reason| Corruption {
+            file,
+            position: Position(position as u64),
+            reason,
+        };
+        let mut decoded = Vec::new();
+        for (file, bytes) in files {
+            let header = Header::decode(&bytes).map_err(|reason| corrupt(file, 0, reason))?;
+            decoded.push((header, file, bytes));
+        }
+        decoded.sort_by_key(|it| it.0.generation);
+        let (mut replay, mut previous) = (Self::default(), None::<u64>);
+        for (header, file, bytes) in decoded {
+            let mut position = BLOCK_BYTES;
+            while let Some((sequence, records)) = header.group(&bytes, position) {
+                // The number of a failed write is used again.
+                if let Some(last) = previous.replace(sequence)
+                    && sequence.wrapping_sub(last) > 1
+                {
+                    let reason = format!("journal group {sequence} follows group {last}");
+                    return Err(corrupt(file, position, reason));
+                }
+                let length = GROUP_HEADER_BYTES + records.len();
+                let reason = || String::from("journal record is truncated");
+                replay
+                    .apply(records)
+                    .ok_or_else(|| corrupt(file, position, reason()))?;
+                position += length.next_multiple_of(BLOCK_BYTES);
+            }
+            let mut rest = (position..bytes.len()).step_by(BLOCK_BYTES);
+            if let Some(next) = rest.find(|it| header.group(&bytes, *it).is_some()) {
+                let reason = format!("journal group is invalid, but the one at {next} is valid");
+                return Err(corrupt(file, position, reason));
+            }
+            replay.files.push(file);
+        }
+        Ok(replay)
+    }
+
+    fn apply(&mut self, mut records: Bytes) -> Option<()> {
+        while !records.is_empty() {
+            let (topic, mut header) = records.get(..RECORD_HEADER_BYTES)?.split_first_chunk()?;
+            let partition = PartitionId {
+                topic: TopicId(*topic),
+                partition: PartitionIndex(header.get_u32()),
+            };
+            let segment = |base| FileId {
+                partition,
+                file: LogFile::Segment(Offset(base)),
+            };
+            let (file, position) = (segment(header.get_u64()), header.get_u32());
+            let end = RECORD_HEADER_BYTES + header.get_u32() as usize;
+            let bytes = (end <= records.len()).then(|| records.split_to(end))?;
+            if end == RECORD_HEADER_BYTES {
+                let canceled = segment(0)..=segment(u64::MAX);
+                self.writes.extract_if(canceled, |_, _| true).for_each(drop);
+            } else {
+                let write = (
+                    Position(position.into()),
+                    bytes.slice(RECORD_HEADER_BYTES..),
+                );
+                self.writes.entry(file).or_default().push(write);
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,694 @@
+//! The write-ahead journal of one core, which combines the small appends of many logs into one durable write
+//! (`docs/decisions/0002-file-per-partition.md`).
+//!
+//! The journal lies between the logs and the disk, and keeps the guarantees of [`DiskRequest`]. It completes a small
+//! append once a *record* of it is durable, and keeps the bytes in the partition's *tail* until it *flushes* them to the
+//! segment in one piece. Records are written in *groups*, one at a time, to two files that alternate. Each use of a file is a
+//! *generation*. Once its records are flushed, a new header *retires* it. After a crash, the broker applies a [`Replay`]
+//! before any log opens, so the number of cores may change.
+//!
+//! Invariants:
+//! 1. A completed write is durable in its segment or in a generation that is not retired.
+//! 2. No request that could observe or overwrite a tail starts before the tail is flushed.
+//! 3. No request after which other bytes could take the place of recorded ones starts before those records are retired or
+//!    canceled. A cancellation is written in two groups, because a corrupt last group looks like a torn one.
+//! 4. Every byte of a tail is in one of two generations or queued for one, which bounds memory and replay.
+//! 5. A failed flush fails the log: through a request that waits for it, or else its next write. The tail is kept, and
+//!    written again in full.
+
+mod format;
+mod partition;
+#[cfg(test)]
+mod tests;
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use bytes::{Buf, Bytes};
+
+use super::DiskQueue;
+use crate::disk::{
+    DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, OperationId, journal_directory,
+};
+use crate::effect::Effect;
+use crate::ids::{CoreIndex, Offset, PartitionId, Position};
+use crate::limits::BLOCK_BYTES;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::time::Monotonic;
+pub use format::Replay;
+use format::{GroupBuilder, Header, RECORD_HEADER_BYTES};
+use partition::{Blocked, JournaledPartition};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// A group takes no more records once it has this many bytes.
+const GROUP_BYTES: usize = 2 << 20;
+/// With several tenants, appends are written directly while this many bytes are queued, because only the disk queue is fair.
+const SHARED_QUEUE_BYTES: usize = 512 << 10;
+/// A tail of this many bytes is flushed.
+const TAIL_BYTES: usize = 512 << 10;
+/// Paced flushes start while fewer than this many writes and bytes are in flight, because groups queue behind them.
+const FLUSHES_MAX: (usize, usize) = (16, 1 << 20);
+/// How long the journal stays in use after enough logs have written at once, and how long it waits after an error.
+const HOLD_MS: u64 = 1_000;
+
+/// The configuration of a core's journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JournalSettings {
+    /// The size of both files together, in bytes. Zero disables the journal.
+    pub bytes: u64,
+    /// The journal is used once this many logs have a small write in flight. Fewer are served faster by direct writes.
+    pub partitions_min: usize,
+    /// A random number that clients cannot learn.
+    pub salt: u64,
+}
+
+impl Default for JournalSettings {
+    fn default() -> Self {
+        Self {
+            bytes: 64 << 20,
+            partitions_min: 8,
+            salt: u64::MAX,
+        }
+    }
+}
+
+/// The counters of a core's journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JournalCounters {
+    /// Appends that the journal has made durable.
+    pub appends: u64,
+    /// Groups written.
+    pub writes: u64,
+    /// Tails written to their segments.
+    pub flushes: u64,
+    /// Small appends that were written directly because the journal was full.
+    pub overflows: u64,
+    /// Failed writes of groups, headers and tails.
+    pub failures: u64,
+}
+
+#[derive(Debug)]
+struct Record {
+    partition: PartitionId,
+    /// The append, or `None` for a cancellation.
+    operation: Option<OperationId>,
+    base: Offset,
+    position: u64,
+    parts: Vec<Bytes>,
+    /// The encoded size.
+    bytes: usize,
+}
+
+/// The purpose of one of the journal's own requests.
+#[derive(Debug)]
+enum Task {
+    /// Lets the other appends of this reactor iteration join the next group.
+    Yield,
+    Group {
+        generation: u64,
+        position: u64,
+        records: Vec<Record>,
+    },
+    Header,
+    Flush {
+        partition: PartitionId,
+        generation: u64,
+        end: u64,
+        bytes: usize,
+    },
+}
+
+/// The journal of one core.
+#[derive(Debug)]
+pub(crate) struct Journal {
+    settings: JournalSettings,
+    directory: PartitionId,
+    partitions: BTreeMap<PartitionId, JournaledPartition>,
+    tasks: BTreeMap<OperationId, Task>,
+    /// The results of the logs' operations that the owner has not taken yet.
+    completions: VecDeque<(OperationId, DiskResult)>,
+    /// Small appends in flight, whether journaled or not.
+    appends: BTreeSet<OperationId>,
+    in_use_until: Monotonic,
+    /// No group is written before this time.
+    paused_until: Monotonic,
+    /// When a failed header or paced flush is written again.
+    retry_at: Option<Monotonic>,
+    queued: VecDeque<Record>,
+    queued_bytes: usize,
+    /// The generation, position and sequence number of the next group.
+    generation: u64,
+    position: u64,
+    sequence: u64,
+    /// Whether the current generation may have data records.
+    has_data: bool,
+    /// The number of generations whose headers are durable.
+    headers: u64,
+    is_writing_group: bool,
+    is_writing_header: bool,
+    /// The partitions whose tails may have bytes of the previous generation.
+    draining: BTreeSet<PartitionId>,
+    due: VecDeque<PartitionId>,
+    /// The flushes in flight and their bytes.
+    flushes: (usize, usize),
+    counters: JournalCounters,
+}
+
+impl Journal {
+    /// Creates the journal of a core whose journal directory is empty.
+    pub fn new(settings: JournalSettings, core: CoreIndex) -> Self {
+        Self {
+            settings,
+            directory: journal_directory(core),
+            partitions: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            completions: VecDeque::new(),
+            appends: BTreeSet::new(),
+            in_use_until: Monotonic::default(),
+            paused_until: Monotonic::default(),
+            retry_at: None,
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+            generation: 0,
+            position: BLOCK,
+            sequence: 0,
+            has_data: false,
+            headers: 0,
+            is_writing_group: false,
+            is_writing_header: false,
+            draining: BTreeSet::new(),
+            due: VecDeque::new(),
+            flushes: (0, 0),
+            counters: JournalCounters::default(),
+        }
+    }
+
+    pub fn counters(&self) -> JournalCounters {
+        self.counters
+    }
+
+    /// Whether the segments are complete without a replay, or an error prevents that.
+    pub fn is_idle(&self) -> bool {
+        self.tasks.is_empty() && (self.partitions.is_empty() || self.retry_at.is_some())
+    }
+
+    /// Takes the next result that the owner must pass to its log.
+    pub fn next_completion(&mut self) -> Option<(OperationId, DiskResult)> {
+        let completion = self.completions.pop_front()?;
+        self.appends.remove(&completion.0);
+        Some(completion)
+    }
+
+    /// Takes over the logs' requests among the effects from index `first` on, where necessary. Unless `is_enabled`, no
+    /// append is journaled, and the journal empties itself. `is_shared` means that the cluster has several tenants.
+    pub fn intercept(
+        &mut self,
+        first: usize,
+        is_enabled: bool,
+        is_shared: bool,
+        now: Monotonic,
+        queue: &mut DiskQueue<'_>,
+    ) {
+        let is_enabled = is_enabled && self.settings.bytes > 0 && now >= self.paused_until;
+        if !is_enabled {
+            self.in_use_until = Monotonic::default();
+        }
+        let mut blocked = Vec::new();
+        let operations = &*queue.operations;
+        let is_taken = |effect: &mut Effect| {
+            let Effect::Disk {
+                operation,
+                request,
+                background,
+            } = effect
+            else {
+                return false;
+            };
+            let small_append = operations.small_append(*operation).filter(|_| is_enabled);
+            if small_append
+                .is_some_and(|from| self.append(*operation, request, from, is_shared, now))
+            {
+                return true;
+            }
+            let id = request.partition();
+            let Some(partition) = self.partitions.get_mut(&id) else {
+                return false;
+            };
+            if let Some(result) = immediate_result(partition, request) {
+                self.completions.push_back((*operation, result));
+            } else if (partition.needs_flush(request) && holds(Rule::TailFlushedFirst))
+                || partition.invalidates_records(request)
+            {
+                let request = core::mem::replace(request, DiskRequest::Yield { partition: id });
+                partition.blocked.push(Blocked {
+                    operation: *operation,
+                    request: Some(request),
+                    background: *background,
+                });
+                blocked.push(id);
+            } else {
+                return false;
+            }
+            true
+        };
+        queue.effects.extract_if(first.., is_taken).for_each(drop);
+        blocked.into_iter().for_each(|id| self.unblock(id, queue));
+    }
+
+    /// Queues the record of a small append whose new bytes start at `from`. Returns false if it must be written directly.
+    fn append(
+        &mut self,
+        operation: OperationId,
+        request: &mut DiskRequest,
+        from: u64,
+        is_shared: bool,
+        now: Monotonic,
+    ) -> bool {
+        let DiskRequest::Write {
+            file,
+            position,
+            parts,
+        } = request
+        else {
+            unreachable!("an append is a write");
+        };
+        let LogFile::Segment(base) = file.file else {
+            unreachable!("an append writes to a segment");
+        };
+        self.appends.insert(operation);
+        if self.appends.len() >= self.settings.partitions_min {
+            self.in_use_until = now.plus_ms(HOLD_MS);
+        }
+        if now >= self.in_use_until || self.headers < 2 {
+            return false;
+        }
+        if self.position + self.queued_bytes as u64 >= self.file_bytes() && !self.can_rotate()
+            || self.queued_bytes as u64 >= self.file_bytes()
+            || is_shared && self.queued_bytes >= SHARED_QUEUE_BYTES
+        {
+            self.counters.overflows += 1;
+            return false;
+        }
+        let id = file.partition;
+        let partition = self.partitions.entry(id).or_default();
+        let tail = &mut partition.tail;
+        let is_contiguous = tail.is_empty() || (tail.base, tail.end()) == (base, from);
+        if !is_contiguous || !partition.blocked.is_empty() || partition.error.is_some() {
+            return false;
+        }
+        let (mut parts, was_empty) = (core::mem::take(parts), tail.is_empty());
+        if was_empty {
+            (tail.base, tail.start) = (base, position.get());
+        }
+        // The write starts with the durable bytes of its first block.
+        let mut durable_bytes = (from - position.get()) as usize;
+        for part in &mut parts {
+            let skipped = durable_bytes.min(part.len());
+            durable_bytes -= skipped;
+            tail.bytes
+                .extend_from_slice(&part[if was_empty { 0 } else { skipped }..]);
+            part.advance(skipped);
+        }
+        let bytes = RECORD_HEADER_BYTES + (tail.end() - from) as usize;
+        assert!(bytes > RECORD_HEADER_BYTES, "append without new bytes");
+        if tail.bytes.len() >= TAIL_BYTES
+            && !partition.is_flushing
+            && !core::mem::replace(&mut partition.is_due, true)
+        {
+            self.due.push_back(id);
+        }
+        if !partition.has_records() {
+            partition.first_base = base;
+        }
+        partition.first_base = partition.first_base.min(base);
+        partition.unwritten += 1;
+        partition.cancellations = 0;
+        self.queued_bytes += bytes;
+        self.queued.push_back(Record {
+            partition: id,
+            operation: Some(operation),
+            base,
+            position: from,
+            parts,
+            bytes,
+        });
+        true
+    }
+
+    /// Starts a partition's blocked requests, or what they wait for.
+    fn unblock(&mut self, id: PartitionId, queue: &mut DiskQueue<'_>) {
+        let Some(partition) = self.partitions.get_mut(&id) else {
+            return;
+        };
+        if !partition.tail.is_empty() {
+            if !partition.blocked.is_empty() {
+                self.flush(id, queue);
+            }
+            return;
+        }
+        for blocked in core::mem::take(&mut partition.blocked) {
+            match blocked.request {
+                None => (self.completions).push_back((blocked.operation, Ok(DiskReply::Done))),
+                Some(ref request)
+                    if partition.has_records()
+                        && partition.invalidates_records(request)
+                        && holds(Rule::RecordsCanceled) =>
+                {
+                    partition.blocked.push(blocked)
+                }
+                Some(request) => queue.effects.push(Effect::Disk {
+                    operation: blocked.operation,
+                    request,
+                    background: blocked.background,
+                }),
+            }
+        }
+        if partition.is_empty() {
+            self.partitions.remove(&id);
+        } else if !partition.blocked.is_empty() && partition.unwritten == 0 {
+            partition.unwritten += 1;
+            self.queued_bytes += RECORD_HEADER_BYTES;
+            self.queued.push_back(Record {
+                partition: id,
+                operation: None,
+                base: Offset::ZERO,
+                position: 0,
+                parts: Vec::new(),
+                bytes: RECORD_HEADER_BYTES,
+            });
+        }
+    }
+
+    /// Writes a partition's tail to its segment, unless that is in progress.
+    fn flush(&mut self, id: PartitionId, queue: &mut DiskQueue<'_>) {
+        let partition = self.partitions.get_mut(&id);
+        let Some(partition) = partition.filter(|it| !it.is_flushing && !it.tail.is_empty()) else {
+            return;
+        };
+        partition.is_flushing = true;
+        let tail = &partition.tail;
+        let request = DiskRequest::Write {
+            file: FileId {
+                partition: id,
+                file: LogFile::Segment(tail.base),
+            },
+            position: Position(tail.start),
+            parts: vec![Bytes::copy_from_slice(&tail.bytes)],
+        };
+        self.flushes = (self.flushes.0 + 1, self.flushes.1 + tail.bytes.len());
+        let task = Task::Flush {
+            partition: id,
+            generation: self.generation,
+            end: tail.end(),
+            bytes: tail.bytes.len(),
+        };
+        self.submit(task, request, queue);
+    }
+
+    /// Issues the journal's own requests. The owner calls it at the end of each step.
+    pub fn advance(&mut self, now: Monotonic, queue: &mut DiskQueue<'_>) {
+        if !self.queued.is_empty() && !self.is_writing_group && now >= self.paused_until {
+            self.is_writing_group = true;
+            let partition = self.directory;
+            self.submit(Task::Yield, DiskRequest::Yield { partition }, queue);
+        }
+        let is_in_use = now < self.in_use_until;
+        let is_finished = self.position >= self.file_bytes() || (self.has_data && !is_in_use);
+        if is_finished && self.can_rotate() {
+            (self.generation, self.position, self.has_data) = (self.generation + 1, BLOCK, false);
+            let unflushed = self.partitions.iter().filter(|it| !it.1.tail.is_empty());
+            self.draining.extend(unflushed.map(|it| *it.0));
+            self.schedule_draining();
+        }
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.schedule_draining();
+        }
+        while self.flushes.0 < FLUSHES_MAX.0
+            && self.flushes.1 < FLUSHES_MAX.1
+            && let Some(id) = self.due.pop_front()
+        {
+            if let Some(partition) = self.partitions.get_mut(&id) {
+                partition.is_due = false;
+                self.flush(id, queue);
+            }
+        }
+        if !self.can_rotate()
+            && (is_in_use || self.headers >= 2)
+            && (self.draining.is_empty() || !holds(Rule::FlushedBeforeRetired))
+            && !self.is_writing_header
+            && self.retry_at.is_none()
+        {
+            self.write_header(queue);
+        }
+    }
+
+    fn file_bytes(&self) -> u64 {
+        (self.settings.bytes / 2).max(2 * BLOCK)
+    }
+
+    /// Whether the other file is ready for the next generation.
+    fn can_rotate(&self) -> bool {
+        self.headers == self.generation + 2
+    }
+
+    fn schedule_draining(&mut self) {
+        for id in &self.draining {
+            if let Some(partition) = self.partitions.get_mut(id)
+                && !core::mem::replace(&mut partition.is_due, true)
+            {
+                self.due.push_back(*id);
+            }
+        }
+    }
+
+    fn file(&self, generation: u64) -> (FileId, Header) {
+        let (partition, file) = (self.directory, LogFile::Journal((generation % 2) as u8));
+        let salt = self.settings.salt;
+        (FileId { partition, file }, Header { generation, salt })
+    }
+
+    fn write_header(&mut self, queue: &mut DiskQueue<'_>) {
+        let (file, header) = self.file(self.headers);
+        let request = match (self.headers, header.encode()) {
+            // A file never exists without a header, so a blank header is corruption.
+            (0 | 1, content) => DiskRequest::Replace { file, content },
+            (_, content) => DiskRequest::Write {
+                file,
+                position: Position(0),
+                parts: vec![content],
+            },
+        };
+        self.is_writing_header = true;
+        self.submit(Task::Header, request, queue);
+    }
+
+    fn write_group(&mut self, queue: &mut DiskQueue<'_>) {
+        let (generation, position) = (self.generation, self.position);
+        let mut group = GroupBuilder::new(self.queued_bytes.min(GROUP_BYTES));
+        let (mut records, mut bytes) = (Vec::with_capacity(self.queued.len()), 0);
+        while bytes < GROUP_BYTES
+            && let Some(mut record) = self.queued.pop_front()
+        {
+            let parts = core::mem::take(&mut record.parts);
+            group.push(record.partition, record.base, record.position, &parts);
+            if record.operation.is_some() {
+                self.has_data = true;
+                self.partition(record.partition).generation = Some(generation);
+            }
+            bytes += record.bytes;
+            records.push(record);
+        }
+        let (file, header) = self.file(generation);
+        let content = group.finish(header, position, self.sequence);
+        self.queued_bytes -= bytes;
+        self.position += (content.len() as u64).next_multiple_of(BLOCK);
+        let request = DiskRequest::Write {
+            file,
+            position: Position(position),
+            parts: vec![content],
+        };
+        let task = Task::Group {
+            generation,
+            position,
+            records,
+        };
+        self.submit(task, request, queue);
+    }
+
+    fn submit(&mut self, task: Task, request: DiskRequest, queue: &mut DiskQueue<'_>) {
+        let operation = queue.push(self.directory, request, false);
+        self.tasks.insert(operation, task);
+    }
+
+    fn partition(&mut self, id: PartitionId) -> &mut JournaledPartition {
+        let partition = self.partitions.get_mut(&id);
+        partition.expect("a partition was dropped with a record or a flush in flight")
+    }
+
+    /// Handles the result of any disk request. That of a log's request is returned by [`Journal::next_completion`].
+    pub fn on_disk(
+        &mut self,
+        operation: OperationId,
+        result: DiskResult,
+        now: Monotonic,
+        queue: &mut DiskQueue<'_>,
+    ) {
+        let Some(task) = self.tasks.remove(&operation) else {
+            return self.completions.push_back((operation, result));
+        };
+        queue.operations.finish(operation);
+        self.counters.failures += u64::from(result.is_err());
+        match (task, result) {
+            (Task::Yield, _) => self.write_group(queue),
+            (Task::Group { records, .. }, Ok(_)) => self.on_group_written(records, queue),
+            (
+                Task::Group {
+                    generation,
+                    position,
+                    records,
+                },
+                Err(_),
+            ) => {
+                // The next group overwrites this one, because a replay stops at the first invalid group.
+                if generation == self.generation {
+                    self.position = position;
+                }
+                (self.paused_until, self.in_use_until) = (now.plus_ms(HOLD_MS), now);
+                self.on_group_failed(records, queue);
+            }
+            (Task::Header, Ok(_)) => self.on_header_written(queue),
+            (Task::Header, Err(_)) => {
+                self.is_writing_header = false;
+                self.retry_at = Some(now.plus_ms(HOLD_MS));
+            }
+            (
+                Task::Flush {
+                    partition,
+                    generation,
+                    end,
+                    bytes,
+                },
+                result,
+            ) => {
+                self.flushes = (self.flushes.0 - 1, self.flushes.1 - bytes);
+                self.partition(partition).is_flushing = false;
+                match result {
+                    Ok(_) => self.on_flushed(partition, generation, end, queue),
+                    Err(error) => self.on_flush_failed(partition, &error, now),
+                }
+                self.unblock(partition, queue);
+            }
+        }
+    }
+
+    fn on_group_written(&mut self, records: Vec<Record>, queue: &mut DiskQueue<'_>) {
+        self.is_writing_group = false;
+        self.sequence += 1;
+        self.counters.writes += 1;
+        for record in records {
+            let partition = self.partition(record.partition);
+            partition.unwritten -= 1;
+            if record.operation.is_none() {
+                partition.cancellations += 1;
+                partition
+                    .generation
+                    .take_if(|_| partition.cancellations > 1);
+            }
+            if !partition.blocked.is_empty() || partition.is_empty() {
+                self.unblock(record.partition, queue);
+            }
+            if let Some(operation) = record.operation {
+                self.counters.appends += 1;
+                let result = Ok(DiskReply::Journaled);
+                self.completions.push_back((operation, result));
+            }
+        }
+    }
+
+    /// Completes the group's appends, and the queued ones, with flushes instead.
+    fn on_group_failed(&mut self, mut records: Vec<Record>, queue: &mut DiskQueue<'_>) {
+        self.is_writing_group = false;
+        self.queued_bytes = 0;
+        records.extend(self.queued.drain(..));
+        for record in records {
+            let partition = self.partition(record.partition);
+            partition.unwritten -= 1;
+            partition
+                .blocked
+                .extend(record.operation.map(|operation| Blocked {
+                    operation,
+                    request: None,
+                    background: false,
+                }));
+            self.unblock(record.partition, queue);
+        }
+    }
+
+    fn on_header_written(&mut self, queue: &mut DiskQueue<'_>) {
+        self.is_writing_header = false;
+        self.headers += 1;
+        let mut retired = Vec::new();
+        for (id, partition) in &mut self.partitions {
+            let generation = partition.generation.take_if(|it| *it < self.generation);
+            retired.extend(generation.map(|_| *id));
+        }
+        retired.into_iter().for_each(|id| self.unblock(id, queue));
+    }
+
+    fn on_flushed(
+        &mut self,
+        id: PartitionId,
+        generation: u64,
+        end: u64,
+        queue: &mut DiskQueue<'_>,
+    ) {
+        self.counters.flushes += 1;
+        let tail = &mut self.partition(id).tail;
+        tail.on_flushed(end);
+        if tail.is_empty() || generation == self.generation {
+            self.draining.remove(&id);
+        } else if self.draining.contains(&id) {
+            self.flush(id, queue);
+        }
+    }
+
+    fn on_flush_failed(&mut self, id: PartitionId, error: &DiskError, now: Monotonic) {
+        self.retry_at.get_or_insert(now.plus_ms(HOLD_MS));
+        let partition = self.partition(id);
+        let segment = LogFile::Segment(partition.tail.base);
+        let deletes_tail = |blocked: &Blocked| match &blocked.request {
+            Some(DiskRequest::Remove { files, .. }) => files.contains(&segment),
+            request => matches!(request, Some(DiskRequest::RemoveDirectory { .. })),
+        };
+        // A segment that cannot be written can still be deleted. An unrecorded append must not complete after that.
+        let is_deleted = partition.unwritten == 0
+            && (*error == DiskError::Missing || partition.blocked.iter().any(deletes_tail));
+        let failed = partition
+            .blocked
+            .extract_if(.., |it| !(is_deleted && deletes_tail(it)));
+        let failed = Vec::from_iter(failed);
+        let is_reported = |it: &Blocked| !matches!(it.request, Some(DiskRequest::Read { .. }));
+        partition.error = (!failed.iter().any(is_reported)).then(|| error.clone());
+        if is_deleted {
+            partition.error.take_if(|_| !partition.blocked.is_empty());
+            partition.tail.bytes = Vec::new();
+            self.draining.remove(&id);
+        }
+        let results = failed.iter().map(|it| (it.operation, Err(error.clone())));
+        self.completions.extend(results);
+    }
+}
+
+/// The result of a request that needs no I/O.
+fn immediate_result(
+    partition: &mut JournaledPartition,
+    request: &DiskRequest,
+) -> Option<DiskResult> {
+    match request {
+        DiskRequest::Write { file, .. } if matches!(file.file, LogFile::Segment(_)) => {
+            partition.error.take().map(Err)
+        }
+        _ => (partition.tail.read(request)).map(|bytes| Ok(DiskReply::Bytes(bytes))),
+    }
+}

@@ -1,0 +1,52 @@
+//! Metrics for the journals.
+
+use std::fmt;
+
+use corelog_engine::log::JournalCounters;
+
+use super::Snapshot;
+use super::exposition::Exposition;
+
+/// The name, help text and value of a counter.
+type Counter = (&'static str, &'static str, fn(&JournalCounters) -> u64);
+
+const COUNTERS: [Counter; 5] = [
+    (
+        "corelog_journal_appends",
+        "Small appends that the journal has made durable",
+        |it| it.appends,
+    ),
+    (
+        "corelog_journal_writes",
+        "Durable writes that combine those appends",
+        |it| it.writes,
+    ),
+    (
+        "corelog_journal_flushes",
+        "Writes of journaled bytes to a segment",
+        |it| it.flushes,
+    ),
+    (
+        "corelog_journal_overflows",
+        "Small appends that were written directly because the journal was full",
+        |it| it.overflows,
+    ),
+    (
+        "corelog_journal_failures",
+        "Failed writes and flushes of the journal",
+        |it| it.failures,
+    ),
+];
+
+impl Snapshot {
+    pub(super) fn journal(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        for (name, help, value) in COUNTERS {
+            out.counters(
+                name,
+                help,
+                self.by_core(move |core| value(&core.counters.journal)),
+            )?;
+        }
+        Ok(())
+    }
+}

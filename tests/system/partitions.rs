@@ -1,0 +1,593 @@
+//! Adding partitions and moving slots without reordering keys, as specified in `docs/partitions.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use corelog_client::batch::partition_for_key;
+use corelog_client::core::{
+    ConsumerSettings, GroupSettings, ProducerRecord, ProducerSettings, StartAt,
+};
+use corelog_client::tokio::{Client, Consumer, Producer};
+use corelog_client::transport::ClientSettings;
+use corelog_tests::http::Connection;
+use corelog_tests::wait;
+use serde_json::{Value, json};
+
+use crate::delivery::{Fixture, payloads, receipts};
+
+const PUBLISH: &str = "/v1/topics/t/messages:publish";
+
+fn items(array: &Value) -> &[Value] {
+    array.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap().block_on(future)
+}
+
+async fn connect(bootstrap: &str) -> Client {
+    loop {
+        match Client::connect(bootstrap, ClientSettings::default()).await {
+            Ok(client) => return client,
+            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
+
+/// A member of a classic group, which uses the Kafka protocol.
+async fn classic_member(bootstrap: &str, group: &str, start: StartAt) -> Consumer {
+    let mut consumer = Consumer::new(connect(bootstrap).await, ConsumerSettings::default());
+    let settings = GroupSettings {
+        session_timeout_ms: 6_000,
+        heartbeat_interval_ms: 100,
+        metadata_max_age_ms: 200,
+        ..GroupSettings::new(group, &["t"])
+    };
+    consumer.join(settings, start);
+    consumer
+}
+
+/// A key that murmur2 maps to `partition` of `count`.
+fn key_of(partition: u32, count: u32) -> String {
+    let mut keys = (0..).map(|it| format!("k{it}"));
+    keys.find(|it| partition_for_key(it.as_bytes(), count.try_into().unwrap()) == partition)
+        .unwrap()
+}
+
+/// Requests `total` partitions until the topic has them.
+fn grow(fixture: &Fixture, total: u64) {
+    wait::until("the partitions are added", || {
+        fixture.request("PATCH", "/v1/topics/t", &json!({ "partitions": total }));
+        fixture.get("/v1/topics/t")["partitions"] == total
+    });
+}
+
+fn commit(fixture: &Fixture, group: &str, mut body: Value, partition: u32, offset: u64) {
+    body["topic"] = json!("t");
+    body["offsets"] = json!([{ "partition": partition, "offset": offset }]);
+    fixture.post(&format!("/v1/groups/{group}/offsets:commit"), body);
+}
+
+#[test]
+fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 2, json!({ "corelog.key_order": "strict" }));
+    let (key, mut request) = (key_of(2, 4), fixture.post("/v1/producers", json!({})));
+    request["messages"] =
+        json!([{ "partition": 0, "sequence": 0, "message_key": key, "payload": "1" }]);
+    fixture.post(PUBLISH, request.clone());
+    let change = |fixture: &Fixture, body| fixture.request("PATCH", "/v1/topics/t", &body).1;
+    for (body, detail) in [
+        (json!({ "partitions": 3 }), "multiple of 2"),
+        (json!({ "move_slots": [1] }), "routed"),
+        (
+            json!({ "partitions": 4, "settings": { "cleanup.policy": "compact" } }),
+            "compacted",
+        ),
+    ] {
+        let problem = change(&fixture, body);
+        assert!(problem.to_string().contains(detail), "{problem}");
+    }
+    grow(&fixture, 4);
+    fixture.restart();
+
+    assert_eq!(
+        fixture.post(PUBLISH, request.clone())["messages"][0]["status"],
+        "duplicate"
+    );
+    request["messages"][0]["sequence"] = json!(1);
+    assert_eq!(fixture.error(PUBLISH, request), "wrong_partition");
+    let published = fixture.post(
+        PUBLISH,
+        json!({ "messages": [{ "message_key": key, "payload": "2" }] }),
+    );
+    assert_eq!(published["messages"][0]["partition"], 2);
+    let cutover = || fixture.get("/v1/topics/t")["slots"]["cutovers"][0].clone();
+    let expected = json!({ "epoch": 1, "partition": 2, "source": 0, "offset": 1 });
+    wait::until("every core has the offset", || cutover() == expected);
+
+    // Like a Kafka producer with old metadata, this one names the partition.
+    let bootstrap = fixture.cluster.addresses().join(",");
+    let error = block_on(async {
+        let producer = Producer::start(connect(&bootstrap).await, ProducerSettings::default());
+        let record = ProducerRecord {
+            partition: Some(0),
+            key: Some(key.as_bytes()),
+            ..ProducerRecord::to("t")
+        };
+        producer.publish(&record).await.unwrap_err().to_string()
+    });
+    assert!(error.contains("another partition"), "{error}");
+
+    let compact = json!({ "settings": { "cleanup.policy": "compact" } });
+    assert_eq!(change(&fixture, compact.clone())["type"], "invalid_config");
+    crate::readme::run("corelog topic delete-records t --before latest", &bootstrap);
+    wait::until("the cutover expires", || cutover()["offset"] == 0);
+    wait::until("compaction is allowed", || {
+        change(&fixture, compact.clone())["name"] == "t"
+    });
+}
+
+#[test]
+fn http_reader_starts_each_added_partition_at_its_first_message() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    let key = key_of(3, 4);
+    fixture.publish("t", &[(&key, "1")]);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "2"), (&key, "3")]);
+    grow(&fixture, 4);
+    fixture.publish("t", &[(&key, "4")]);
+    let positions = json!([{ "partition": 0, "offset": 1 }]);
+    let fetch = json!({ "topic": "t", "from": "latest", "positions": positions });
+    assert_eq!(payloads(&fixture.fetch("reader", fetch)), ["2", "3"]);
+
+    let offsets = json!({ "offsets": [{ "partition": 1, "offset": 1 }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+    commit(&fixture, "reader", json!({}), 0, 1);
+    let fetch = json!({ "topic": "t", "from": "latest" });
+    assert_eq!(payloads(&fixture.fetch("reader", fetch)), ["3"]);
+}
+
+#[test]
+fn every_kind_of_group_drains_the_source_first() {
+    let fixture = Fixture::standalone();
+    let settings =
+        json!({ "corelog.partitioner": "routed", "corelog.on_failure": "converge-by-version" });
+    fixture.create_topic("t", 1, settings);
+    fixture.publish("t", &[("k", "1"), ("k", "2")]);
+    let bootstrap = fixture.cluster.addresses().join(",");
+    crate::readme::run("corelog topic alter t --move-key k", &bootstrap);
+    fixture.publish("t", &[("k", "3")]);
+    let described = crate::readme::run("corelog topic describe t", &bootstrap);
+    assert!(described.contains("CUTOVER OFFSET"), "{described}");
+
+    let read = || fixture.fetch("reader", json!({ "topic": "t", "from": "earliest" }));
+    commit(&fixture, "reader", json!({}), 0, 1);
+    assert_eq!(payloads(&read()), ["2"]);
+    commit(&fixture, "reader", json!({}), 0, 2);
+    wait::until("the reader gets the new partition", || {
+        payloads(&read()) == ["3"]
+    });
+
+    let join = |mut body: Value| {
+        body["topics"] = json!(["t"]);
+        fixture.post("/v1/groups/http/members:join", body)
+    };
+    let member = join(json!({}));
+    assert_eq!(member["assignment"][0]["partitions"], json!([0]));
+    let fence = json!({ "member_id": member["member_id"], "generation": member["generation"] });
+    commit(&fixture, "http", fence, 0, 2);
+    wait::until("the member gets the new partition", || {
+        join(json!({ "member_id": member["member_id"] }))["assignment"][0]["partitions"]
+            == json!([0, 1])
+    });
+
+    // The group would start the new partition at its end, if the coordinator did not supply an offset.
+    commit(&fixture, "classic", json!({}), 0, 1);
+    block_on(async {
+        let mut consumer = classic_member(&bootstrap, "classic", StartAt::Latest).await;
+        for (expected, assigned) in [("2", json!([0])), ("3", json!([0, 1]))] {
+            let next = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
+            assert_eq!(
+                next.unwrap().unwrap().records[0].value.as_deref(),
+                Some(expected.as_bytes())
+            );
+            let group = fixture.get("/v1/groups/classic");
+            assert_eq!(group["members"][0]["assignment"][0]["partitions"], assigned);
+            consumer.commit().await.unwrap();
+        }
+    });
+
+    let mut old = Vec::new();
+    wait::until("the old messages are leased", || {
+        old.extend(fixture.fetch(
+            "share",
+            json!({ "topic": "t", "from": "earliest", "lease_ms": 600_000 }),
+        ));
+        old.len() >= 2
+    });
+    assert_eq!(payloads(&old), ["1", "2"]);
+    fixture.ack("share", &old[1..]);
+    wait::until("the new partition stalls", || {
+        assert!(fixture.poll("share", "t", 10).is_empty());
+        fixture
+            .get("/v1/groups/share")
+            .to_string()
+            .contains("draining")
+    });
+    fixture.ack("share", &old[..1]);
+    let new = fixture.lease("share", "t", 1);
+    assert_eq!(new[0]["version"], json!({ "epoch": 1, "offset": 0 }));
+}
+
+const KEYS: u64 = 48;
+const GROUPS: [&str; 3] = ["classic", "http", "share"];
+
+/// Checks per-key order. Each key has the payloads 1, 2, 3 and so on. A group may receive a message again, but never
+/// before all earlier messages of its key.
+#[derive(Default)]
+struct Checker {
+    stored: BTreeMap<String, u64>,
+    received: BTreeMap<(&'static str, String), u64>,
+    /// The partition and offset of each message of the idempotent producer.
+    positions: BTreeMap<(String, u64), (u64, u64)>,
+    violations: Vec<String>,
+}
+
+impl Checker {
+    fn receive(&mut self, group: &'static str, key: &str, payload: &str, position: (u64, u64)) {
+        let number: u64 = payload.parse().unwrap();
+        let last = self.received.entry((group, key.into())).or_default();
+        if number > *last + 1 {
+            (self.violations).push(format!(
+                "{group}: {key} has {number} at {position:?} after {last}"
+            ));
+        }
+        *last = number.max(*last);
+        let first = *self
+            .positions
+            .entry((key.into(), number))
+            .or_insert(position);
+        if first != position && key.starts_with("native") {
+            (self.violations).push(format!("{key} has {number} at {first:?} and {position:?}"));
+        }
+    }
+
+    /// The keys of which a group has not received every stored message.
+    fn behind(&self) -> Vec<(&str, &String)> {
+        let pairs = GROUPS
+            .iter()
+            .flat_map(|group| self.stored.iter().map(move |it| (*group, it)));
+        let is_behind = |(group, (key, last)): &(&'static str, (&String, &u64))| {
+            self.received.get(&(*group, (*key).clone())) < Some(*last)
+        };
+        pairs.filter(is_behind).map(|it| (it.0, it.1.0)).collect()
+    }
+}
+
+/// Two producers, and two members of each kind of group.
+#[derive(Default)]
+struct Load {
+    bootstrap: String,
+    http_addresses: Vec<String>,
+    requests: AtomicU64,
+    /// The number of messages per key that each producer has stored.
+    rounds: [AtomicU64; 2],
+    /// The limit of `rounds`. It concentrates the load on the cutovers, and bounds the backlog of the groups.
+    rounds_max: AtomicU64,
+    stops_producers: AtomicBool,
+    stops_consumers: AtomicBool,
+    checker: Mutex<Checker>,
+}
+
+impl Load {
+    /// Sends a request to the next broker. Returns `Null` if there is no response.
+    fn post(&self, path: &str, body: &Value) -> Value {
+        let turn = self.requests.fetch_add(1, Ordering::Relaxed) as usize;
+        let connection = Connection::open(&self.http_addresses[turn % self.http_addresses.len()]);
+        let response =
+            connection.and_then(|mut it| it.request("POST", path, body.to_string().as_bytes()));
+        std::thread::sleep(Duration::from_millis(10));
+        response.and_then(|it| it.json()).unwrap_or_default()
+    }
+
+    fn finish_round(&self, producer: usize, prefix: &str, round: u64) {
+        let keys = (0..KEYS).map(|key| (format!("{prefix}-{key}"), round));
+        self.checker.lock().unwrap().stored.extend(keys);
+        self.rounds[producer].store(round, Ordering::Relaxed);
+    }
+
+    /// Keeps several messages of each key in flight.
+    async fn publish_natively(&self) {
+        let settings = ProducerSettings {
+            linger_ms: 0,
+            delivery_timeout_ms: wait::TIMEOUT.as_millis() as u64,
+            ..ProducerSettings::default()
+        };
+        let producer = Producer::start(connect(&self.bootstrap).await, settings);
+        let mut round = 0_u64;
+        while !self.stops_producers.load(Ordering::Relaxed) {
+            if round >= self.rounds_max.load(Ordering::Relaxed) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                continue;
+            }
+            let mut deliveries = Vec::new();
+            for _ in 0..4 {
+                round += 1;
+                for key in 0..KEYS {
+                    let (key, value) = (format!("native-{key}"), round.to_string());
+                    let record = ProducerRecord {
+                        key: Some(key.as_bytes()),
+                        value: Some(value.as_bytes()),
+                        ..ProducerRecord::to("t")
+                    };
+                    deliveries.push(producer.enqueue(&record).await.unwrap());
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            for delivery in deliveries {
+                delivery.await.unwrap();
+            }
+            self.finish_round(0, "native", round);
+        }
+    }
+
+    fn publish_over_http(&self) {
+        let mut round = 0;
+        while !self.stops_producers.load(Ordering::Relaxed) {
+            if round >= self.rounds_max.load(Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_millis(5));
+                continue;
+            }
+            round += 1;
+            let mut keys = BTreeSet::from_iter(0..KEYS);
+            wait::until("a round is stored", || {
+                let message = |key| json!({ "message_key": format!("http-{key}"), "payload": format!("{round}") });
+                let response = self.post(
+                    PUBLISH,
+                    &json!({ "messages": Vec::from_iter(keys.iter().map(message)) }),
+                );
+                assert!(
+                    !response.to_string().contains("wrong_partition"),
+                    "{response}"
+                );
+                let mut results = items(&response["messages"]).iter();
+                keys.retain(|_| results.next().is_none_or(|it| it["status"] != "stored"));
+                keys.is_empty()
+            });
+            self.finish_round(1, "http", round);
+        }
+    }
+
+    async fn consume_in_classic_group(&self) {
+        let mut consumer = classic_member(&self.bootstrap, "classic", StartAt::Earliest).await;
+        while !self.stops_consumers.load(Ordering::Relaxed) {
+            while let Ok(Some(batch)) = consumer.next(20).await {
+                for record in &batch.records {
+                    let key = str::from_utf8(record.key.as_deref().unwrap()).unwrap();
+                    let payload = str::from_utf8(record.value.as_deref().unwrap()).unwrap();
+                    let position = (batch.partition as u64, record.offset(&batch.header) as u64);
+                    self.checker
+                        .lock()
+                        .unwrap()
+                        .receive("classic", key, payload, position);
+                }
+            }
+            // A commit fails during a rebalance or a failover, and is repeated.
+            let _ = consumer.commit().await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    fn receive(&self, group: &'static str, response: &Value) {
+        let mut checker = self.checker.lock().unwrap();
+        for it in items(&response["messages"]) {
+            let position = (
+                it["partition"].as_u64().unwrap(),
+                it["offset"].as_u64().unwrap(),
+            );
+            checker.receive(
+                group,
+                it["message_key"].as_str().unwrap(),
+                it["payload"].as_str().unwrap(),
+                position,
+            );
+        }
+    }
+
+    fn consume_in_http_group(&self) {
+        let post = |verb, body: &Value| self.post(&format!("/v1/groups/http/{verb}"), body);
+        let mut join =
+            json!({ "topics": ["t"], "session_timeout_ms": 4_000, "rebalance_timeout_ms": 2_000 });
+        while !self.stops_consumers.load(Ordering::Relaxed) {
+            let member = post("members:join", &join);
+            if member["member_id"].is_null() {
+                if member["type"] == "unknown_member_id" {
+                    join["member_id"] = Value::Null;
+                }
+                continue;
+            }
+            join["member_id"] = member["member_id"].clone();
+            let with_fence = |mut body: Value| {
+                (body["member_id"], body["generation"]) =
+                    (member["member_id"].clone(), member["generation"].clone());
+                body
+            };
+            while !self.stops_consumers.load(Ordering::Relaxed) {
+                let fetch =
+                    json!({ "from": "earliest", "max_wait_ms": 200, "max_messages": 1_000 });
+                let response = post("messages:fetch", &with_fence(fetch));
+                if response["status"] == 404 || response["status"] == 409 {
+                    break;
+                }
+                self.receive("http", &response);
+                let next =
+                    |it: &Value| (it["partition"].as_u64(), it["offset"].as_u64().unwrap() + 1);
+                let offsets = BTreeMap::from_iter(items(&response["messages"]).iter().map(next));
+                let offsets = Vec::from_iter(
+                    offsets
+                        .iter()
+                        .map(|it| json!({ "partition": it.0, "offset": it.1 })),
+                );
+                if !offsets.is_empty() {
+                    post(
+                        "offsets:commit",
+                        &with_fence(json!({ "topic": "t", "offsets": offsets })),
+                    );
+                }
+            }
+        }
+    }
+
+    fn consume_in_share_group(&self) {
+        let fetch = json!({ "topic": "t", "from": "earliest", "lease_ms": 2_000, "max_wait_ms": 200, "max_messages": 100 });
+        while !self.stops_consumers.load(Ordering::Relaxed) {
+            let response = self.post("/v1/groups/share/messages:fetch", &fetch);
+            self.receive("share", &response);
+            if let messages @ [_, ..] = items(&response["messages"]) {
+                self.post(
+                    "/v1/groups/share/messages:ack",
+                    &json!({ "receipts": receipts(messages) }),
+                );
+            }
+        }
+    }
+
+    fn allow_rounds(&self, count: u64) {
+        self.rounds_max.fetch_add(count, Ordering::Relaxed);
+    }
+
+    fn wait_for_progress(&self) {
+        for rounds in &self.rounds {
+            let target = self.rounds_max.load(Ordering::Relaxed);
+            wait::until("the producers advance", || {
+                rounds.load(Ordering::Relaxed) >= target
+            });
+        }
+    }
+}
+
+/// Grows from 4 to 16 partitions in two cutovers, and kills the controller's broker right after each request.
+fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
+    let settings = json!({
+        "corelog.key_order": "strict",
+        "corelog.partitioner": partitioner,
+        "corelog.retry.max.attempts": "1000",
+        "corelog.retry.backoff.ms": "10",
+    });
+    fixture.create_topic("t", 4, settings);
+    let load = Arc::new(Load {
+        bootstrap: fixture.cluster.addresses().join(","),
+        http_addresses: (fixture.cluster.brokers.iter().map(|it| it.http_address())).collect(),
+        ..Load::default()
+    });
+    let spawn = |task: fn(&Load)| {
+        let load = load.clone();
+        std::thread::spawn(move || task(&load))
+    };
+    let producers = [
+        spawn(|it| block_on(it.publish_natively())),
+        spawn(Load::publish_over_http),
+    ];
+    let consumers = [(); 2].map(|()| {
+        [
+            spawn(|it| block_on(it.consume_in_classic_group())),
+            spawn(Load::consume_in_http_group),
+            spawn(Load::consume_in_share_group),
+        ]
+    });
+    load.allow_rounds(4);
+    for total in [first_total, 16] {
+        load.wait_for_progress();
+        let controller = match fixture.cluster.brokers.len() {
+            1 => 0,
+            _ => wait::for_value("a controller", || fixture.cluster.controller_index().ok()),
+        };
+        load.allow_rounds(12);
+        std::thread::scope(|scope| {
+            let mut connection = fixture.broker().http().unwrap();
+            let body = json!({ "partitions": total }).to_string();
+            // The response waits for the new leaders, and the kill must not.
+            let request =
+                scope.spawn(move || connection.request("PATCH", "/v1/topics/t", body.as_bytes()));
+            wait::until("the cutover starts", || {
+                request.is_finished()
+                    || fixture.get("/v1/topics")["topics"][0]["partitions"] == total
+            });
+            fixture.cluster.brokers[controller].kill9().unwrap();
+        });
+        if fixture.cluster.brokers.len() > 1 {
+            load.wait_for_progress();
+        }
+        fixture.cluster.start_stopped().unwrap();
+        grow(&fixture, total);
+    }
+    load.allow_rounds(4);
+    load.wait_for_progress();
+    load.stops_producers.store(true, Ordering::Relaxed);
+    producers.into_iter().for_each(|it| it.join().unwrap());
+    let behind = || {
+        Vec::from_iter(
+            load.checker
+                .lock()
+                .unwrap()
+                .behind()
+                .iter()
+                .map(|it| format!("{it:?}")),
+        )
+    };
+    wait::for_state(behind, Vec::is_empty);
+    load.stops_consumers.store(true, Ordering::Relaxed);
+    consumers
+        .into_iter()
+        .flatten()
+        .for_each(|it| it.join().unwrap());
+    let checker = load.checker.lock().unwrap();
+    assert_eq!(checker.violations, [""; 0]);
+    assert!(checker.positions.values().any(|it| it.0 >= first_total));
+}
+
+#[test]
+fn keys_stay_ordered_while_a_routed_topic_grows_in_three_zones() {
+    grow_under_load(Fixture::zones(), "routed", 7);
+}
+
+#[test]
+fn keys_stay_ordered_while_a_murmur2_topic_grows() {
+    grow_under_load(Fixture::standalone(), "murmur2", 8);
+    if std::env::var("CORELOG_LONG").is_ok_and(|it| it == "1") {
+        grow_under_load(Fixture::zones(), "murmur2", 8);
+    }
+}
+
+#[test]
+#[ignore = "requires the full client matrix"]
+fn kafka_consumers_drain_the_source_first() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(key.as_str(), "old"); 100]);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "new")]);
+    let bootstrap = fixture.cluster.addresses().join(",");
+    for classic in corelog_tests::clients::installed() {
+        let incremental = classic.with_consumer_protocol();
+        for (index, client) in [classic].into_iter().chain(&incremental).enumerate() {
+            let group = format!("{}-{index}", client.name);
+            let mut consumer = client.consume(&bootstrap, "t", Some(&group));
+            consumer.wait("the new partition", |it| {
+                it.records().iter().any(|it| it.partition == 1)
+            });
+            let described = fixture.get(&format!("/v1/groups/{group}"));
+            assert_eq!(
+                described["partitions"][0]["committed_offset"], 100,
+                "{group}"
+            );
+            assert_eq!(consumer.close().len(), 101, "{group}");
+        }
+    }
+}
