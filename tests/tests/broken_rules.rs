@@ -168,6 +168,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         ),
         Rule::TargetReached => (transactions::COMPACTION_PROGRESS, Transactions),
         Rule::PlaceholderOfEpoch => (transactions::COMPACTED_COPIES, Transactions),
+        // Lost or stale bytes can violate almost any invariant.
         Rule::TailFlushedFirst | Rule::RecordsCanceled | Rule::FlushedBeforeRetired => {
             ("", Replicated)
         }

@@ -205,7 +205,9 @@ impl World {
             DeletionStep::Propose(()) => {
                 let plan = |image: &Image| Some((delete_topic(image, topic, None).ok()?, ()));
                 let is_accepted = self.can_reach_metadata_log(id) && !self.rng.one_in(8);
-                if !is_accepted || self.decide(id, plan).is_none() {
+                // The final checks expect the topics to stay. Only those of object storage delete them.
+                let is_late = self.must_be_available && !self.plan.objects.is_enabled;
+                if !is_accepted || is_late || self.decide(id, plan).is_none() {
                     outcome = StepOutcome::Rejected;
                 }
             }
