@@ -116,7 +116,7 @@ impl JournaledPartition {
         let is_recorded =
             |file: &LogFile| matches!(file, LogFile::Segment(base) if *base >= self.first_base);
         match request {
-            // Recovery starts with a listing, and decides anew where the log ends.
+            // Recovery starts with a listing, and determines the log end again.
             DiskRequest::List { .. } | DiskRequest::RemoveDirectory { .. } => true,
             DiskRequest::Truncate { file, .. } | DiskRequest::Replace { file, .. } => {
                 is_recorded(&file.file)
