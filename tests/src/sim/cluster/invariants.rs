@@ -9,7 +9,7 @@
 //! 4. A replica's high watermark lies within its log and never decreases while the log is open.
 //! 5. A log that has reported a promise never leads or acknowledges in an older epoch.
 //! 6. A follower that acknowledges an epoch entry has the complete epoch history of that epoch's
-//!    leader.
+//!    leader, except for epochs without records that precede the first entry of an earlier leader.
 //! 7. A replica responds to an election only when its promise is durable and it has no writes in
 //!    flight.
 
@@ -54,6 +54,8 @@ pub struct InvariantChecker {
     /// The leader of each epoch and the time at which it was first observed.
     leaders: BTreeMap<(PartitionId, LeaderEpoch), (BrokerId, IncarnationId, u64)>,
     promises: BTreeMap<LogId, LeaderEpoch>,
+    /// The epochs with which a leader's history began at offset zero.
+    first_epochs: BTreeSet<(PartitionId, LeaderEpoch)>,
     newly_committed: Vec<(PartitionId, StoredBatch)>,
     compacted: BTreeSet<PartitionId>,
     /// The batches that leaders have sent, by partition, base offset and epoch. A replica can commit and
@@ -339,6 +341,13 @@ impl World {
                         self.invariants.appended.entry(key).or_insert(batch);
                     }
                 }
+                if let Some(first) = append.history.first()
+                    && (append.preceding.offset, first.first_offset) == (Offset::ZERO, Offset::ZERO)
+                {
+                    self.invariants
+                        .first_epochs
+                        .insert((partition, first.epoch));
+                }
                 self.check_promise(message.from, append.epoch, false)?;
                 self.check_leader(id, partition, append.epoch)
             }
@@ -400,6 +409,9 @@ impl World {
 
     /// Checks that a replica with the entry for `epoch` has the same epoch history as its leader.
     /// The oldest entries are ignored because each log prunes them independently.
+    ///
+    /// A follower also keeps the entries that precede its leader's first one. If that one is at offset zero, they
+    /// differ between replicas but have no effect (`docs/replication.md`, "Empty epochs at offset zero").
     fn check_history(
         &self,
         (id, log_id): (BrokerId, LogId),
@@ -414,10 +426,15 @@ impl World {
         };
         let oldest = |replica: &Replica| replica.log().history().next().map(|entry| entry.epoch);
         let oldest_common = oldest(leader).max(oldest(follower));
+        let epochs = leader.log().history().map(|entry| entry.epoch);
+        let first = epochs
+            .filter(|it| self.invariants.first_epochs.contains(&(partition, *it)))
+            .last();
         let entries = |replica: &Replica| -> Vec<EpochStart> {
             let entries = replica.log().history();
             entries
                 .filter(|entry| Some(entry.epoch) > oldest_common)
+                .filter(|entry| Some(entry.epoch) >= first || entry.first_offset > Offset::ZERO)
                 .collect()
         };
         let (expected, actual) = (entries(leader), entries(follower));

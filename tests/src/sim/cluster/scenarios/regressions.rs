@@ -8,7 +8,8 @@ use corelog_engine::ids::BrokerId;
 use super::Scenario;
 use super::control_rules::two_voters;
 use super::schedules::{one_spare_broker, small_retention};
-use super::script::is_append;
+use super::script::{is_acknowledgement, is_append};
+use crate::sim::cluster::network::Payload;
 use crate::sim::cluster::plan::{Plan, topic};
 use crate::sim::cluster::world::World;
 use crate::sim::violation::CheckResult;
@@ -64,6 +65,13 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: Plan::fault_free,
         run: disk_swap_before_initialization,
     },
+    Scenario {
+        name: "leader-with-empty-history",
+        description: "replicas keep different epochs without records from before a leader's first entry",
+        variants: 1,
+        plan: two_replicas,
+        run: leader_with_empty_history,
+    },
 ];
 
 fn standalone_with_retention() -> Plan {
@@ -72,6 +80,12 @@ fn standalone_with_retention() -> Plan {
     plan.topics = vec![topic("orders", 1, 1)];
     plan.topics[0].settings.segment_bytes = 8 << 10;
     plan.topics[0].settings.retention_bytes = Some(8 << 10);
+    plan
+}
+
+fn two_replicas() -> Plan {
+    let mut plan = Plan::fault_free();
+    plan.topics[0].replicas = 2;
     plan
 }
 
@@ -174,6 +188,49 @@ fn wiped_broker_is_decommissioned(world: &mut World, variant: u64) -> CheckResul
         &[AdminCommand::Decommission(lost)],
         "the broker has no replica",
         |world| world.consensus.image.replica(partition, lost).is_none(),
+    )
+}
+
+/// One of two voters is a fence quorum, so the voter that has received no epoch entry can be elected.
+fn leader_with_empty_history(world: &mut World, _: u64) -> CheckResult {
+    let (partition, voters) = (world.first_partition(), world.voters()?);
+    let (first, empty) = (voters[0], voters[1]);
+    let to = world.third_broker(first, empty);
+    let entries = |world: &World, id| {
+        let replica = world.broker(id).replica(partition);
+        replica.map_or(0, |(_, replica, _)| replica.log().history().count())
+    };
+    world
+        .network
+        .hold(move |it| is_append(it) && it.to == empty || is_acknowledgement(it));
+    let command = AdminCommand::AddReplica { partition, to };
+    world.submit_until(&[command], "the learner has an entry", |world| {
+        entries(world, to) > 0
+    })?;
+    world.move_controller(to)?;
+    // A response that goes to the former controller would let the learner win a later election.
+    world.consensus.previous_leader = None;
+    // The controller receives only the response of the voter that is not `silent`.
+    for (silent, elected) in [(empty, first), (first, empty)] {
+        world.network.hold(move |it| match it.payload {
+            Payload::Report(..) => it.from == silent,
+            _ => is_append(it) || is_acknowledgement(it),
+        });
+        let before = entries(world, elected);
+        world.kill(first);
+        world.run_until("the voter is elected", |world| {
+            entries(world, elected) > before
+        })?;
+        world.run_for_ms(100)?;
+    }
+    world.network.stop_holding();
+    world.publish_batches(1)?;
+    world.move_leader(first)?;
+    world.publish_batches(1)?;
+    world.await_in_sync(&[empty, to])?;
+    world.expect(
+        entries(world, empty) < entries(world, to) && entries(world, to) < entries(world, first),
+        "the three histories differ",
     )
 }
 

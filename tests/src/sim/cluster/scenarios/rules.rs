@@ -7,7 +7,7 @@ use corelog_engine::log::LogPhase;
 use corelog_engine::partition::protocol::{Append, PeerBody};
 
 use super::Scenario;
-use super::script::{is_append, long_client_timeout};
+use super::script::{is_acknowledgement, is_append, long_client_timeout};
 use crate::sim::cluster::network::{Envelope, Payload};
 use crate::sim::cluster::plan::Plan;
 use crate::sim::cluster::world::World;
@@ -98,10 +98,6 @@ fn as_append(envelope: &Envelope) -> Option<&Append> {
         },
         _ => None,
     }
-}
-
-fn is_acknowledgement(envelope: &Envelope) -> bool {
-    matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
 }
 
 fn has_batches(envelope: &Envelope) -> bool {

@@ -6,9 +6,9 @@ use corelog_engine::metadata::{Leadership, MetadataRecord};
 use corelog_engine::partition::protocol::PeerBody;
 
 use super::Scenario;
-use super::script::{is_append, long_client_timeout};
+use super::script::{is_acknowledgement, is_append, long_client_timeout};
 use crate::sim::batches::ProducerSequence;
-use crate::sim::cluster::network::{Envelope, Payload};
+use crate::sim::cluster::network::Payload;
 use crate::sim::cluster::plan::Plan;
 use crate::sim::cluster::world::World;
 use crate::sim::violation::CheckResult;
@@ -90,10 +90,6 @@ pub const SCENARIOS: &[Scenario] = &[
         run: retention_under_faults,
     },
 ];
-
-fn is_acknowledgement(envelope: &Envelope) -> bool {
-    matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
-}
 
 /// Figure 8 of the Raft paper. A and then B each lead and append an unreplicated record. A is
 /// reelected and replicates its record to a quorum, and then B is reelected. A's record is

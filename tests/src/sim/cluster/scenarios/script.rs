@@ -35,6 +35,11 @@ pub fn is_append(envelope: &Envelope) -> bool {
     matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Append(_)))
 }
 
+/// Whether the message is a follower's acknowledgment.
+pub fn is_acknowledgement(envelope: &Envelope) -> bool {
+    matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
+}
+
 /// Identifies a publish sent by a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct PublishHandle {
