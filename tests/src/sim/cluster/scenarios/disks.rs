@@ -41,6 +41,13 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: super::operators::two_spare_brokers,
         run: log_failure_before_leader_assignment,
     },
+    Scenario {
+        name: "journaled-tail-is-truncated",
+        description: "a former leader loses power after a direct write has replaced its journaled batches",
+        variants: 1,
+        plan: journaled,
+        run: journaled_tail_is_truncated,
+    },
 ];
 
 fn large_segments() -> Plan {
@@ -64,6 +71,12 @@ fn small_retention() -> Plan {
 fn frequent_checkpoints() -> Plan {
     let mut plan = Plan::fault_free();
     plan.core.log.checkpoint_bytes = 2 << 10;
+    plan
+}
+
+fn journaled() -> Plan {
+    let mut plan = Plan::fault_free();
+    plan.core.journal.partitions_min = 1;
     plan
 }
 
@@ -217,6 +230,30 @@ fn corruption_at_truncation_point(world: &mut World, _: u64) -> CheckResult {
     world.run_until("the old leader catches up", |world| {
         world.is_in_sync(old_leader)
     })
+}
+
+/// The publishes to the isolated leader keep its journal in use. It then catches up with a write that is too large
+/// for the journal.
+fn journaled_tail_is_truncated(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let voters = world.voters()?;
+    let old_leader = voters[0];
+    world.move_controller(voters[1])?;
+    world.run_for_ms(2_000)?;
+    world.isolate(old_leader);
+    for _ in 0..200 {
+        if world.leader().is_none_or(|it| it == old_leader) {
+            world.send_to(old_leader);
+            world.run_for_ms(100)?;
+        }
+    }
+    world.publish_batches(50)?;
+    let has_records = !disk(world, old_leader).journal().writes.is_empty();
+    world.expect(has_records, "the journal has uncommitted batches")?;
+    world.reconnect(old_leader);
+    world.await_in_sync(&[old_leader])?;
+    world.power_off(old_leader);
+    world.await_in_sync(&[old_leader])
 }
 
 /// An operator recovers the partition with one voter, whose disk fails writes just as it is
