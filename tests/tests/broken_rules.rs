@@ -1,20 +1,22 @@
-//! Disables each safety rule of replication, delivery, object storage, transactions and compaction in
-//! turn, and checks that the simulator reports the violation that the rule prevents. A rule is broken for
+//! Disables each safety rule of replication, delivery, object storage, transactions, compaction, the journal
+//! and cutovers in turn, and checks that the simulator reports the violation that the rule prevents. A rule is broken for
 //! the whole process, so this binary has a single test.
 
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
 use corelog_tests::delivery;
+use corelog_tests::sim::cluster::delivery::cutovers;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::cluster::{objects, transactions};
 use corelog_tests::sim::{Run, Workload, search};
 
-use Runs::{Delivery, Objects, Replicated, Scripted, Transactions};
+use Runs::{Cutovers, Delivery, Objects, Replicated, Scripted, Transactions};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const COMPLETENESS: &str = "a leader has all batches committed in earlier epochs";
+const STORED: &str = "a replica has all batches below its high watermark";
 const ONE_LEADER: &str = "at most one incarnation leads an epoch";
 const HISTORY: &str = "a follower with the epoch entry has the leader's epoch history";
 const TRUNCATION: &str = "requires truncation at offset";
@@ -23,6 +25,7 @@ const TRUNCATION: &str = "requires truncation at offset";
 enum Runs {
     Replicated,
     Delivery,
+    Cutovers,
     Objects,
     Transactions,
     /// A scenario, for a violation that random runs rarely cause.
@@ -162,16 +165,14 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
             Scripted("replica-misses-tombstones"),
         ),
         Rule::StableCompaction => (transactions::LATEST_VALUES, Transactions),
-        Rule::SwapCommitted => (
-            "a replica has all batches below its high watermark",
-            Scripted("crash-during-swap"),
-        ),
+        Rule::SwapCommitted => (STORED, Scripted("crash-during-swap")),
         Rule::TargetReached => (transactions::COMPACTION_PROGRESS, Transactions),
         Rule::PlaceholderOfEpoch => (transactions::COMPACTED_COPIES, Transactions),
-        // Lost or stale bytes can violate almost any invariant.
-        Rule::TailFlushedFirst | Rule::RecordsCanceled | Rule::FlushedBeforeRetired => {
-            ("", Replicated)
-        }
+        Rule::TailFlushedFirst | Rule::FlushedBeforeRetired => (STORED, Replicated),
+        Rule::RecordsCanceled => (STORED, Scripted("journaled-tail-is-truncated")),
+        Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
+        Rule::SourcesCommitted => (cutovers::DRAINING, Cutovers),
+        Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Cutovers),
     }
 }
 
@@ -183,6 +184,7 @@ fn is_detected(rule: Rule) -> bool {
             (scenario.flat_map(Scenario::workloads).collect(), 200)
         }
         Delivery => (vec![Workload::Delivery(1), Workload::Delivery(3)], 3_000),
+        Cutovers => ([1, 3].map(Workload::Cutovers).to_vec(), 3_000),
         Objects => (vec![Workload::Objects(1), Workload::Objects(3)], 3_000),
         Transactions => ([1, 3].map(Workload::Transactions).to_vec(), 3_000),
         Replicated => (

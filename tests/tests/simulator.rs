@@ -88,6 +88,21 @@ fn share_groups_survive_random_faults() {
 }
 
 #[test]
+fn cutovers_keep_key_order_despite_random_faults() {
+    let coverage = sweep(&[1, 3, 4].map(Workload::Cutovers), 20, 5_000);
+    let mut missing = vec![
+        "repeated cutover",
+        "moved slot",
+        "rejected moved key",
+        "draining",
+        "delivery of a moved key",
+        "assignment of an added partition",
+    ];
+    missing.retain(|situation| !coverage.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
+}
+
+#[test]
 fn object_storage_survives_random_faults() {
     let coverage = sweep(&[1, 3, 4].map(Workload::Objects), 40, 5_000);
     let mut missing = vec![
@@ -191,6 +206,7 @@ fn same_seed_produces_same_trace() {
         Workload::Replicated(3),
         Workload::Replicated(4),
         Workload::Delivery(3),
+        Workload::Cutovers(3),
         Workload::Objects(3),
         Workload::Transactions(3),
     ] {
@@ -213,6 +229,7 @@ fn replay_command_reproduces_the_trace() {
         Workload::Standalone(Some(Mode::Crash), Some(Mutant::LostTick)),
         Workload::Standalone(Some(Mode::Media), None),
         Workload::Delivery(1),
+        Workload::Cutovers(1),
         Workload::Objects(1),
         Workload::Transactions(1),
         Workload::Replicated(4),

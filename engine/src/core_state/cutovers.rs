@@ -15,6 +15,7 @@ use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use crate::log::LogPhase;
 use crate::metadata::{Image, MetadataRecord, Topic};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica};
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
@@ -132,7 +133,7 @@ pub(super) fn check_keys(
         check.epoch < map.epoch() || map.is_paused(publish.partition.partition.get());
     // Dead letters go to a fixed partition, whatever their keys.
     let is_outbox = (publish.batches.start()).is_some_and(|it| it.producer.id.is_outbox());
-    if is_outbox || !(is_undecided || check.has_foreign_key) {
+    if is_outbox || !(is_undecided || check.has_foreign_key) || !holds(Rule::MovedKeyRejected) {
         return Ok(());
     }
     if !is_ready(leader) {

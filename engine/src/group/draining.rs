@@ -21,6 +21,7 @@ use super::state::Group;
 use crate::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::{Image, Topic};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::request::{CommittedOffset, GroupAction};
 
 /// Partition indexes by topic.
@@ -38,7 +39,10 @@ pub(super) fn undrained(
         };
         offsets.get(&id).map_or(Offset::ZERO, |it| it.offset)
     };
-    let map = topic.slot_map.as_deref();
+    let map = topic
+        .slot_map
+        .as_deref()
+        .filter(|_| holds(Rule::SourcesCommitted));
     map.map(|it| it.undrained(committed)).unwrap_or_default()
 }
 

@@ -57,6 +57,9 @@ struct Cutover {
     /// The cutover offset of each source, once its leader has recorded it.
     #[n(2)]
     offsets: BTreeMap<u32, Option<Offset>>,
+    /// The earlier values of the offsets that have changed to zero.
+    #[n(3)]
+    deleted: Option<BTreeMap<u32, Offset>>,
 }
 
 /// Adds partitions to a topic and moves slots to them. Otherwise like [`super::MetadataRecord::TopicChanged`].
@@ -147,6 +150,18 @@ impl SlotMap {
             let with_offset =
                 |source: &u32| (*source, *cutover.offsets.get(source).unwrap_or(&None));
             sources.into_iter().flatten().map(with_offset)
+        })
+    }
+
+    /// Like [`Self::sources`], with the offsets as they were first recorded. A retry log keeps messages that its source has deleted.
+    pub fn original_sources(&self, partition: u32) -> impl Iterator<Item = (u32, Option<Offset>)> {
+        let cutover = self.cutovers[..self.epoch_of(partition) as usize].last();
+        let deleted = cutover.and_then(|it| it.deleted.as_ref());
+        self.sources(partition).map(move |(source, offset)| {
+            (
+                source,
+                deleted.and_then(|it| it.get(&source).copied()).or(offset),
+            )
         })
     }
 
@@ -299,6 +314,7 @@ impl SlotMap {
             first,
             sources,
             offsets,
+            deleted: None,
         });
         let pairs = self.cutovers.iter().flat_map(|it| &it.sources);
         let pairs: usize = pairs.map(BTreeSet::len).sum();
@@ -334,7 +350,7 @@ impl Topic {
     }
 
     /// The map from which the next cutover starts.
-    pub(crate) fn current_slots(&self) -> SlotMap {
+    pub fn current_slots(&self) -> SlotMap {
         let count = NonZeroU32::new(self.partition_count()).unwrap_or(NonZeroU32::MIN);
         let stored = self.slot_map.as_deref().cloned();
         stored.unwrap_or_else(|| SlotMap::new(SlotTable::murmur2(count)))
@@ -370,8 +386,10 @@ impl Image {
             && let Some(cutover) = map.cutovers.get_mut(epoch.wrapping_sub(1) as usize)
             && let Some(recorded) = cutover.offsets.get_mut(&source.partition.get())
             && (recorded.is_none() || offset == Offset::ZERO)
+            && let Some(earlier) = recorded.replace(offset).filter(|it| *it > offset)
         {
-            *recorded = Some(offset);
+            let deleted = cutover.deleted.get_or_insert_default();
+            deleted.insert(source.partition.get(), earlier);
         }
     }
 }

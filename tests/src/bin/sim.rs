@@ -34,6 +34,9 @@ struct Arguments {
     /// Run transactions and compacted topics, and print the same counts.
     #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery", "objects"])]
     transactions: bool,
+    /// Run share groups and consumer groups on a topic that grows with cutovers, and print the same counts.
+    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery", "objects", "transactions"])]
+    cutovers: bool,
     /// List the scripted scenarios and their variants, then exit.
     #[arg(long)]
     list: bool,
@@ -91,6 +94,7 @@ fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
             1 | 3 | 4 if arguments.delivery => Ok(Workload::Delivery(*brokers)),
             1 | 3 | 4 if arguments.objects => Ok(Workload::Objects(*brokers)),
             1 | 3 | 4 if arguments.transactions => Ok(Workload::Transactions(*brokers)),
+            1 | 3 | 4 if arguments.cutovers => Ok(Workload::Cutovers(*brokers)),
             1 => Ok(Workload::Standalone(mode, mutant)),
             _ if mode.is_some() || mutant.is_some() => Err("--mode and --mutant need --brokers 1"),
             3 | 4 => Ok(Workload::Replicated(*brokers)),

@@ -260,6 +260,8 @@ pub struct Status {
 pub struct History {
     /// The settings.
     pub policy: Policy,
+    /// The slot epoch in which the partition was added.
+    pub slot_epoch: u64,
     /// The start position of the group.
     pub start_offset: u64,
     /// The highest log start offset of the source partition.

@@ -6,9 +6,9 @@ use std::mem::discriminant;
 use super::inference::ROUNDING_US;
 use super::{
     ADMISSION, ATTEMPTS, Action, Cause, DEAD_LETTERS, DURABILITY, DeadLetter, Delivery, History,
-    IDENTITY, KEY_ORDER, LEASES, MEMORY, RECEIPTS, REDRIVES, Received, Reply,
+    IDENTITY, KEY_ORDER, LEASES, MEMORY, Order, RECEIPTS, REDRIVES, Received, Reply,
 };
-use crate::sim::violation::{CheckResult, ensure};
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
 impl History {
     /// Checks the invariants that do not require the group to be idle.
@@ -108,7 +108,8 @@ impl History {
         let (policy, message) = (&self.policy, &delivery.message);
         let (offset, end_us) = (message.offset, delivery.span.end_us);
         let details = || format!("{delivery:?}");
-        let has_version = !policy.has_versions || delivery.version == Some((0, offset));
+        let has_version =
+            !policy.has_versions || delivery.version == Some((self.slot_epoch, offset));
         let has_history = message.last_error.is_some() == (message.attempt > 1);
         ensure(has_version && has_history, IDENTITY, details)?;
         let is_due = self.messages[&offset].due_us <= end_us + ROUNDING_US;
@@ -237,6 +238,32 @@ impl History {
             *latest = (self.finished_us(offset, 0).unwrap_or(u64::MAX), offset).max(*latest);
         }
         Ok(())
+    }
+
+    /// Checks key order against the group's history of a partition that had keys before a cutover moved them to this
+    /// one. Returns whether there was such a key.
+    ///
+    /// # Errors
+    /// The first delivery that overtakes a message of `earlier`.
+    pub fn check_follows(&self, earlier: &Self) -> Result<bool, Violation> {
+        let mut has_moved_key = false;
+        if self.policy.is_shadow || self.policy.order == Order::Unordered {
+            return Ok(false);
+        }
+        for (&offset, message) in earlier.messages.range(earlier.start_offset..) {
+            let key = &message.content.key;
+            let mut deliveries = self.deliveries.iter();
+            if let Some(first) =
+                deliveries.find(|it| key.is_some() && it.message.content.key == *key)
+            {
+                let finished_us = earlier.finished_us(offset, 0).unwrap_or(u64::MAX);
+                ensure(finished_us <= first.span.end_us, KEY_ORDER, || {
+                    format!("{first:?} overtakes offset {offset} of an earlier partition")
+                })?;
+                has_moved_key = true;
+            }
+        }
+        Ok(has_moved_key)
     }
 
     fn check_dead_letter(&self, letter: &DeadLetter) -> CheckResult {

@@ -26,6 +26,8 @@ struct Commits {
     floor: u64,
     /// Definitively rejected commits, which must never be returned.
     rejected: Vec<u64>,
+    /// All commits that have reached a core.
+    arrived: Vec<u64>,
 }
 
 /// The observed history of one group.
@@ -64,9 +66,22 @@ pub struct GroupLedger {
 
 impl GroupLedger {
     /// Allocates the sequence number for a commit that is arriving at the core.
-    pub fn next_commit_number(&mut self) -> u64 {
+    pub fn next_commit_number(&mut self, name: &str, partition: PartitionId) -> u64 {
         self.last_number += 1;
-        self.last_number
+        let number = self.last_number;
+        self.commits(name, partition).arrived.push(number);
+        number
+    }
+
+    /// Returns the highest commit that may have taken effect, or zero.
+    pub fn highest_commit(&mut self, name: &str, partition: PartitionId) -> u64 {
+        let Commits {
+            arrived, rejected, ..
+        } = self.commits(name, partition);
+        *arrived
+            .iter()
+            .rfind(|it| !rejected.contains(it))
+            .unwrap_or(&0)
     }
 
     /// Returns the current generation. Members of older generations must not commit.

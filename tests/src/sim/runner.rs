@@ -27,6 +27,8 @@ pub enum Workload {
     Replicated(usize),
     /// A random run of one, three or four brokers with share groups.
     Delivery(usize),
+    /// Like `Delivery`, with consumer groups and a topic that grows with cutovers.
+    Cutovers(usize),
     /// A random run of one, three or four brokers with tiered topics and large payloads.
     Objects(usize),
     /// A random run of one, three or four brokers with transactions and compacted topics.
@@ -82,6 +84,10 @@ impl Run {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 48));
                 Plan::delivery(brokers, &mut rng)
             }
+            Workload::Cutovers(brokers) => {
+                rng = Rng::new(self.seed ^ ((brokers as u64) << 44));
+                Plan::cutovers(brokers, &mut rng)
+            }
             Workload::Objects(brokers) => {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 40));
                 Plan::objects(brokers, &mut rng)
@@ -134,6 +140,7 @@ impl fmt::Display for Run {
             }
             Workload::Replicated(brokers) => write!(f, " --brokers {brokers}")?,
             Workload::Delivery(brokers) => write!(f, " --delivery --brokers {brokers}")?,
+            Workload::Cutovers(brokers) => write!(f, " --cutovers --brokers {brokers}")?,
             Workload::Objects(brokers) => write!(f, " --objects --brokers {brokers}")?,
             Workload::Transactions(brokers) => write!(f, " --transactions --brokers {brokers}")?,
             Workload::Scenario(scenario, variant) => {

@@ -1,7 +1,7 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
 //! controller rules, and then the rules behind the invariants of [`crate::share`], [`crate::tier`], [`crate::objects`],
-//! [`crate::transaction`], [`crate::partition::compaction`] and the journal of [`crate::log`].
+//! [`crate::transaction`], [`crate::partition::compaction`], the journal of [`crate::log`] and [`crate::metadata::slots`].
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -200,11 +200,17 @@ pub enum Rule {
     RecordsCanceled,
     /// A generation of the journal is retired once its records are flushed. If broken, it is retired at once.
     FlushedBeforeRetired,
+    /// After a cutover, a source rejects the moved keys. If broken, it appends them.
+    MovedKeyRejected,
+    /// A group gets an added partition once it has committed the cutover offsets. If broken, it gets it at once.
+    SourcesCommitted,
+    /// A share group finishes the messages of a source even if retention has deleted them. If broken, deletion ends the wait.
+    DeletedSourceDrained,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 84] = [
+    pub const ALL: [Self; 87] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -289,6 +295,9 @@ impl Rule {
         Self::TailFlushedFirst,
         Self::RecordsCanceled,
         Self::FlushedBeforeRetired,
+        Self::MovedKeyRejected,
+        Self::SourcesCommitted,
+        Self::DeletedSourceDrained,
     ];
 
     /// Whether the rule belongs to the replication protocol.

@@ -4,6 +4,7 @@
 //! The result is not stored. A new leader of the retry log queries the sources again.
 
 use crate::ids::{PartitionId, PartitionIndex};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
 use crate::share::{
     CallToken, ShareAction, ShareContext, ShareEffect, ShareResponse, SubscriptionKind,
@@ -47,7 +48,12 @@ impl Draining {
         // Other kinds deliver only redriven messages, and never read the sources.
         let map = cx.image.slot_map(cx.subscription.source);
         let map = map.filter(|_| cx.subscription.kind == SubscriptionKind::Share);
-        let next = map.and_then(|it| it.sources(log.partition.get()).nth(self.drained_sources));
+        let next = map.and_then(|it| match holds(Rule::DeletedSourceDrained) {
+            true => it
+                .original_sources(log.partition.get())
+                .nth(self.drained_sources),
+            false => it.sources(log.partition.get()).nth(self.drained_sources),
+        });
         self.phase = match next {
             None => Phase::Drained,
             Some((_, None)) => Phase::WaitingUntil(cx.now.monotonic.plus_ms(POLL_INTERVAL_MS)),

@@ -45,14 +45,18 @@ impl World {
     pub(super) fn create_topic(&mut self, topic: &TopicPlan) {
         let partitions = (0..topic.partitions).map(|_| self.assign_replicas(topic.replicas));
         let partitions = partitions.collect();
+        let internal = [OFFSETS_TOPIC, OBJECTS_TOPIC, TRANSACTIONS_TOPIC].contains(&topic.name);
         let record = MetadataRecord::TopicCreated(TopicCreated {
             topic: TopicId(self.rng.id()),
             tenant: String::from(DEFAULT_TENANT),
             tenant_id: None,
             name: String::from(topic.name),
-            partitioner: Partitioner::Murmur2,
+            partitioner: match self.plan.delivery.is_routed && !internal {
+                true => Partitioner::Routed,
+                false => Partitioner::Murmur2,
+            },
             slots: 64,
-            internal: [OFFSETS_TOPIC, OBJECTS_TOPIC, TRANSACTIONS_TOPIC].contains(&topic.name),
+            internal,
             settings: topic.settings.clone(),
             partitions,
         });

@@ -47,7 +47,7 @@ pub(super) struct Clients {
     pub delay_us: u64,
     /// Outcomes of scripted requests.
     pub outcomes: BTreeMap<RequestId, Outcome>,
-    /// Non-idempotent batches whose rejection guarantees that they were not stored.
+    /// Batches whose rejection guarantees that they were not stored.
     pub rejected: BTreeSet<BatchIndex>,
     /// Batches that deliberately use a fenced producer epoch.
     pub fenced: BTreeSet<BatchIndex>,

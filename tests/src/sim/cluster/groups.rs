@@ -17,7 +17,7 @@ use corelog_engine::request::{
 };
 use corelog_engine::tenant::Principal;
 use corelog_wire::consumer_protocol::{
-    assigned_partitions, decode_assignment, encode_subscription,
+    assigned_partitions, decode_assignment, encode_assignment, encode_subscription,
 };
 
 use super::requests::{Outcome, PendingRequest, RequestKind};
@@ -179,8 +179,9 @@ impl Member {
         })
     }
 
-    fn sync(&self) -> GroupAction {
-        let assignment = |id: &String| (id.clone(), Bytes::from_static(b"some"));
+    /// A leader gives `assignment` to every member.
+    fn sync(&self, assignment: &Bytes) -> GroupAction {
+        let assignment = |id: &String| (id.clone(), assignment.clone());
         GroupAction::Sync(Sync {
             fence: self.fence.clone(),
             protocol_type: None,
@@ -269,7 +270,12 @@ impl World {
                 let topics = self.consensus.image.topics().filter(|it| !it.internal);
                 member.join(&topics.map(|it| it.name.as_str()).collect::<Vec<_>>())
             }
-            (MemberState::Joined, _) => member.sync(),
+            (MemberState::Joined, _) if self.plan.delivery.cutovers > 0 => {
+                let indexes = partitions.iter().map(|it| it.partition.0).collect();
+                let all = [(self.plan.topics[0].name.to_string(), indexes)].into();
+                member.sync(&encode_assignment(&all, None).unwrap_or_default())
+            }
+            (MemberState::Joined, _) => member.sync(&Bytes::from_static(b"some")),
             (_, 0..3) => GroupAction::FetchOffsets(OffsetFetch {
                 fence: None,
                 partitions: None,
@@ -339,7 +345,9 @@ impl World {
                 return RequestKind::Group(PendingGroupRequest::OffsetFetch(floors));
             }
             GroupAction::Commit(commit) => {
-                let number = self.groups.next_commit_number();
+                let number = self
+                    .groups
+                    .next_commit_number(&request.group, commit.offsets[0].partition);
                 let reason = self.required_rejection(pending, commit.fence.as_ref());
                 let offset = &mut commit.offsets[0];
                 (offset.offset, offset.metadata) = (Offset(number), number.to_string());
@@ -405,6 +413,9 @@ impl World {
         let group = member.group;
         let is_intact = self.ledger.is_intact(pending.partition) && !self.plan.expires_groups;
         let details = || format!("{group}: {result:?}");
+        for id in result.map(|it| self.assignment_in(it)).unwrap_or_default() {
+            self.check_assigned(group, id)?;
+        }
         match (expected, result) {
             (Abandoned, _) => Ok(()),
             (_, Err(rejection)) => self.check_group_error(group, expected, rejection, is_intact),
@@ -489,6 +500,22 @@ impl World {
                 ),
             ) => Ok(()),
             _ => ensure(false, "the response type matches the request type", details),
+        }
+    }
+
+    /// The partitions that a response assigns.
+    fn assignment_in(&self, response: &GroupResponse) -> Vec<PartitionId> {
+        match response {
+            GroupResponse::MemberStatus(status) => {
+                partitions_of(status.assignment.as_deref().unwrap_or_default()).collect()
+            }
+            GroupResponse::Synced { assignment, .. } => {
+                let assignment = decode_assignment(assignment).unwrap_or_default();
+                assigned_partitions(&assignment)
+                    .filter_map(|(topic, index)| self.partition_named(topic, index.cast_unsigned()))
+                    .collect()
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -147,6 +147,7 @@ impl World {
     /// Waits until every partition is available and its replicas are in sync, then verifies their
     /// contents.
     pub(super) fn await_convergence(&mut self) -> CheckResult {
+        self.eventually("all cutovers complete", |world| world.cutovers_complete())?;
         if self.plan.is_standalone() {
             self.await_ready()?;
         }

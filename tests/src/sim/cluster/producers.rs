@@ -20,6 +20,7 @@ impl World {
     /// Requests an id for a producer that has none, and occasionally bumps its epoch. Returns
     /// whether the producer can publish.
     pub(super) fn renew_producer(&mut self, client: usize) -> Result<bool, Violation> {
+        self.move_producer(client);
         let may_bump = !self.in_liveness_phase && self.rng.one_in(30);
         let Some(producer) = self.clients.producer(client) else {
             return Ok(false);
@@ -127,10 +128,10 @@ impl World {
                 self.build_keyed_batch(producer_sequence, false)
             }
             [] => batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng),
-            _ => self
-                .plan
-                .delivery
-                .build_batch(tag, producer_sequence, wall_ms, &mut self.rng),
+            _ => {
+                let (plan, is_owned) = (&self.plan.delivery, self.key_filter(target));
+                plan.build_batch(tag, producer_sequence, wall_ms, is_owned, &mut self.rng)
+            }
         };
         let built = self.attach_uploads(target.topic, built);
         self.ledger.register_batch(target, built)
@@ -203,6 +204,10 @@ impl World {
         let window_index = producer.retry(id);
         if is_upload_error(rejection) && window_index.is_some() {
             self.trace.cover("rejected upload");
+            producer.reset();
+        }
+        if rejection == Rejection::WrongPartition && window_index.is_some() {
+            self.trace.cover("rejected moved key");
             producer.reset();
         }
         if !is_sequence_error(rejection) {

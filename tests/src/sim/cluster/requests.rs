@@ -375,7 +375,7 @@ impl World {
         self.check_leader(broker, partition, published.leader_epoch)
     }
 
-    /// Records non-idempotent batches whose rejection guarantees that they were not appended.
+    /// Records batches whose rejection guarantees that they are never stored. Only a moved key also excludes a retry.
     fn record_rejection(&mut self, sent: &[BatchIndex], rejection: Rejection) {
         let is_definitive = matches!(
             rejection,
@@ -391,7 +391,9 @@ impl World {
         ) || is_upload_error(rejection);
         let is_idempotent =
             |index: &BatchIndex| self.ledger.sent(*index).batch.producer_sequence.is_some();
-        if is_definitive && !sent.iter().any(is_idempotent) {
+        if is_definitive && !sent.iter().any(is_idempotent)
+            || rejection == Rejection::WrongPartition
+        {
             self.clients.rejected.extend(sent);
         }
     }
@@ -422,6 +424,9 @@ impl World {
             Rejection::NotEnoughReplicasAfterAppend
             | Rejection::RequestTimedOut
             | Rejection::StorageFull => is_publish,
+            Rejection::WrongPartition | Rejection::SlotPaused => {
+                is_publish && self.plan.delivery.cutovers > 0
+            }
             Rejection::OffsetNotAvailable if is_replicated => true,
             Rejection::PolicyViolation | Rejection::NotEnoughReplicas(_) => is_replicated,
             _ if self.is_expected_transaction_error(pending, rejection) => true,

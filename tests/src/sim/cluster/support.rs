@@ -114,6 +114,7 @@ impl World {
     ) -> Option<Rejection> {
         let is_full =
             pending.client != SCENARIO_CLIENT && !self.in_liveness_phase && self.rng.one_in(50);
+        publish.key_check = self.check_keys(publish);
         let now = self.broker(pending.broker).now(self.now_us).monotonic;
         let support = &mut self.process(pending.broker).support;
         let is_rejected = std::mem::take(&mut support.rejects_next_publish) || is_full;

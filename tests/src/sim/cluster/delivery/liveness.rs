@@ -27,7 +27,8 @@ impl World {
                     // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
                     let is_at_limit = status.stall == Some(Stall::StateLimit)
                         && status.paused_keys + status.delayed > 1;
-                    if is_at_limit {
+                    // A paused key in a source holds back an added partition.
+                    if is_at_limit || status.stall == Some(Stall::Draining) {
                         Ok(())
                     } else {
                         history.check_progress()
@@ -46,7 +47,8 @@ impl World {
                 })
             })
         })?;
-        self.check_histories(|it| it.history.check_complete())
+        self.check_histories(|it| it.history.check_complete())?;
+        self.check_cutovers()
     }
 
     /// Runs until `check` passes. It receives the time since which no message was delivered or skipped,

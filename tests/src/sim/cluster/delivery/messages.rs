@@ -17,12 +17,13 @@ use crate::sim::violation::Violation;
 
 impl DeliveryPlan {
     /// Builds a batch whose values contain the unique `tag`. A value starts with the way in which the
-    /// message fails.
+    /// message fails. All keys satisfy `is_owned`.
     pub fn build_batch(
         &self,
         tag: u64,
         producer_sequence: Option<ProducerSequence>,
         wall_ms: u64,
+        is_owned: impl Fn(&str) -> bool,
         rng: &mut Rng,
     ) -> GeneratedBatch {
         let codec = if rng.one_in(8) {
@@ -34,8 +35,11 @@ impl DeliveryPlan {
         let timestamps = vec![wall_ms as i64; rng.pick(&[1, 1, 2, 3, 8])];
         for (index, timestamp) in timestamps.iter().enumerate() {
             let is_hot = rng.below(100) < self.hot_key_percent;
-            let key = format!("key-{}", if is_hot { 0 } else { rng.below(self.keys) });
-            let key = (!rng.one_in(self.keyless_one_in)).then_some(key.as_bytes());
+            let first = if is_hot { 0 } else { rng.below(self.keys) };
+            let mut keys = (0..self.keys).map(|it| format!("key-{}", (first + it) % self.keys));
+            let is_keyless = rng.one_in(self.keyless_one_in);
+            let key = keys.find(|it| !is_keyless && is_owned(it));
+            let key = key.as_deref().map(str::as_bytes);
             let failure = match rng.one_in(self.poison_one_in) {
                 true => rng.pick(&["transient", "permanent", "permanent", "lease_expired"]),
                 false => "none",

@@ -1,6 +1,7 @@
 //! The workload of share groups. Workers and an operator record a [`History`] per retry log, and
 //! [`crate::delivery`] checks it. Source messages and dead letters are taken from committed batches.
 
+pub mod cutovers;
 mod liveness;
 mod messages;
 mod operator;

@@ -30,6 +30,7 @@ const MEMORY_EXCESS_BYTES: u64 = 64 << 10;
 
 impl World {
     pub(in crate::sim::cluster) fn run_operator(&mut self, client: usize) -> CheckResult {
+        self.start_due_cutover();
         let plan = self.plan.delivery.clone();
         let group = self.rng.pick(plan.groups);
         let logs = self.shares.logs_of(group);
@@ -80,7 +81,10 @@ impl World {
     }
 
     /// Commits the records of a decision, and returns whether it took effect.
-    fn commit_decision(&mut self, records: Result<Vec<MetadataRecord>, DetailedRejection>) -> bool {
+    pub(super) fn commit_decision(
+        &mut self,
+        records: Result<Vec<MetadataRecord>, DetailedRejection>,
+    ) -> bool {
         if let Err(rejection) = &records {
             self.record_trace(&[50], || format!("metadata change rejected: {rejection:?}"));
         }
@@ -102,7 +106,7 @@ impl World {
         is_applied
     }
 
-    fn topic_defaults(&self) -> TopicDefaults {
+    pub(super) fn topic_defaults(&self) -> TopicDefaults {
         TopicDefaults {
             colocate_retry_logs: self.plan.controller.colocate_retry_logs,
             ..TopicDefaults::default()
@@ -180,16 +184,31 @@ impl World {
             self.rng.id()
         });
         self.commit_decision(records);
-        let Some(retry) = self.consensus.image.retry_topic(group, request.source) else {
+        self.observe_retry_logs(group, &starts);
+    }
+
+    /// Starts the histories of a group's new retry logs. Those without an element in `starts` start at offset 0.
+    pub(super) fn observe_retry_logs(&mut self, group: &'static str, starts: &[Offset]) {
+        let (sources, known) = (self.user_partitions(), self.shares.logs_of(group));
+        let image = &self.consensus.image;
+        let Some(retry) = image.retry_topic(group, sources[0].topic) else {
             return;
         };
-        for (((log, _), source), start) in retry.iter().zip(sources).zip(starts) {
+        let redrives = known
+            .first()
+            .map_or(0, |it| self.shares.logs[it].history.redrives.len());
+        for ((log, _), source) in retry.iter().zip(sources).skip(known.len()) {
+            let index = source.partition.0;
             let history = History {
                 policy: Policy {
-                    is_shadow,
+                    is_shadow: group == SHADOW_GROUP,
                     ..self.plan.delivery.policy
                 },
-                start_offset: start.get(),
+                slot_epoch: image
+                    .slot_map(source.topic)
+                    .map_or(0, |it| it.epoch_of(index).into()),
+                start_offset: starts.get(index as usize).map_or(0, |it| it.get()),
+                redrives: vec![Redrive::default(); redrives],
                 memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES,
                 // At the limit, the messages of the window can still fail, and a redrive adds one message.
                 parked_max: (self.plan.core.share.parked_max
@@ -417,6 +436,8 @@ impl World {
             self.trace
                 .cover_if(progress.ignored > 0, "repeated redrive");
         }
+        self.trace
+            .cover_if(status.stall == Some(Stall::Draining), "draining");
         self.trace.cover_if(status.delayed > 0, "delayed message");
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace

@@ -41,6 +41,10 @@ pub struct DeliveryPlan {
     pub reset_one_in: u64,
     /// One in N actions of the operator deletes a dead-letter topic.
     pub deletion_one_in: u64,
+    /// The number of cutovers that the operator attempts.
+    pub cutovers: u64,
+    /// Whether the source topic has the `routed` partitioner.
+    pub is_routed: bool,
 }
 
 impl Plan {
@@ -151,6 +155,7 @@ impl DeliveryPlan {
             repair_one_in: rng.pick(&[0, 4, 15]),
             reset_one_in: rng.pick(&[0, 0, 0, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),
+            ..Self::default()
         }
     }
 }

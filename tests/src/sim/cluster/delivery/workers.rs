@@ -171,6 +171,9 @@ impl World {
         if self.rng.one_in(2) {
             logs.reverse();
         }
+        if logs.len() > 2 && self.rng.one_in(2) {
+            logs.rotate_left(1);
+        }
         let Some((log, route)) = logs.first().and_then(|log| Some((*log, self.route(*log)?)))
         else {
             return;

@@ -1,0 +1,189 @@
+//! Cutovers of the source topic. Producers publish each key to the partition that owns it, share groups must
+//! deliver a key in order across partitions, and consumer groups must not get a partition before its sources are drained.
+
+use std::collections::BTreeSet;
+
+use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
+use corelog_engine::controller::{TopicChange, change_topic};
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::ids::{PartitionId, PartitionIndex};
+use corelog_engine::metadata::OFFSETS_TOPIC;
+use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
+use corelog_engine::request::Publish;
+
+use super::messages;
+use crate::delivery::Order;
+use crate::sim::cluster::plan::{Plan, topic};
+use crate::sim::cluster::world::World;
+use crate::sim::rng::Rng;
+use crate::sim::violation::{CheckResult, ensure};
+
+/// The invariant of the sources' leaders.
+pub const MOVED_KEYS: &str = "a source has no moved key at or above its cutover offset";
+/// The invariant of group coordinators.
+pub const DRAINING: &str = "a group gets an added partition only after it has drained the sources";
+
+const PARTITIONS_MAX: u32 = 4;
+
+impl Plan {
+    /// Generates a random plan with share groups and consumer groups, whose topic grows with cutovers.
+    pub fn cutovers(brokers: usize, rng: &mut Rng) -> Self {
+        let mut plan = Self::delivery(brokers, rng);
+        let delivery = &mut plan.delivery;
+        delivery.cutovers = rng.between(1, 3);
+        delivery.is_routed = delivery.policy.order == Order::Unordered || rng.one_in(2);
+        // A reset of one partition would reorder its keys.
+        delivery.reset_one_in = 0;
+        plan.offsets_topic = Some(topic(OFFSETS_TOPIC, 1, plan.topics[0].replicas));
+        plan.clients.3 = rng.pick(&[0, 2]);
+        plan
+    }
+}
+
+fn sibling(id: PartitionId, index: u32) -> PartitionId {
+    let partition = PartitionIndex(index);
+    PartitionId { partition, ..id }
+}
+
+impl World {
+    fn slot_map(&self) -> Option<&SlotMap> {
+        self.consensus
+            .image
+            .slot_map(self.user_partitions().first()?.topic)
+    }
+
+    /// Starts the next cutover if it is due. They are spread over the safety phase.
+    pub(super) fn start_due_cutover(&mut self) {
+        let planned = self.plan.delivery.cutovers;
+        let started = self.slot_map().map_or(0, |it| it.epoch().into());
+        let is_due = self.trace.events() * (planned + 1) > self.plan.steps * (started + 1);
+        if self.in_liveness_phase || started >= planned || !(is_due || self.rng.one_in(50)) {
+            return;
+        }
+        let partitions = self.user_partitions();
+        let (topic, count) = (partitions[0].topic, partitions.len() as u32);
+        let slot = self.slot_map().and_then(|it| it.table().slot_of(b"key-0"));
+        let moved = slot.filter(|_| self.rng.one_in(2));
+        let total = if slot.is_some() { count + 1 } else { 2 * count };
+        if total > PARTITIONS_MAX {
+            return;
+        }
+        let change = TopicChange {
+            topic,
+            partitions: moved.is_none().then_some(total),
+            moved_slots: Vec::from_iter(moved),
+            ..TopicChange::default()
+        };
+        let (image, defaults) = (&self.consensus.image, self.topic_defaults());
+        let plan = change_topic(image, &change, &defaults, DiskLevel::Normal, &mut || {
+            self.rng.id()
+        });
+        if self.commit_decision(plan.map(|it| it.records)) {
+            self.trace.cover_if(started > 0, "repeated cutover");
+            self.trace.cover_if(moved.is_some(), "moved slot");
+            for group in self.plan.delivery.groups {
+                self.observe_retry_logs(group, &[]);
+            }
+        }
+    }
+
+    /// Occasionally moves an idle producer to another partition, with a new producer id.
+    pub(in crate::sim::cluster) fn move_producer(&mut self, client: usize) {
+        if self.plan.delivery.cutovers > 0 && self.may_publish() && self.rng.one_in(2) {
+            let index = self.rng.below(self.user_partitions().len() as u64) as u32;
+            if let Some(producer) = self.clients.producer(client)
+                && producer.is_done()
+                && std::mem::replace(&mut producer.partition_index, index) != index
+            {
+                producer.reset();
+            }
+        }
+    }
+
+    /// Whether a producer with the current metadata sends `key` to the partition.
+    pub(in crate::sim::cluster) fn key_filter(
+        &self,
+        id: PartitionId,
+    ) -> impl Fn(&str) -> bool + use<> {
+        let topic = self.consensus.image.topic(id.topic);
+        let topic = topic.filter(|_| self.plan.delivery.cutovers > 0);
+        let table = topic.map(|it| it.current_slots().routing().table);
+        move |key| {
+            (table.as_ref()).is_none_or(|it| it.partition_of(key.as_bytes()) == id.partition.0)
+        }
+    }
+
+    /// Checks the keys of a publish with the metadata of a random core, which may be older or newer than the leader's.
+    pub(in crate::sim::cluster) fn check_keys(&mut self, publish: &Publish) -> Option<KeyCheck> {
+        let id = publish.partition;
+        self.consensus.image.slot_map(id.topic)?;
+        let cores = Vec::from_iter(self.brokers.iter().flat_map(|it| it.running_cores()));
+        let map = self.rng.pick(&cores).state.image().slot_map(id.topic)?;
+        let bytes = publish.batches.bytes().clone();
+        let mut validator = BatchValidator::new(bytes, PublishRules::PERMISSIVE);
+        validator.check_keys(map.routing(), id.partition.0);
+        while let Ok(Progress::More) = validator.step(1 << 20) {}
+        validator.key_check()
+    }
+
+    /// Whether every source has recorded its cutover offset.
+    pub(in crate::sim::cluster) fn cutovers_complete(&self) -> bool {
+        let mut cutovers = self
+            .slot_map()
+            .into_iter()
+            .flat_map(SlotMap::retained_cutovers);
+        cutovers.all(|it| it.2.is_some())
+    }
+
+    /// Checks that a group that receives a partition may have committed the cutover offsets of all its ancestors.
+    pub(in crate::sim::cluster) fn check_assigned(
+        &mut self,
+        group: &str,
+        id: PartitionId,
+    ) -> CheckResult {
+        let map = self.consensus.image.slot_map(id.topic).into_iter();
+        for (source, offset) in Vec::from_iter(map.flat_map(|it| it.sources(id.partition.0))) {
+            let committed = self.groups.highest_commit(group, sibling(id, source));
+            ensure(
+                offset.is_some_and(|it| it.get() <= committed),
+                DRAINING,
+                || format!("{group} has {id}, and committed {committed} of {offset:?} in {source}"),
+            )?;
+            self.trace.cover("assignment of an added partition");
+            self.check_assigned(group, sibling(id, source))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the keys of each added partition end below the cutover offsets of its sources, and that share
+    /// groups have finished their earlier messages first.
+    pub(super) fn check_cutovers(&mut self) -> CheckResult {
+        let Some(map) = self.slot_map().cloned() else {
+            return Ok(());
+        };
+        let keys = |id, from| -> Result<BTreeSet<String>, _> {
+            let mut keys = BTreeSet::new();
+            for it in self.invariants.committed_from(id, from) {
+                let records = messages::decode(&it.batch.bytes)?;
+                keys.extend(records.iter().filter_map(|it| it.to_message().content.key));
+            }
+            Ok(keys)
+        };
+        for id in self.user_partitions() {
+            for (source, offset) in map.original_sources(id.partition.0) {
+                let offset = offset.unwrap_or_default();
+                let late = &keys(id, 0)? & &keys(sibling(id, source), offset.get())?;
+                ensure(late.is_empty(), MOVED_KEYS, || {
+                    format!("{id} and partition {source} from {offset} have {late:?}")
+                })?;
+            }
+        }
+        for (log, added) in &self.shares.logs {
+            for (_, earlier) in self.shares.logs.range(sibling(*log, 0)..*log) {
+                let is_compared = added.history.check_follows(&earlier.history)?;
+                self.trace.cover_if(is_compared, "delivery of a moved key");
+            }
+        }
+        Ok(())
+    }
+}
