@@ -52,6 +52,8 @@ pub enum Event {
     },
     /// The next record of the metadata log. Records arrive in order and without gaps.
     Metadata(MetadataRecord),
+    /// Every metadata record that was committed before this time has been delivered.
+    MetadataCurrent(crate::time::Monotonic),
     /// A message from another replica.
     Peer(PeerMessage),
     /// A request from the controller to a local replica.

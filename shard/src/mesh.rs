@@ -86,8 +86,8 @@ pub enum ToCore {
     /// The controller acknowledged this broker's heartbeat at the given time on the controller's
     /// clock.
     HeartbeatAcked(Wall),
-    /// The core has received every revocation that was committed before this time.
-    RegistryConfirmed(Monotonic),
+    /// The core has received every metadata record that was committed before this time.
+    MetadataCurrent(Monotonic),
     /// The reloaded keys that sign tokens, or `None` if loading failed.
     TokenKeys(Option<Arc<TokenValidator>>),
     /// A broker process closed its last connection to this broker.

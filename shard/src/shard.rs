@@ -100,8 +100,6 @@ pub struct Shard {
     /// Completed once every log is open.
     barriers: RefCell<Vec<Reply<()>>>,
     disk_level: Cell<DiskLevel>,
-    /// See [`ToCore::RegistryConfirmed`]. The initial image follows the registration of this broker.
-    registry_confirmed: Cell<Monotonic>,
     /// The latest view and the time it arrived.
     cluster_view: RefCell<(Arc<ClusterView>, Monotonic)>,
     connections: [Cell<usize>; 2],
@@ -165,7 +163,6 @@ impl Shard {
             barriers: RefCell::default(),
             lag_history: RefCell::default(),
             disk_level: Cell::new(DiskLevel::Normal),
-            registry_confirmed: Cell::new(clock::monotonic()),
             cluster_view: RefCell::default(),
             connections: [Cell::new(0), Cell::new(0)],
             kafka_requests_in_flight: Cell::new(0),
@@ -221,10 +218,8 @@ impl Shard {
     /// Whether the image may be missing revocations, because the control lease has ended.
     pub(crate) fn has_stale_credentials(&self) -> bool {
         self.settings.peers.is_some()
-            && self
-                .state
-                .borrow()
-                .has_control_lease_ended(self.registry_confirmed.get())
+            && self.state.borrow().has_stale_metadata()
+            && self.image(|image| image.registry().has_users())
     }
 
     /// The observed state of the cluster, for health reporting.
@@ -430,7 +425,7 @@ impl Shard {
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
             ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),
-            ToCore::RegistryConfirmed(time) => self.registry_confirmed.set(time),
+            ToCore::MetadataCurrent(time) => self.step(Event::MetadataCurrent(time)),
             ToCore::PeerDisconnected(broker, incarnation) => {
                 let mut failovers = self.failovers.borrow_mut();
                 failovers.record_disconnect(broker, incarnation, clock::monotonic());

@@ -430,7 +430,7 @@ async fn distribute(
             }
             Some(time) = confirmations.recv() => {
                 for core in &support.cores {
-                    let _ = core.try_send(ToCore::RegistryConfirmed(time));
+                    let _ = core.try_send(ToCore::MetadataCurrent(time));
                 }
                 continue;
             }

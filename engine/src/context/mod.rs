@@ -13,7 +13,7 @@ use crate::ids::{BrokerId, PartitionId, TenantId};
 use crate::log::{DiskQueue, OperationIds};
 use crate::metadata::{Applied, Image};
 use crate::pacer::Pacer;
-use crate::partition::{PeerReadThrottle, Scheduler};
+use crate::partition::{DeferredLeaders, PeerReadThrottle, Scheduler};
 use crate::request::{RequestId, RequestResult};
 use crate::store::{StoreId, StoreRequest};
 use crate::time::{Monotonic, Now, Wall};
@@ -32,6 +32,8 @@ pub(crate) struct Environment {
     pub disk_level: DiskLevel,
     pub tenants_over_storage_quota: BTreeSet<TenantId>,
     pub controller_responded_at: Monotonic,
+    /// The image has every record that was committed before this time.
+    pub metadata_current_at: Monotonic,
     /// The controller's wall clock in its last response.
     pub controller_time: Option<Wall>,
     pub is_stopping: bool,
@@ -48,6 +50,7 @@ impl Environment {
                 self.controller_responded_at = now.monotonic;
                 self.controller_time = Some(*wall);
             }
+            Event::MetadataCurrent(at) => self.metadata_current_at = *at,
             Event::DiskLevel(level) => self.disk_level = *level,
             Event::OverStorageQuota(tenants) => self.tenants_over_storage_quota.clone_from(tenants),
             Event::Stop => self.is_stopping = true,
@@ -104,6 +107,7 @@ pub(crate) struct Resources {
     pub counters: Counters,
     pub scheduler: Scheduler,
     peer_reads: PeerReadThrottle,
+    deferred: DeferredLeaders,
     key_sampling: Pacer,
     operations: OperationIds,
     last_id: u64,
@@ -119,6 +123,7 @@ impl Resources {
             counters: Counters::default(),
             scheduler: Scheduler::default(),
             peer_reads: PeerReadThrottle::default(),
+            deferred: DeferredLeaders::default(),
             key_sampling: Pacer::default(),
             operations: OperationIds::new(),
             last_id: 0,
@@ -137,6 +142,7 @@ impl Resources {
             counters: &mut self.counters,
             scheduler: &mut self.scheduler,
             peer_reads: &mut self.peer_reads,
+            deferred: &mut self.deferred,
             key_sampling: &mut self.key_sampling,
             last_id: &mut self.last_id,
             queue: DiskQueue {
@@ -155,6 +161,7 @@ pub(crate) struct Context<'a> {
     pub counters: &'a mut Counters,
     pub scheduler: &'a mut Scheduler,
     pub peer_reads: &'a mut PeerReadThrottle,
+    pub deferred: &'a mut DeferredLeaders,
     /// The budget for hot key detection.
     pub key_sampling: &'a mut Pacer,
     /// The latest id of a call or a store request.

@@ -197,7 +197,10 @@ impl Subsystems {
                 self.expire_verifications(cx);
             }
             // Handled by `Environment::update` and by the journal.
-            Event::Metadata(_) | Event::ControllerResponded(_) | Event::Disk { .. } => {}
+            Event::Metadata(_)
+            | Event::MetadataCurrent(_)
+            | Event::ControllerResponded(_)
+            | Event::Disk { .. } => {}
         }
     }
 

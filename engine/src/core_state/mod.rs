@@ -92,6 +92,7 @@ impl CoreState {
             disk_level: DiskLevel::Normal,
             tenants_over_storage_quota: Default::default(),
             controller_responded_at: now.monotonic,
+            metadata_current_at: now.monotonic,
             controller_time: None,
             is_stopping: false,
         };
@@ -124,9 +125,13 @@ impl CoreState {
         &self.env.image
     }
 
-    /// Whether a control lease that was renewed at `renewed` had ended at the last step.
-    pub fn has_control_lease_ended(&self, renewed: Monotonic) -> bool {
-        self.env.now.monotonic.ms_since(renewed) > self.env.settings.replication.control_lease_ms
+    /// Whether, at the last step, the image had not been known to be current for a whole control lease.
+    pub fn has_stale_metadata(&self) -> bool {
+        self.env
+            .now
+            .monotonic
+            .ms_since(self.env.metadata_current_at)
+            > self.env.settings.replication.control_lease_ms
     }
 
     /// Whether every log has opened or failed and every coordinator has loaded. Logs that are being

@@ -219,13 +219,13 @@ impl Replica {
         self.leadership_epochs.last_led = Some(epoch);
         self.store.epoch = epoch;
         self.store.log.begin_epoch(epoch, queue);
-        self.store.log.initialize(queue);
         let mut leader = LeaderState::new(&self.store, partition, now);
         let was_elected = self.leadership_epochs.elected == Some(epoch);
         leader.set_established(
             epoch == partition.established_epoch || (is_only_voter && !was_elected),
         );
         self.set_role(Role::Leader(Box::new(leader)));
+        self.initialize_or_defer(cx);
         cx.counters.leaderships_acquired += 1;
         true
     }

@@ -36,12 +36,24 @@ struct Handover {
     deadline: Monotonic,
 }
 
+/// The progress of a leader whose log is created late ([`super::deferred`]).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Startup {
+    /// The log has no files, and the followers have not been contacted.
+    Deferred,
+    /// The replicas are creating their logs.
+    Starting,
+    /// The epoch entry is committed, or the leader was never deferred.
+    #[default]
+    Done,
+}
+
 /// The volatile state of a leader in one epoch.
 #[derive(Debug, Default)]
 pub struct LeaderState {
     /// The epoch.
     epoch: LeaderEpoch,
-    /// When this replica became the leader.
+    /// When this replica became the leader, or when it started if it was deferred.
     elected_at: Monotonic,
     /// The number of voters required for a commit.
     quorum: usize,
@@ -57,6 +69,7 @@ pub struct LeaderState {
     committed_at: Monotonic,
     /// The handover in progress, if any.
     handover: Option<Handover>,
+    pub(super) startup: Startup,
 }
 
 impl LeaderState {
@@ -155,7 +168,17 @@ impl LeaderState {
     }
 
     pub(super) fn is_new(&self, now: Monotonic) -> bool {
-        now.ms_since(self.elected_at) <= REPLICA_LAG_MS_MAX
+        self.startup == Startup::Deferred || now.ms_since(self.elected_at) <= REPLICA_LAG_MS_MAX
+    }
+
+    /// Whether the leader serves requests although its epoch entry is not committed yet.
+    pub(super) fn is_provisional(&self) -> bool {
+        self.startup != Startup::Done
+    }
+
+    /// Ends the deferral, and starts the timeouts of a new leader.
+    pub(super) fn start(&mut self, now: Monotonic) {
+        (self.startup, self.elected_at, self.committed_at) = (Startup::Starting, now, now);
     }
 
     pub(super) fn set_established(&mut self, is_established: bool) {
@@ -207,6 +230,7 @@ impl LeaderState {
             self.committed_at = now;
         }
         self.is_entry_committed = true;
+        self.startup = Startup::Done;
         store.commit(quorum_end);
         has_advanced
     }
@@ -330,10 +354,13 @@ impl Role {
     }
 
     /// Checks that a quorum has responded to the leader within the lease. A sole voter always
-    /// passes.
+    /// passes. So does a provisional leader whose metadata was current within the lease.
     pub(crate) fn check_lease(&self, env: &Environment) -> Result<(), Rejection> {
         let earliest = env.lease_window_start();
         match self.leader() {
+            Some(leader) if leader.is_provisional() && env.metadata_current_at >= earliest => {
+                Ok(())
+            }
             Some(leader) if !leader.has_quorum_contact_since(earliest) => Err(Rejection::NotLeader),
             _ => Ok(()),
         }

@@ -22,6 +22,7 @@
 //! 4. The partition of an open replica is in the metadata image.
 
 pub mod compaction;
+mod deferred;
 mod delete_records;
 mod election;
 mod epochs;
@@ -70,6 +71,7 @@ use repair::Repair;
 use reports::Reporter;
 use store::Store;
 
+pub(crate) use deferred::DeferredLeaders;
 pub(crate) use peer_reads::PeerReadThrottle;
 pub(crate) use produce::Waiter;
 pub(crate) use scheduler::{PartitionEvent, Scheduler};
@@ -232,20 +234,26 @@ impl Replica {
     }
 
     /// Checks that the high watermark is current. A new leader has only the value that it learned
-    /// as a follower until its epoch entry is committed.
+    /// as a follower until its epoch entry is committed, unless it is provisional.
     ///
     /// # Errors
     /// [`Rejection::OffsetNotAvailable`] until then.
     pub fn check_high_watermark(&self) -> Result<(), Rejection> {
         match self.role.leader() {
-            Some(leader) if !leader.is_entry_committed() => Err(Rejection::OffsetNotAvailable),
+            Some(leader) if !leader.is_entry_committed() && !leader.is_provisional() => {
+                Err(Rejection::OffsetNotAvailable)
+            }
             _ => Ok(()),
         }
     }
 
-    /// Whether the replica is the leader and its high watermark is current.
+    /// Whether the replica is the leader and its epoch entry, if it needs one, is committed.
     pub(crate) fn is_ready_leader(&self) -> bool {
-        self.check_leader().is_ok() && self.check_high_watermark().is_ok()
+        self.check_leader().is_ok()
+            && self
+                .role
+                .leader()
+                .is_none_or(LeaderState::is_entry_committed)
     }
 
     /// Reads whole cached batches below `up_to`, starting with the one that contains `offset`. The

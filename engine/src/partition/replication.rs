@@ -136,6 +136,7 @@ impl Replica {
     fn transmit(&mut self, cx: &mut Context) {
         match self.role {
             Role::Unreplicated => return,
+            Role::Leader(_) if self.is_deferred() => return,
             Role::Leader(_) => self.advance_deletions(cx),
             Role::Follower(_) => {}
         }

@@ -138,8 +138,9 @@ impl Partitions {
             .delete_records(request, before, cx)
     }
 
-    /// Opens queued logs up to the concurrency limit. The offsets topic has no priority.
+    /// Opens queued logs and starts deferred leaders, up to their limits. The offsets topic has no priority.
     pub fn open_queued(&mut self, cx: &mut Context) {
+        super::deferred::start_queued(&mut self.replicas, !self.to_open.is_empty(), cx);
         while self.recovering.len() < CONCURRENT_RECOVERIES_MAX
             && let Some(id) = self.to_open.pop_front()
         {

@@ -153,17 +153,12 @@ pub(super) fn with_decoy_key(
     changes
 }
 
-/// Sends the times up to which this broker has applied every revocation. A heartbeat does not prove
+/// Sends the times up to which this broker has applied every record. A heartbeat does not prove
 /// that, because it also succeeds while the replication of the metadata log is stalled.
 pub(super) async fn confirm_periodically(control: Control, confirm: mpsc::Sender<Monotonic>) {
     while !confirm.is_closed() {
         let start = clock::monotonic();
-        if !control.read(|image| image.registry().has_users())
-            || matches!(
-                timeout(PROPOSAL_TIMEOUT, control.catch_up()).await,
-                Ok(Ok(()))
-            )
-        {
+        if let Ok(Ok(())) = timeout(PROPOSAL_TIMEOUT, control.catch_up()).await {
             let _ = confirm.send(start).await;
         }
         sleep(CONFIRM_INTERVAL).await;

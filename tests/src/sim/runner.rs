@@ -99,6 +99,9 @@ impl Run {
             Workload::Scenario(scenario, _) => (scenario.plan)(),
         };
         plan.steps *= if self.is_long { 10 } else { 1 };
+        if self.seed % 8 == 7 && !matches!(self.workload, Workload::Scenario(..)) {
+            plan.defer_logs(&mut rng);
+        }
         let mut world = World::new(plan, rng, Trace::new(keep_trace));
         let result = catch_unwind(AssertUnwindSafe(|| {
             world.boot()?;

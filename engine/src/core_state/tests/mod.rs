@@ -6,6 +6,7 @@ mod catch_up;
 mod cluster;
 mod compaction;
 mod corruption;
+mod deferred;
 mod delete_records;
 mod elections;
 mod groups;

@@ -29,6 +29,11 @@ pub struct ReplicationSettings {
     pub catch_up_window_bytes: usize,
     /// Maximum bytes in one append, unless a single batch is larger.
     pub append_bytes: usize,
+    /// The logs of a replicated topic with more partitions are created in the background, or at their
+    /// first write.
+    pub eager_partitions_max: u32,
+    /// The number of such partitions that a leader's core creates concurrently in the background.
+    pub background_starts_max: usize,
 }
 
 impl Default for ReplicationSettings {
@@ -44,6 +49,8 @@ impl Default for ReplicationSettings {
             window_bytes: REPLICATION_WINDOW_BYTES,
             catch_up_window_bytes: CATCH_UP_WINDOW_BYTES,
             append_bytes: CATCH_UP_READ_BYTES,
+            eager_partitions_max: 1_024,
+            background_starts_max: 32,
         }
     }
 }

@@ -198,6 +198,14 @@ impl Plan {
         self
     }
 
+    /// Makes replicated topics create their logs as those with thousands of partitions do.
+    pub fn defer_logs(&mut self, rng: &mut Rng) {
+        if !self.is_standalone() {
+            self.core.replication.eager_partitions_max = 0;
+            self.core.replication.background_starts_max = rng.pick(&[0, 0, 1]);
+        }
+    }
+
     /// Whether the cluster is a single broker, which has no active controller and no replication.
     pub fn is_standalone(&self) -> bool {
         self.zones.len() == 1

@@ -665,6 +665,18 @@ impl World {
         let cores = incarnation.filter(|incarnation| incarnation.id == incarnation_id);
         for core in 0..cores.map_or(0, |incarnation| incarnation.cores.len()) {
             self.step(id, core, Event::ControllerResponded(wall))?;
+            let broker = self.broker(id);
+            let applied = broker
+                .running_cores()
+                .get(core)
+                .map(|it| it.listener.applied_records);
+            // Only deferred leaders depend on this event.
+            if self.plan.core.replication.eager_partitions_max == 0
+                && applied == Some(self.consensus.len())
+            {
+                let now = broker.now(self.now_us).monotonic;
+                self.step(id, core, Event::MetadataCurrent(now))?;
+            }
         }
         Ok(())
     }

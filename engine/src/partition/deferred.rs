@@ -1,0 +1,108 @@
+//! Deferred creation of the logs of large topics (`docs/replication.md`).
+//!
+//! Creating a log takes several syncs and a metadata record. The first leader of a partition in a
+//! large topic therefore serves its empty log from memory. It *starts*, which means that it creates
+//! its files and contacts its followers, at the first write or when its turn in the core's queue comes.
+//!
+//! Invariants:
+//! 1. Only the leader of epoch zero is deferred, so no other leader has committed a record.
+//! 2. A deferred leader has no records and sends nothing. To other replicas and to the controller,
+//!    it is indistinguishable from a leader with a slow disk.
+
+use alloc::collections::{BTreeMap, VecDeque};
+
+use super::Replica;
+use super::leader::Startup;
+use crate::context::{Context, Environment};
+use crate::ids::{LeaderEpoch, PartitionId};
+use crate::limits::LEADER_STARTS_MAX;
+use crate::rejection::Rejection;
+use crate::time::Monotonic;
+
+/// The deferred leaders of one core. An entry can outlive its leader.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredLeaders {
+    queue: VecDeque<PartitionId>,
+    /// The starts in progress, oldest first. Each has a time after which it no longer counts, so
+    /// that a partition without a quorum does not block the others.
+    starting: VecDeque<(PartitionId, Monotonic)>,
+}
+
+/// Starts queued leaders up to the core's limit. None starts while the core `is_opening` logs, because
+/// an unopened log serves no request and would wait for the same disk.
+pub(super) fn start_queued(
+    replicas: &mut BTreeMap<PartitionId, Replica>,
+    is_opening: bool,
+    cx: &mut Context,
+) {
+    let (now, limit) = (cx.now, cx.env.settings.replication.background_starts_max);
+    let limit = limit.min(LEADER_STARTS_MAX);
+    let is_over = |(id, until): &mut (PartitionId, Monotonic)| {
+        *until <= now || replicas.get(id).and_then(Replica::startup) != Some(Startup::Starting)
+    };
+    while cx.deferred.starting.pop_front_if(is_over).is_some() {}
+    while cx.deferred.starting.len() < limit
+        && !is_opening
+        && !cx.env.is_stopping
+        && let Some(id) = cx.deferred.queue.pop_front()
+    {
+        if let Some(replica) = replicas.get_mut(&id) {
+            // This cannot fail below the limit.
+            let _ = replica.start_if_deferred(cx);
+        }
+    }
+}
+
+impl Replica {
+    fn startup(&self) -> Option<Startup> {
+        self.role.leader().map(|leader| leader.startup)
+    }
+
+    pub(super) fn is_deferred(&self) -> bool {
+        self.startup() == Some(Startup::Deferred)
+    }
+
+    fn may_defer(&self, env: &Environment) -> bool {
+        let (partition, settings) = (self.store.metadata(env), &env.settings.replication);
+        let topic = env.image.topic(self.partition().topic);
+        topic.is_some_and(|it| !it.internal && it.partition_count() > settings.eager_partitions_max)
+            && self.store.epoch == LeaderEpoch::ZERO
+            && self.role.leads_other_voters()
+            && partition.remote.is_none()
+            && partition.replicas.iter().all(|it| !it.initialized)
+    }
+
+    /// Creates the files of a new leader's log, or queues their creation.
+    pub(super) fn initialize_or_defer(&mut self, cx: &mut Context) {
+        let (id, may_defer) = (self.partition(), self.may_defer(cx.env));
+        match self.role.leader_mut().filter(|_| may_defer) {
+            Some(leader) => {
+                leader.startup = Startup::Deferred;
+                cx.deferred.queue.push_back(id);
+            }
+            None => self.store.log.initialize(cx.disk(id)),
+        }
+    }
+
+    /// Starts a deferred leader.
+    ///
+    /// # Errors
+    /// [`Rejection::NotLeader`] while too many leaders are starting. Their disk requests would
+    /// otherwise delay the writes of all other partitions, and their commits would time out.
+    pub(super) fn start_if_deferred(&mut self, cx: &mut Context) -> Result<(), Rejection> {
+        let (id, leader) = (self.partition(), self.role.leader_mut());
+        let Some(leader) = leader.filter(|it| it.startup == Startup::Deferred) else {
+            return Ok(());
+        };
+        if cx.deferred.starting.len() >= LEADER_STARTS_MAX {
+            return Err(Rejection::NotLeader);
+        }
+        leader.start(cx.now);
+        self.store.log.initialize(cx.disk(id));
+        let timeout_ms = cx.env.settings.replication.commit_timeout_ms;
+        let until = cx.now.plus_ms(timeout_ms / 2);
+        cx.deferred.starting.push_back((id, until));
+        cx.scheduler.mark_dirty(id);
+        Ok(())
+    }
+}
