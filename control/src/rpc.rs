@@ -33,7 +33,7 @@ pub(crate) enum Request {
     /// Raft `InstallSnapshot`, with one chunk.
     Snapshot(InstallSnapshotRequest<TypeConfig>),
     /// Encoded metadata records, to be stored as one entry.
-    Propose(Vec<u8>),
+    Propose(#[serde(with = "byte_string")] Vec<u8>),
     /// Removes the sender from the membership, if present. A broker that has lost its state must
     /// leave before it joins.
     Leave {
@@ -49,7 +49,7 @@ pub(crate) enum Request {
         feature_level_max: u32,
     },
     /// An opaque controller message.
-    Message(Vec<u8>),
+    Message(#[serde(with = "byte_string")] Vec<u8>),
     /// Requests the leader's view of the quorum.
     DescribeQuorum,
     /// The caller's current address, for use until the membership records it. Since version 2.
@@ -76,7 +76,7 @@ pub(crate) enum Response {
     DuplicateBrokerId,
     /// The joining broker is too old for the cluster, which has this feature level.
     FeatureLevelRequired(u32),
-    Message(Vec<u8>),
+    Message(#[serde(with = "byte_string")] Vec<u8>),
     /// The recipient is not the leader. Contains the leader's address if it is known.
     NotLeader(Option<String>),
     /// The request failed for the given reason.
@@ -136,6 +136,30 @@ pub(crate) async fn read_frame(
             .await?;
     }
     Ok((correlation_id, body))
+}
+
+/// Copies a `Vec<u8>` as a whole. Serde otherwise visits each byte, which is slow for the large entry that
+/// creates thousands of partitions. Postcard encodes both forms identically.
+pub(crate) mod byte_string {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(from).map(Vec::from)
+    }
+
+    #[test]
+    fn encoding_equals_that_of_a_sequence() {
+        let records: Vec<u8> = (0..=255).collect();
+        let sequence = super::encode(&records).ok();
+        assert_eq!(
+            super::encode(&crate::types::Proposal { records }).ok(),
+            sequence
+        );
+    }
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ pub(crate) type Vote = openraft::Vote<u64>;
 /// The payload of a log entry: concatenated encoded metadata records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
+    #[serde(with = "crate::rpc::byte_string")]
     pub(crate) records: Vec<u8>,
 }
 
