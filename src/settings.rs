@@ -247,6 +247,8 @@ settings! {
     auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "start";
     /// Keep the retry logs of share groups on the leader and core of their source partitions. Use the same value on all brokers.
     colocate_retry_logs: bool = true, "CORELOG_COLOCATE_RETRY_LOGS", "start";
+    /// Move followers to less loaded cores, and to less loaded brokers of their zone. Use the same value on all brokers.
+    balance_replicas: bool = true, "CORELOG_BALANCE_REPLICAS", "start";
     /// Default number of partitions of a new topic.
     default_partitions: u32 = 1, "CORELOG_DEFAULT_PARTITIONS", "start";
     /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.
@@ -310,6 +312,9 @@ settings! {
     /// Bytes that a core keeps in flight on the disk while several tenants use it, from 64 KiB to
     /// 64 MiB. A larger window raises their total throughput and the latency of quiet tenants.
     shared_disk_window_bytes: usize = 256 << 10, "CORELOG_SHARED_DISK_WINDOW_BYTES", "start";
+    /// How long a core may collect small publishes before it writes them, in microseconds, up to 50,000; 0 disables it. A core
+    /// waits only while it uses its journal, and rarely unless clients keep sending during the wait.
+    commit_window_us: usize = 4_000, "CORELOG_COMMIT_WINDOW_US", "start";
     /// File written by `corelog tune calibrate` on this machine; empty for none. Its values apply
     /// to settings that are not set explicitly.
     calibration_file: PathBuf = PathBuf::new(), "CORELOG_CALIBRATION_FILE", "start";
@@ -407,6 +412,7 @@ impl Settings {
             write_coalesce_bytes: self.write_coalesce_bytes,
             request_bytes_per_connection: self.request_bytes_per_connection,
             shared_disk_window_bytes: self.shared_disk_window_bytes,
+            commit_window_us: self.commit_window_us,
         }
     }
 
@@ -506,6 +512,11 @@ impl Settings {
                 "shared_disk_window_bytes",
                 io_limits.shared_disk_window_bytes,
                 IoLimits::SHARED_DISK_WINDOW_BYTES,
+            ),
+            (
+                "commit_window_us",
+                io_limits.commit_window_us,
+                IoLimits::COMMIT_WINDOW_US,
             ),
             (
                 "busy_poll_us",

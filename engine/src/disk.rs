@@ -306,7 +306,7 @@ impl DiskRequest {
 pub enum DiskReply {
     /// The operation completed, and is durable if the request requires it.
     Done,
-    /// Like [`DiskReply::Done`], for a write that the core's journal has taken over. An executor never returns it.
+    /// Like [`DiskReply::Done`], for an append while the core's journal is in use. An executor never returns it.
     Journaled,
     /// The bytes read. Shorter than requested only at the end of the file.
     Bytes(Bytes),

@@ -75,6 +75,30 @@ pub enum Event {
     Stop,
 }
 
+impl Event {
+    /// Whether the event can share a step with others: it is a publish or a message from another replica.
+    pub fn is_groupable(&self) -> bool {
+        matches!(
+            self,
+            Self::Peer(_)
+                | Self::Request {
+                    request: Request::Publish(_),
+                    ..
+                }
+        )
+    }
+
+    /// Whether the publishes that arrived before this event must be handled before it.
+    pub fn follows_publishes(&self) -> bool {
+        match self {
+            Self::Request { request, .. } => {
+                !matches!(request, Request::Fetch(_) | Request::ShareFetch(_))
+            }
+            _ => matches!(self, Self::Metadata(_) | Self::Stop),
+        }
+    }
+}
+
 /// An action that the runtime must perform for a core.
 #[derive(Debug)]
 pub enum Effect {

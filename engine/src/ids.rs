@@ -253,7 +253,7 @@ impl Sequence {
 }
 
 /// Identifies a partition by topic id and index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct PartitionId {
     /// The topic id.
     #[n(0)]
@@ -261,6 +261,15 @@ pub struct PartitionId {
     /// The partition index.
     #[n(1)]
     pub partition: PartitionIndex,
+}
+
+impl core::hash::Hash for PartitionId {
+    /// Integers hash several times faster than a byte slice.
+    #[inline]
+    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
+        state.write_u128(u128::from_le_bytes(self.topic.0));
+        state.write_u32(self.partition.0);
+    }
 }
 
 impl fmt::Display for PartitionId {

@@ -125,9 +125,6 @@ pub const CHECKPOINT_INTERVAL_BYTES: u64 = 64 << 20;
 /// Maximum number of partitions that one core recovers concurrently.
 pub const CONCURRENT_RECOVERIES_MAX: usize = 64;
 
-/// Maximum number of partitions with deferred logs that their leader's core creates concurrently.
-pub const LEADER_STARTS_MAX: usize = 256;
-
 /// Bytes read at a time by recovery and other scans.
 pub const SCAN_READ_BYTES: usize = 1 << 20;
 

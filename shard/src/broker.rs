@@ -89,6 +89,8 @@ pub struct BrokerOptions {
     pub auto_create_topics: bool,
     /// Whether retry logs are kept on the brokers, cores and leader of their source partitions.
     pub colocate_retry_logs: bool,
+    /// Whether followers move to less loaded cores and brokers.
+    pub balance_replicas: bool,
     /// The default partition count of new topics.
     pub default_partitions: u32,
     /// How long an idle core busy-polls before it sleeps, in microseconds. Applies only if every
@@ -155,6 +157,7 @@ impl BrokerOptions {
             authentication: AuthenticationOptions::default(),
             auto_create_topics: true,
             colocate_retry_logs: true,
+            balance_replicas: true,
             default_partitions: 1,
             busy_poll_us: 0,
             io_backend: IoBackend::Auto,
@@ -299,6 +302,7 @@ impl Broker {
             partitions: options.default_partitions,
             limits: options.capacity.topics,
             colocate_retry_logs: options.colocate_retry_logs,
+            balance_replicas: options.balance_replicas,
             ..TopicDefaults::default()
         };
         let (to_support, support_inbox) = bounded(SUPPORT_MESSAGES_MAX);
@@ -737,6 +741,7 @@ fn build_api_settings(
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
         resources,
         fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
+        commit_window_us: options.io_limits.commit_window_us as u64,
         shared_disk_window_bytes: options.io_limits.shared_disk_window_bytes,
         request_bytes_per_connection: options.io_limits.request_bytes_per_connection,
         initial_tls: certificates.current(),

@@ -44,6 +44,8 @@ pub enum Counter {
     Rejected(AdmissionRejection),
     /// A frame, body or response that waited for the memory budget.
     BudgetWait,
+    /// Publishes that waited together for the commit window.
+    CommitWindow,
     /// A Metadata or FindCoordinator response that waited for a leader election.
     FailoverWait,
     /// A lease that was returned because its messages could not be sent.

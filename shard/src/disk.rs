@@ -195,6 +195,15 @@ impl Disk {
             files.filter_map(|entry| Some((LogFile::from_name(&entry.name)?, entry.length_bytes)));
         let mut log_files: Vec<(LogFile, u64)> = log_files.collect();
         log_files.sort_unstable();
+        // A log is listed when it opens, and when it moves to another core, which may then replace or remove its files.
+        self.directories
+            .invalidate(&self.partition_directory(partition));
+        for &(file, _) in &log_files {
+            self.evict_file(&FileId {
+                partition: *partition,
+                file,
+            });
+        }
         Ok(DiskReply::Files(Some(log_files)))
     }
 

@@ -19,6 +19,8 @@ pub struct IoLimits {
     pub request_bytes_per_connection: usize,
     /// Bytes that a core keeps in flight on the disk while several tenants use it.
     pub shared_disk_window_bytes: usize,
+    /// How long a core may collect small publishes before it writes them, in microseconds.
+    pub commit_window_us: usize,
 }
 
 impl IoLimits {
@@ -33,6 +35,8 @@ impl IoLimits {
     pub const REQUEST_BYTES: RangeInclusive<usize> = 64 << 10..=1 << 30;
     /// Valid range of [`IoLimits::shared_disk_window_bytes`].
     pub const SHARED_DISK_WINDOW_BYTES: RangeInclusive<usize> = 64 << 10..=64 << 20;
+    /// Valid range of [`IoLimits::commit_window_us`].
+    pub const COMMIT_WINDOW_US: RangeInclusive<usize> = 0..=50_000;
 
     /// Returns the default log settings with these limits applied.
     pub fn log_settings(&self) -> LogSettings {
@@ -54,6 +58,7 @@ impl Default for IoLimits {
             write_coalesce_bytes: log.parallel_bytes_min,
             request_bytes_per_connection: 32 << 20,
             shared_disk_window_bytes: 256 << 10,
+            commit_window_us: 4_000,
         }
     }
 }

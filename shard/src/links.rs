@@ -10,7 +10,7 @@
 //! 3. A send queue serves tenants by weight, and the messages of one tenant in order.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use corelog_engine::fairness::{FairQueue, Share, SharedLimit};
 use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
-use corelog_net::peer::replication::{self, LENGTH_BYTES};
+use corelog_net::peer::replication::{self, Frames, LENGTH_BYTES};
 use corelog_runtime::dns::resolve;
 use corelog_runtime::{
     BoundAddress, Connector, SocketOptions, Stream, sleep, spawn_local, timeout,
@@ -62,7 +62,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// Read size while the next frame's length is unknown. One read receives several small frames, and
 /// little of a large frame needs copying.
-const RECEIVE_BYTES: usize = 16 << 10;
+const RECEIVE_BYTES: usize = 32 << 10;
 
 /// The identity that this broker presents to its peers.
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ pub struct PeerIdentity {
 #[derive(Debug, Default)]
 pub struct Links(RefCell<SendQueues>);
 
-type SendQueues = HashMap<(BrokerId, CoreIndex), Rc<RefCell<SendQueue>>>;
+type SendQueues = BTreeMap<(BrokerId, CoreIndex), Rc<RefCell<SendQueue>>>;
 
 impl Links {
     /// Queues a message for a core of another broker. Delivery is not guaranteed.
@@ -220,25 +220,20 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
         let _ = reader.read(&mut [0; 1]).await;
         closed_flag.set(true);
     });
+    let mut frames = Frames::default();
     let error = loop {
         wait_for_message(queue).await;
         if is_closed.get() {
             break io::ErrorKind::ConnectionAborted.into();
         }
-        let mut parts = Vec::new();
-        let mut bytes = 0;
-        while bytes < WRITE_COALESCE_BYTES
+        while frames.bytes() < WRITE_COALESCE_BYTES
             && let Some(message) = queue.borrow_mut().pop()
         {
-            match replication::encode(message) {
-                Ok(frame) => {
-                    bytes += frame.iter().map(Bytes::len).sum::<usize>();
-                    parts.extend(frame);
-                }
-                Err(error) => tracing::error!(%error, "failed to encode a replication message"),
+            if let Err(error) = frames.push(message) {
+                tracing::error!(%error, "failed to encode a replication message");
             }
         }
-        if let Err(error) = stream.write_all_parts(&mut parts).await {
+        if let Err(error) = stream.write_all_parts(&mut frames.take()).await {
             break error;
         }
     };
@@ -322,12 +317,26 @@ async fn serve(shard: &Rc<Shard>, identity: &PeerIdentity, stream: Stream) -> io
         }
         _ => return Err(io::Error::other(HandshakeError::NotABroker)),
     }
-    let mut received = BytesMut::new();
+    let (mut received, mut events) = (BytesMut::new(), Vec::new());
     loop {
-        let frame = read_frame(shard, &stream, &mut received).await?;
-        let message = replication::decode(frame).map_err(io::Error::other)?;
-        shard.step(Event::Peer(message));
+        let mut next = Some(read_frame(shard, &stream, &mut received).await?);
+        while let Some(frame) = next {
+            let message = replication::decode(frame).map_err(io::Error::other)?;
+            events.push(Event::Peer(message));
+            next = take_frame(&mut received)?;
+        }
+        shard.step_all(events.drain(..));
     }
+}
+
+/// Removes the next frame from `received` and strips its length prefix, if the frame is complete.
+fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
+    let length = replication::frame_length(received).map_err(io::Error::other)?;
+    let length = length.filter(|length| LENGTH_BYTES + length <= received.len());
+    Ok(length.map(|length| {
+        received.advance(LENGTH_BYTES);
+        copy_frame(received, length)
+    }))
 }
 
 /// Reads the next frame and strips its length prefix. Any following bytes remain in `received`.

@@ -50,6 +50,7 @@ use crate::tls::CoreTls;
 use reports::log_report;
 
 mod calls;
+mod intake;
 mod pending;
 mod proposals;
 mod routing;
@@ -90,6 +91,7 @@ pub struct Shard {
     /// The broker generates the keys, so clients cannot cause hash collisions.
     responders: RefCell<HashMap<RequestId, Responder, ahash::RandomState>>,
     next_id: Cell<u64>,
+    intake: RefCell<intake::Intake>,
     timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     support: Sender<ToSupport>,
@@ -153,6 +155,7 @@ impl Shard {
                 1, 2, 3, 4,
             ))),
             next_id: Cell::new(0),
+            intake: RefCell::new(intake::Intake::new(settings.commit_window_us)),
             timer_deadline: Cell::new(None),
             cores,
             support,
@@ -248,10 +251,20 @@ impl Shard {
 
     /// Passes an event to the engine and executes the resulting effects.
     pub fn step(self: &Rc<Self>, event: Event) {
+        if event.follows_publishes() {
+            self.flush_intake();
+        }
+        self.run_step(|state, effects| state.step(event, clock::now(), effects));
+    }
+
+    /// Like [`Shard::step`], for events that [can share a step](Event::is_groupable).
+    pub(crate) fn step_all(self: &Rc<Self>, events: impl Iterator<Item = Event>) {
+        self.run_step(|state, effects| state.step_all(events, clock::now(), effects));
+    }
+
+    fn run_step(self: &Rc<Self>, step: impl FnOnce(&mut CoreState, &mut Effects)) {
         let mut effects = self.spare_effects.borrow_mut().pop().unwrap_or_default();
-        self.state
-            .borrow_mut()
-            .step(event, clock::now(), &mut effects);
+        step(&mut self.state.borrow_mut(), &mut effects);
         self.perform(&mut effects);
         self.spare_effects.borrow_mut().push(effects);
         self.complete_barriers();
@@ -404,12 +417,15 @@ impl Shard {
     ) -> Option<(corelog_runtime::Accepted, Protocol)> {
         match message {
             ToCore::Request {
-                id, request, reply, ..
+                id,
+                request,
+                reply,
+                share,
             } => {
                 self.responders
                     .borrow_mut()
                     .insert(id, Responder::Remote(reply));
-                self.step(Event::Request { id, request });
+                self.submit(id, request, share);
             }
             ToCore::DiskActivity(share) => self
                 .disk_queue

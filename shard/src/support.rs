@@ -353,7 +353,7 @@ async fn run(
         options.clone(),
         cores.clone(),
         level_sender,
-        quotas.clone(),
+        health.clone(),
     ));
     let support = Support {
         control: control.clone(),

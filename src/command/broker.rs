@@ -236,6 +236,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             authentication: settings.authentication_options()?,
             auto_create_topics: settings.auto_create_topics,
             colocate_retry_logs: settings.colocate_retry_logs,
+            balance_replicas: settings.balance_replicas,
             default_partitions: settings.default_partitions,
             busy_poll_us: settings.busy_poll_us,
             io_limits: settings.io_limits(),

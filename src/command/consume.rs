@@ -199,6 +199,10 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
     let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
     let metadata = client.topic(arguments.topic()).await?;
+    let slot_partitions = metadata
+        .slot_table
+        .as_ref()
+        .map_or(0, |_| metadata.partitions.len());
     let selected: BTreeSet<i32> = match arguments.partition.as_slice() {
         [-1] => BTreeSet::new(),
         partitions => partitions.iter().copied().collect(),
@@ -267,7 +271,15 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
         format: arguments.record_format(output),
         remaining: arguments.max_records.unwrap_or(u64::MAX),
     };
-    let read_result = print_records(arguments, &mut consumer, &mut printer, &stop, output).await;
+    let read_result = print_records(
+        arguments,
+        &mut consumer,
+        slot_partitions,
+        &mut printer,
+        &stop,
+        output,
+    )
+    .await;
     let flushed = printer.out.flush().map_err(Failure::from);
     let result = match read_result.and(flushed) {
         Ok(()) if arguments.max_records.is_none() || printer.remaining > 0 => {
@@ -336,9 +348,31 @@ fn with_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure {
     }
 }
 
+/// Whether the coordinator still withholds partitions that a cutover added, and will assign them to this consumer once it has
+/// committed. `slot_partitions` is the partition count of a topic with a slot table, and otherwise zero.
+async fn awaits_partitions(
+    arguments: &ConsumeArguments,
+    consumer: &Consumer,
+    slot_partitions: usize,
+) -> Result<bool, Failure> {
+    match &arguments.group {
+        Some(group) if consumer.positions().count() < slot_partitions => {
+            let (described, _) = arguments
+                .bootstrap
+                .connect()
+                .await?
+                .describe_group(group)
+                .await?;
+            Ok(described.members.len() == 1)
+        }
+        _ => Ok(false),
+    }
+}
+
 async fn print_records(
     arguments: &ConsumeArguments,
     consumer: &mut Consumer,
+    slot_partitions: usize,
     printer: &mut RecordPrinter<'_>,
     stop: &StopRequest,
     output: &Output,
@@ -399,7 +433,10 @@ async fn print_records(
                 if is_stdout_closed() {
                     return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
                 }
-                if arguments.exit_at_end && consumer.is_at_end() {
+                if arguments.exit_at_end
+                    && consumer.is_at_end()
+                    && !awaits_partitions(arguments, consumer, slot_partitions).await?
+                {
                     break;
                 }
             }

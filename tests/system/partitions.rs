@@ -132,6 +132,20 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
 }
 
 #[test]
+fn one_change_cannot_fragment_the_slot_table() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.partitioner": "routed" }));
+    let move_slots = |step: usize| {
+        let slots = Vec::from_iter((1..100).step_by(step));
+        fixture
+            .request("PATCH", "/v1/topics/t", &json!({ "move_slots": slots }))
+            .1
+    };
+    assert!(move_slots(2).to_string().contains("32 separate ranges"));
+    assert_eq!(move_slots(1)["partitions"], 2);
+}
+
+#[test]
 fn http_reader_starts_each_added_partition_at_its_first_message() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
@@ -150,6 +164,21 @@ fn http_reader_starts_each_added_partition_at_its_first_message() {
     commit(&fixture, "reader", json!({}), 0, 1);
     let fetch = json!({ "topic": "t", "from": "latest" });
     assert_eq!(payloads(&fixture.fetch("reader", fetch)), ["3"]);
+}
+
+#[test]
+fn consume_reaches_the_end_of_added_partitions_before_it_exits() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "1")]);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "2")]);
+    let script = "corelog consume t --group g --from earliest --exit-at-end";
+    assert_eq!(
+        crate::readme::run(script, &fixture.cluster.addresses().join(",")),
+        "1\n2\n"
+    );
 }
 
 #[test]

@@ -313,6 +313,7 @@ pub fn write_expired_topic(directory: &Path) -> Value {
         },
         topic: TopicDescription {
             partitions: 1,
+            has_slot_map: Some(true),
             settings: TopicSettings::default().with_configs(&configs).unwrap().0,
             ..TopicDescription::default()
         },
@@ -344,6 +345,7 @@ fn restore_rejects_settings_that_would_delete_its_records() {
     target.post("/v1/store:restore", body.clone());
     for (settings, name) in [
         (json!({}), "retention.ms"),
+        (json!({ "corelog.key_order": "strict" }), "slot table"),
         (
             json!({ "remote.storage.enable": "false" }),
             "remote.storage",

@@ -39,7 +39,10 @@ fn one_broker_survives_random_faults() {
 
 #[test]
 fn three_brokers_survive_random_faults() {
-    sweep(&[Workload::Replicated(3)], 900, 50_000);
+    let coverage = sweep(&[Workload::Replicated(3)], 900, 50_000);
+    let mut missing = vec!["move between cores", "step with several events"];
+    missing.retain(|situation| !coverage.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
 }
 
 #[test]

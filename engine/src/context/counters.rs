@@ -38,6 +38,8 @@ pub struct Counters {
     pub members_evicted: u64,
     /// Cutover offsets that leaders have proposed.
     pub cutover_proposals: u64,
+    /// Replicas that have moved from this core to another.
+    pub core_moves: u64,
     /// Logs stopped by an error.
     pub log_failures: u64,
     /// Failed logs that were reopened.
@@ -106,6 +108,7 @@ impl Default for Counters {
             peer_messages_rejected: 0,
             stray_completions: 0,
             cutover_proposals: 0,
+            core_moves: 0,
             journal: Default::default(),
             compaction: Default::default(),
             store: Default::default(),

@@ -9,6 +9,8 @@
 //! 2. A move for counts may not leave a difference in load of half the size that starts a move for load.
 //! 3. A partition that has moved for load stays on its new leader for [`PIN_MS`].
 //! 4. Without current reports, or below [`DIFFERENCE_MIN`], load has no effect.
+//! 5. A saturated broker reports a low load. A broker whose load has not risen after a transfer therefore gets no further leaders
+//!    for [`PIN_MS`].
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -27,6 +29,9 @@ const DIFFERENCE_MIN: u64 = 1_000_000;
 
 const PIN_MS: u64 = 10 * 60_000;
 
+/// The time after a transfer by which the reports cover only the new leader.
+const MEASURED_MS: u64 = 3 * WINDOW_MS;
+
 /// Whether the load `high` exceeds `low` by a quarter of itself, and by enough to matter.
 pub(super) fn is_uneven(high: u64, low: u64) -> bool {
     high.saturating_sub(low) >= DIFFERENCE_MIN.max(high / 4)
@@ -40,12 +45,18 @@ pub(super) struct LoadBalancer {
     overloaded_since: BTreeMap<BrokerId, Monotonic>,
     /// The target and the start of each recent move. `leader_moves_max` per window bounds the entries.
     moved: BTreeMap<PartitionId, (BrokerId, Monotonic)>,
+    /// For each recent target: the load that it should at least lead, and the time of the transfer.
+    expected: BTreeMap<BrokerId, (u64, Monotonic)>,
     next_round: Monotonic,
 }
 
 impl LoadBalancer {
     pub(super) fn set_reports(&mut self, reports: ClusterLoad) {
         self.reports = reports;
+    }
+
+    pub(super) fn reports(&self) -> &ClusterLoad {
+        &self.reports
     }
 
     /// Starts the leadership transfers that are due.
@@ -57,6 +68,10 @@ impl LoadBalancer {
         self.next_round = now.plus_ms(WINDOW_MS);
         self.moved.retain(|_, (_, at)| now.ms_since(*at) < PIN_MS);
         let mut led: BTreeMap<_, _> = self.reports.iter().map(|(id, it)| (*id, it.led)).collect();
+        self.expected.retain(|id, (load, at)| {
+            let age_ms = now.ms_since(*at);
+            age_ms < MEASURED_MS || (age_ms < PIN_MS && led.get(id).is_some_and(|led| led < load))
+        });
         let mut brokers = Vec::from_iter(led.keys().copied());
         brokers.sort_by_key(|id| Reverse(led[id]));
         let transfers = queue.iter().filter(|(_, it)| it.handover_target.is_some());
@@ -76,6 +91,8 @@ impl LoadBalancer {
                 };
                 queue.enqueue(id, partition, now).handover_target = Some(log_id);
                 self.moved.insert(id, (to, now));
+                let expected = self.expected.entry(to).or_insert((led[&to], now));
+                expected.0 = expected.0.saturating_add(load / 2);
                 led.entry(from)
                     .and_modify(|it| *it = it.saturating_sub(load));
                 led.entry(to).and_modify(|it| *it = it.saturating_add(load));
@@ -105,7 +122,12 @@ impl LoadBalancer {
                 })?;
                 let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
                 let targets = partition.replicas.iter().filter(|it| {
-                    view.accepts_leaders(it.broker) && pool.fit(it.broker) == pool.fit(from)
+                    view.accepts_leaders(it.broker)
+                        && pool.fit(it.broker) == pool.fit(from)
+                        && self
+                            .expected
+                            .get(&it.broker)
+                            .is_none_or(|(_, at)| *at == view.now)
                 });
                 let (low, target) = targets
                     .filter_map(|it| Some((*led.get(&it.broker)?, (it.broker, it.log_id))))

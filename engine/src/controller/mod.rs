@@ -44,6 +44,7 @@ mod elections;
 mod internal_topics;
 mod reconcile;
 mod reassignment;
+mod replica_balance;
 mod replica_sets;
 mod sessions;
 mod settings;
@@ -84,6 +85,7 @@ use self::balance::PartitionScan;
 use self::decisions::Decisions;
 use self::internal_topics::InternalTopics;
 use self::load_balance::LoadBalancer;
+use self::replica_balance::ReplicaBalancer;
 use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
 use self::work_queue::{Requeue, WorkQueue};
@@ -287,6 +289,7 @@ struct Term {
     queue: WorkQueue,
     scan: PartitionScan,
     load: LoadBalancer,
+    replicas: ReplicaBalancer,
     commands: PendingCommands,
     internal_topics: InternalTopics,
 }
@@ -436,6 +439,7 @@ impl Controller {
                     queue: WorkQueue::default(),
                     scan: PartitionScan::new(now),
                     load: LoadBalancer::default(),
+                    replicas: ReplicaBalancer::default(),
                     commands: PendingCommands::default(),
                     internal_topics: InternalTopics::default(),
                 });
@@ -628,6 +632,8 @@ impl Controller {
         term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
         retry_logs::follow_sources(&settled_retry_logs, &view, &mut term.queue, &mut out);
+        term.replicas
+            .step(term.load.reports(), &view, &term.queue, &mut out);
         for id in term.queue.take_due(now) {
             let next = match (self.image.partition(id), term.queue.get_mut(id)) {
                 (Some(partition), Some(state)) => state.reconcile(id, partition, &view, &mut out),

@@ -1,8 +1,8 @@
 //! Replica placement. The replicas of a partition are in different zones. Within that constraint,
 //! placement prefers the tenant's pool, then the brokers and cores with the fewest replicas of the
 //! tenant, then those with the fewest replicas overall. The lower id breaks ties, so placement is
-//! deterministic. If the measured load of the cores is uneven, a new partition prefers the least
-//! loaded core instead.
+//! deterministic. If the measured load of the cores is uneven, the partitions of a request take turns,
+//! starting with the least loaded core.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -19,7 +19,7 @@ use crate::metadata::{DetailedRejection, Image};
 use crate::rejection::Rejection;
 
 /// Load is ignored for a core with this many replicas, plus a quarter, more than the emptiest core. A
-/// replica stays on its core, whereas the load may be temporary.
+/// leader stays on its core, whereas the load may be temporary.
 const CORE_SKEW_REPLICAS: u32 = 8;
 
 /// Replica counts per broker and core, updated with each placement.
@@ -88,10 +88,9 @@ struct BrokerLoad<'a> {
     /// Leaders among the partitions being placed, in total and by core.
     new_leaders: u32,
     new_core_leaders: BTreeMap<CoreIndex, u32>,
-    /// The load of each core, including the replicas being placed. Empty unless it was uneven.
+    new_core_replicas: BTreeMap<usize, u32>,
+    /// The load of each core. Empty unless it was uneven.
     core_loads: Vec<u64>,
-    /// The load that a new replica is assumed to have: that of the busiest one.
-    replica_load: u64,
 }
 
 impl BrokerLoad<'_> {
@@ -121,7 +120,7 @@ impl<'a> BrokerLoads<'a> {
             new_leaders: 0,
             new_core_leaders: BTreeMap::new(),
             core_loads: Vec::new(),
-            replica_load: 0,
+            new_core_replicas: BTreeMap::new(),
         };
         let brokers = image.brokers().filter(|(_, broker)| broker.cores() > 0);
         Self {
@@ -143,7 +142,6 @@ impl<'a> BrokerLoads<'a> {
                 && is_uneven(*high, *low)
             {
                 broker.core_loads.clone_from(&report.cores);
-                broker.replica_load = report.replica_max;
             }
         }
         self
@@ -163,7 +161,11 @@ impl<'a> BrokerLoads<'a> {
         let candidates = (0..cores).filter(|core| replicas(*core) < limit);
         let core = candidates.min_by_key(|&core| {
             let loads = brokers().filter_map(|it| it.core_loads.get(core).copied());
-            (loads.fold(0, u64::saturating_add), replicas(core))
+            // The load of the new partitions is unknown, and may exceed all present load.
+            let placed = brokers()
+                .filter_map(|it| it.new_core_replicas.get(&core))
+                .max();
+            (placed, loads.fold(0, u64::saturating_add), replicas(core))
         })?;
         Some(CoreIndex(core as u16))
     }
@@ -318,9 +320,7 @@ impl<'a> BrokerLoads<'a> {
         };
         load.cores[usize::from(core.0)] += 1;
         load.replicas += 1;
-        if let Some(core_load) = load.core_loads.get_mut(usize::from(core.0)) {
-            *core_load = core_load.saturating_add(load.replica_load);
-        }
+        *load.new_core_replicas.entry(core.0.into()).or_default() += 1;
         tenant.add_replica(broker, core);
         Ok(core)
     }

@@ -24,6 +24,8 @@ pub struct RestoreRequest {
     pub topic: TopicRequest,
     /// The settings of the original topic.
     pub settings: TopicSettings,
+    /// Whether the original topic had the `routed` partitioner or a cutover.
+    pub had_slot_map: bool,
     /// The remote log of each partition.
     pub logs: Vec<RemoteLog>,
     /// The current time, in milliseconds since the Unix epoch.
@@ -41,7 +43,7 @@ pub fn restored_id_prefix(source: TopicId, tenant: TenantId, name: &str) -> [u8;
 /// Returns the record that creates the topic with its remote logs.
 ///
 /// # Errors
-/// Those of [`create_topic`], and [`Rejection::InvalidConfig`] if tiering is disabled or if an inherited retention limit
+/// Those of [`create_topic`], and [`Rejection::InvalidConfig`] if tiering is disabled, if keys would lose their order, or if an inherited retention limit
 /// would delete restored records immediately.
 pub fn restore_topic(
     image: &Image,
@@ -77,6 +79,13 @@ fn check_settings(
     let invalid = |detail| Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     if !settings.is_tiered() {
         return invalid("remote.storage.enable must be true for a restored topic".into());
+    }
+    if request.had_slot_map && settings.contract().is_ordered() {
+        return invalid(
+            "the original topic placed keys with a slot table, which is not restored, so the messages of a key would lose \
+             their order; restore it with corelog.key_order=relaxed and corelog.on_failure=dead-letter"
+                .into(),
+        );
     }
     let limits = settings.retention();
     for oldest in request.logs.iter().filter_map(|it| it.manifest) {

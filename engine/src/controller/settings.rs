@@ -32,6 +32,8 @@ pub struct ControllerSettings {
     pub partitions_per_broker_max: u32,
     /// Whether retry logs move to the brokers and the leader of their source partitions.
     pub colocate_retry_logs: bool,
+    /// Whether followers move to less loaded cores and brokers.
+    pub balance_replicas: bool,
 }
 
 impl Default for ControllerSettings {
@@ -49,6 +51,7 @@ impl Default for ControllerSettings {
             learners_max: 100,
             partitions_per_broker_max: crate::limits::BROKER_PARTITIONS_MAX,
             colocate_retry_logs: true,
+            balance_replicas: true,
         }
     }
 }

@@ -243,6 +243,9 @@ fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), Detaile
     }
 }
 
+/// The most separate ranges of slots that one change can move. Every broker stores the table, and sends it to clients.
+const MOVED_RANGES_MAX: usize = 32;
+
 /// Checks that all brokers support slot tables.
 pub(super) fn require_cutovers(image: &Image, error: Rejection) -> Result<(), DetailedRejection> {
     let supported = image.require_feature_level(FeatureLevel::SCALE);
@@ -271,6 +274,14 @@ fn plan_cutover(
         [] => map.grown(total)?,
         slots => map.split(slots)?,
     });
+    if table.ranges().len() > map.table().ranges().len() + 2 * MOVED_RANGES_MAX
+        && !moved_slots.is_empty()
+    {
+        let detail = format!(
+            "the moved slots form more than {MOVED_RANGES_MAX} separate ranges; move fewer slots, or adjacent ones"
+        );
+        return Err(DetailedRejection::new(Rejection::InvalidPartitions, detail));
+    }
     map.after(table.clone())?;
     Ok(Some(table))
 }

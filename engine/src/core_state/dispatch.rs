@@ -23,6 +23,7 @@ use crate::context::{Context, Environment};
 use crate::effect::{CallId, Event};
 use crate::fairness::has_several_tenants;
 use crate::ids::PartitionId;
+use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journal, LogProgress};
 use crate::metadata::{Applied, FeatureLevel};
 use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
@@ -97,6 +98,25 @@ impl Subsystems {
         self.finish_step(first_log_effect, cx);
     }
 
+    /// Handles publishes and peer messages. Each replica that they affect advances once, after the last of them.
+    pub fn step_all(&mut self, events: impl Iterator<Item = Event>, cx: &mut Context) {
+        let first_log_effect = cx.disk_without_poll().effects.len();
+        let mut peer_messages = 0_usize;
+        for event in events {
+            assert!(event.is_groupable(), "the event needs its own step");
+            // A follower drops the appends that overflow its queue.
+            if matches!(event, Event::Peer(_)) {
+                peer_messages += 1;
+                if peer_messages.is_multiple_of(APPENDS_WAITING_MAX / 2) {
+                    self.run_until_idle(cx);
+                }
+            }
+            self.on_event(event, cx);
+            self.deliver_events(cx);
+        }
+        self.finish_step(first_log_effect, cx);
+    }
+
     fn on_event(&mut self, event: Event, cx: &mut Context) {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         match event {
@@ -156,11 +176,7 @@ impl Subsystems {
                     replica.on_peer(message, cx);
                 }
             }
-            Event::Control(id, request) => {
-                if let Some(replica) = partitions.get_mut(id) {
-                    replica.on_control(request, cx);
-                }
-            }
+            Event::Control(id, request) => partitions.on_control(id, request, cx),
             // Leaders must report a full disk to the controller.
             Event::DiskLevel(_) => {
                 for replica in partitions.iter() {
@@ -393,7 +409,7 @@ impl Subsystems {
         let (now, env) = (cx.now, cx.env);
         let is_enabled = !env.is_stopping && env.image.feature_level() >= FeatureLevel::SCALE;
         let is_shared = has_several_tenants(&env.image);
-        let mut completion = self.journal.next_completion();
+        let mut completion = self.journal.next_completion(now);
         loop {
             if let Some((operation, result)) = completion
                 && let Some((id, progress)) = self.partitions.on_disk(operation, result, cx)
@@ -404,7 +420,7 @@ impl Subsystems {
             let queue = cx.disk_without_poll();
             self.journal
                 .intercept(first, is_enabled, is_shared, now, queue);
-            (first, completion) = (queue.effects.len(), self.journal.next_completion());
+            (first, completion) = (queue.effects.len(), self.journal.next_completion(now));
             if completion.is_none() {
                 self.journal.advance(now, queue);
                 return cx.counters.journal = self.journal.counters();
@@ -619,6 +635,10 @@ impl Subsystems {
         ];
         let deadlines = deadlines.into_iter().flatten();
         deadlines.fold(self.next_maintenance, Monotonic::min)
+    }
+
+    pub fn is_journal_in_use(&self, now: Monotonic) -> bool {
+        self.journal.is_in_use(now)
     }
 
     pub fn is_stopped(&self) -> bool {

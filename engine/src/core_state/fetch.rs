@@ -152,7 +152,7 @@ impl Fetches {
             Ok(replica) => replica,
             Err(rejection) => return Some(Err(missing_partition_error(rejection))),
         };
-        match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx.env) {
+        match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx) {
             Ok(None) => {}
             Ok(Some(response)) => return Some(Ok(response)),
             Err(rejection) => return Some(Err(replica.store.fetch_error(rejection))),

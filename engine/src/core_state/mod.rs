@@ -50,7 +50,7 @@ use crate::disk::DiskLevel;
 use crate::effect::{Effects, Event};
 use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TopicId};
-use crate::load::{BrokerLoad, Traffic};
+use crate::load::{BrokerLoad, FollowerLoad, Traffic};
 use crate::metadata::Image;
 use crate::partition::Replica;
 use crate::quota::UsageTable;
@@ -115,6 +115,27 @@ impl CoreState {
         self.subsystems.step(event, applied, cx);
     }
 
+    /// Processes several events in one step. The batches of a partition then share their replication messages and
+    /// acknowledgments, and the appends of all partitions share a write of the journal.
+    ///
+    /// # Panics
+    /// Unless [`Event::is_groupable`] holds for every event.
+    pub fn step_all(
+        &mut self,
+        events: impl Iterator<Item = Event>,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        self.env.now = now;
+        let cx = &mut self.resources.context(&self.env, effects);
+        self.subsystems.step_all(events, cx);
+    }
+
+    /// Whether many logs were receiving small writes at the last step.
+    pub fn is_journal_in_use(&self) -> bool {
+        self.subsystems.is_journal_in_use(self.env.now.monotonic)
+    }
+
     /// Returns the time at which the next [`Event::Tick`] is due.
     pub fn next_wake(&self) -> Monotonic {
         self.subsystems.next_wake(&self.resources.scheduler)
@@ -175,6 +196,15 @@ impl CoreState {
 
     /// The write load of this core.
     pub fn load(&self) -> BrokerLoad {
+        let followers = self.replicas().filter(|it| {
+            let topic = self.image().topic(it.partition().topic);
+            it.check_leader().is_err() && topic.is_some_and(|topic| !topic.internal)
+        });
+        let followers = followers.map(|it| FollowerLoad {
+            partition: it.partition(),
+            load: it.store.meter.load(),
+            bytes: it.log().bytes(),
+        });
         BrokerLoad::of_core(self.replicas().map(|replica| {
             let (id, load) = (replica.partition(), replica.store.meter.load());
             let is_led = load > 0
@@ -182,6 +212,7 @@ impl CoreState {
                 && self.image().subscription(id.topic).is_none();
             (id, load, is_led)
         }))
+        .with_followers(followers)
     }
 
     /// The topic and the traffic per second of each hot key in the partitions that this core leads.

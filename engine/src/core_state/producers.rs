@@ -168,9 +168,11 @@ impl ProducerAdmission {
         while let Some(id) = self.budget.eviction_candidate(idle_before_ms) {
             // Tracking the table again also refreshes its age, which may have been stale.
             self.budget.release(id);
-            let table = partitions.expect_open(id).store.producers_mut();
+            let replica = partitions.expect_open(id);
+            let table = replica.store.producers_mut();
             cx.counters.producers_evicted += u64::from(table.evict_idle(idle_before_ms));
             self.budget.track(id, table);
+            replica.take_producer_change();
         }
     }
 
@@ -192,8 +194,10 @@ impl ProducerAdmission {
     }
 
     /// Accounts for changes to the replica's producer table.
-    pub fn track(&mut self, replica: &Replica) {
-        self.budget.track(replica.partition(), replica.producers());
+    pub fn track(&mut self, replica: &mut Replica) {
+        if replica.take_producer_change() {
+            self.budget.track(replica.partition(), replica.producers());
+        }
     }
 
     pub fn on_closed(&mut self, id: PartitionId) {

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. A measurement affects only reporting and placement, never a commit or a response to a publish.
-//! 2. An idle replica holds no memory, and a [`BrokerLoad`] lists at most [`LEADERS_REPORTED_MAX`] partitions.
+//! 2. An idle replica holds no memory, and a [`BrokerLoad`] lists at most [`LEADERS_REPORTED_MAX`] leaders and as many followers.
 
 mod hot_keys;
 #[cfg(test)]
@@ -29,13 +29,13 @@ use crate::time::Monotonic;
 /// The minimum length of a measurement window, in milliseconds.
 pub const WINDOW_MS: u64 = 10_000;
 
-/// The maximum length of [`BrokerLoad::leaders`].
+/// The maximum length of [`BrokerLoad::leaders`] and of [`BrokerLoad::followers`].
 pub const LEADERS_REPORTED_MAX: usize = 256;
 
 /// The load that a record adds to its size, so that small records are not free.
 const RECORD_LOAD_BYTES: u64 = 100;
 
-/// Partitions below this load are not worth a leadership transfer.
+/// Partitions below this load are not worth a move.
 const REPORTED_LOAD_MIN: u64 = 10_000;
 
 /// An amount of appended data, or its rate per second.
@@ -157,7 +157,7 @@ pub struct BrokerLoad {
     /// The load of all replicas on each core, in core order.
     #[n(0)]
     pub cores: Vec<u64>,
-    /// The load of the busiest replica.
+    /// The load of the busiest replica. Only earlier builds use it.
     #[n(1)]
     pub replica_max: u64,
     /// The load of the partitions that the broker leads, except retry logs, which follow their sources.
@@ -166,6 +166,26 @@ pub struct BrokerLoad {
     /// The busiest of those partitions, the busiest first. Only the controller receives them.
     #[n(3)]
     pub leaders: Vec<(PartitionId, u64)>,
+    /// The busiest followers of topics that are not internal, the busiest first. Only the controller receives them.
+    #[cbor(n(4), default)]
+    pub followers: Vec<FollowerLoad>,
+    /// The disk space that is free above the low threshold, in bytes.
+    #[cbor(n(5), default)]
+    pub spare_bytes: u64,
+}
+
+/// A follower that could move to another core or broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct FollowerLoad {
+    /// The partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The load per second.
+    #[n(1)]
+    pub load: u64,
+    /// The size of the local log, in bytes.
+    #[n(2)]
+    pub bytes: u64,
 }
 
 impl BrokerLoad {
@@ -186,18 +206,30 @@ impl BrokerLoad {
         report
     }
 
+    /// Adds those of a core's followers that are worth a move.
+    pub fn with_followers(mut self, followers: impl Iterator<Item = FollowerLoad>) -> Self {
+        self.followers
+            .extend(followers.filter(|it| it.load >= REPORTED_LOAD_MIN));
+        self.keep_busiest();
+        self
+    }
+
     /// Adds the report of the next core.
     pub fn append(&mut self, core: Self) {
         self.cores.extend(core.cores);
         self.replica_max = self.replica_max.max(core.replica_max);
         self.led = self.led.saturating_add(core.led);
         self.leaders.extend(core.leaders);
+        self.followers.extend(core.followers);
         self.keep_busiest();
     }
 
     fn keep_busiest(&mut self) {
         self.leaders.sort_by_key(|&(id, load)| (Reverse(load), id));
         self.leaders.truncate(LEADERS_REPORTED_MAX);
+        self.followers
+            .sort_by_key(|it| (Reverse(it.load), it.partition));
+        self.followers.truncate(LEADERS_REPORTED_MAX);
     }
 
     /// The load of a partition that the broker leads. If a full list omits it, this is an upper bound.

@@ -125,7 +125,7 @@ pub(super) struct SegmentAppender {
     /// Moving average of recent write sizes. The last write alone is misleading, because a large
     /// batch often starts or ends with a single-block write.
     mean_write_bytes: usize,
-    /// Whether the journal has completed the last write. It writes the segment in large pieces, which need no zeros.
+    /// Whether the journal was in use at the last write. The segment is then written in larger pieces, which need no zeros.
     is_journaled: bool,
 }
 

@@ -54,7 +54,7 @@ impl Reply {
         }
     }
 
-    /// Whether the journal has completed the write.
+    /// Whether the journal was in use for the write.
     pub fn is_journaled(&self) -> bool {
         matches!(self.reply, DiskReply::Journaled)
     }

@@ -73,7 +73,7 @@ pub struct DiskQueue<'a> {
 
 impl DiskQueue<'_> {
     /// Emits `request` as an effect and returns its id.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         partition: PartitionId,
         request: DiskRequest,

@@ -13,11 +13,11 @@
 //! 2. A release removes only bytes past the log end. Recovery treats zeros and missing bytes alike, so it
 //!    does not matter whether the truncation survives a crash.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::{DiskQueue, Log};
 use crate::ids::PartitionId;
+use crate::partition_map::PartitionMap;
 use crate::time::Monotonic;
 
 /// A log's demand is this multiple of the bytes it appended in the current and previous window.
@@ -71,7 +71,7 @@ struct Account {
 pub struct PreallocationBudget {
     settings: PreallocationSettings,
     /// Only logs that hold space or appended recently.
-    accounts: BTreeMap<PartitionId, Account>,
+    accounts: PartitionMap<Account>,
     total_demand: u64,
     total_charge: u64,
     window_end: Monotonic,
@@ -83,7 +83,7 @@ impl PreallocationBudget {
     pub fn new(settings: PreallocationSettings) -> Self {
         Self {
             settings,
-            accounts: BTreeMap::new(),
+            accounts: PartitionMap::default(),
             total_demand: 0,
             total_charge: 0,
             window_end: Monotonic::default(),
@@ -98,7 +98,7 @@ impl PreallocationBudget {
 
     /// Preallocated bytes that count against the budget.
     pub fn held_bytes(&self) -> u64 {
-        self.accounts.values().map(|account| account.held).sum()
+        self.accounts.iter().map(|(_, account)| account.held).sum()
     }
 
     /// Recomputes the grant of `log`. Call it after each of the log's disk completions.
@@ -108,7 +108,7 @@ impl PreallocationBudget {
 
     /// Updates the account of a log and returns its grant in bytes.
     pub(super) fn grant(&mut self, partition: PartitionId, usage: &Usage) -> u64 {
-        let account = self.accounts.entry(partition).or_default();
+        let account = self.accounts.get_or_default(partition);
         let other_demand = self.total_demand - account.demand;
         let other_charge = self.total_charge - account.charge;
         account.appended[0] += usage.appended;
@@ -147,11 +147,10 @@ impl PreallocationBudget {
             .retain(|_, account| *account != Account::default());
         if now >= self.window_end {
             self.window_end = now.plus_ms(self.settings.window_ms);
-            for account in self.accounts.values_mut() {
-                account.appended = [0, account.appended[0]];
-            }
+            self.accounts
+                .update(.., usize::MAX, |_, it| it.appended = [0, it.appended[0]]);
         }
-        self.accounts.keys().copied().collect()
+        self.accounts.iter().map(|(id, _)| id).collect()
     }
 
     /// Makes `log` release its excess space, unless it is being written.

@@ -26,6 +26,9 @@ const SEGMENT_BYTES_CEILING: u64 = u32::MAX as u64 / 2;
 /// Caps the offsets per segment so that offset deltas fit in an index entry.
 const SEGMENT_OFFSETS_CEILING: u64 = u32::MAX as u64 / 2;
 
+/// Smaller batches are copied, because the tail cache and the journal would otherwise keep their whole request in memory.
+const IN_PLACE_BYTES_MIN: usize = 64 << 10;
+
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     /// Whether a batch was appended since the last tick.
@@ -236,9 +239,9 @@ fn stamp_all(
     first_offset: Offset,
     epoch: LeaderEpoch,
 ) -> Vec<Bytes> {
-    let mut buffer = match bytes.try_into_mut() {
-        Ok(buffer) => buffer,
-        Err(shared) => BytesMut::from(shared.as_ref()),
+    let mut buffer = match bytes.len() >= IN_PLACE_BYTES_MIN {
+        true => BytesMut::from(bytes),
+        false => BytesMut::from(bytes.as_ref()),
     };
     let mut offset = first_offset;
     for batch in verified {

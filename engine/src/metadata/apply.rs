@@ -148,6 +148,7 @@ impl Image {
                 }
                 _ => self.change_topic(*topic, *expected, settings, added),
             },
+            MetadataRecord::CoreMoved(moved) => self.move_to_core(moved),
             MetadataRecord::SlotsMoved(moved) => self.move_slots(moved),
             MetadataRecord::CutoverRecorded {
                 source,
@@ -259,6 +260,7 @@ impl Image {
                     draining: false,
                     fenced: false,
                     pool: None,
+                    last_core_move: None,
                     leader_count: 0,
                     replicas_per_core: alloc::vec![0; usize::from(registered.cores)],
                 };
@@ -360,6 +362,33 @@ impl Image {
             broker.replicas_per_core = replicas_per_core;
         }
         Ok(Applied::CoresChanged(id))
+    }
+
+    fn move_to_core(&mut self, moved: &super::record::CoreMoved) -> Result<Applied, ApplyError> {
+        let (id, unknown) = (
+            moved.partition,
+            ApplyError::UnknownLog(moved.partition, moved.log_id),
+        );
+        let topic = self.topics.get_mut(&id.topic);
+        let partition = topic.and_then(|it| it.partitions.get_mut(id.partition.0 as usize));
+        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
+        let mut replicas = partition.replicas.iter_mut();
+        let replica = replicas
+            .find(|it| it.log_id == moved.log_id && !it.marked_lost)
+            .ok_or(unknown)?;
+        let (broker_id, from) = (replica.broker, replica.core);
+        let broker = self.brokers.get_mut(&broker_id).filter(|it| {
+            (it.incarnation, it.last_core_move) == (Some(moved.incarnation), moved.sequence)
+                && moved.to.0 < it.cores()
+        });
+        let broker = broker.ok_or(ApplyError::InvalidReplica(id, broker_id, moved.to))?;
+        broker.last_core_move = Some(moved.sequence.map_or(0, |it| it.wrapping_add(1)));
+        broker.replicas_per_core[usize::from(from.0)] -= 1;
+        broker.replicas_per_core[usize::from(moved.to.0)] += 1;
+        replica.core = moved.to;
+        // The previous core had deleted any earlier log before it opened this one.
+        partition.clear_former_core(broker_id);
+        Ok(Applied::Replicas(id))
     }
 
     pub(super) fn create_topic(&mut self, created: &TopicCreated) -> Result<Applied, ApplyError> {

@@ -42,7 +42,7 @@ pub enum ApplyError {
     InvalidPartitionCount(TopicId, usize),
     /// The replicas of a new partition are invalid.
     InvalidAssignment(PartitionId, Vec<BrokerId>),
-    /// A learner cannot be added on this broker and core.
+    /// A replica cannot be placed on this broker and core.
     InvalidReplica(PartitionId, BrokerId, CoreIndex),
     /// These voters cannot be removed without a replacement.
     InvalidRetirement {

@@ -37,6 +37,9 @@ impl FeatureLevel {
 
     /// The journal for small writes, cutovers of key slots, and the query for hot keys.
     pub const SCALE: Self = Self(6);
+
+    /// Moves of replicas between the cores of a running broker.
+    pub const CORE_MOVES: Self = Self(7);
 }
 
 impl Default for FeatureLevel {
@@ -66,7 +69,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::SCALE,
+        max: FeatureLevel::CORE_MOVES,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
@@ -91,6 +94,7 @@ impl MetadataRecord {
     pub fn min_feature_level(&self) -> FeatureLevel {
         match self {
             Self::Unsupported { level } => *level,
+            Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
             Self::SlotsMoved(_) | Self::CutoverRecorded { .. } => FeatureLevel::SCALE,
             Self::TopicCreated(created) if created.partitioner == Partitioner::Routed => {
                 FeatureLevel::SCALE

@@ -104,6 +104,9 @@ pub struct Broker {
     /// The pool label, which dedicates the broker to the tenants of that pool.
     #[n(8)]
     pub pool: Option<String>,
+    /// The number of the last move of a replica between the broker's cores.
+    #[n(9)]
+    pub last_core_move: Option<u64>,
 }
 
 /// A topic.

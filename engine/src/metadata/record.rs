@@ -306,6 +306,29 @@ pub enum MetadataRecord {
         #[n(2)]
         offset: Offset,
     },
+    /// Assigns a replica to another core of its broker. The previous core has stopped the log.
+    #[n(92)]
+    CoreMoved(#[n(0)] CoreMoved),
+}
+
+/// A move of a replica between two cores. `incarnation` and `sequence` keep a delayed proposal from moving a running log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CoreMoved {
+    /// The partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The replica's log.
+    #[n(1)]
+    pub log_id: LogId,
+    /// The new core.
+    #[n(2)]
+    pub to: CoreIndex,
+    /// The broker incarnation that stopped the log.
+    #[n(3)]
+    pub incarnation: IncarnationId,
+    /// The broker's [`super::Broker::last_core_move`] before this one.
+    #[n(4)]
+    pub sequence: Option<u64>,
 }
 
 /// A topic that is restored from the object store.

@@ -2,21 +2,21 @@
 //!
 //! Creating a log takes several syncs and a metadata record. The first leader of a partition in a
 //! large topic therefore serves its empty log from memory. It *starts*, which means that it creates
-//! its files and contacts its followers, at the first write or when its turn in the core's queue comes.
+//! its files and contacts its followers, at the first write, handover or cutover, or when its turn in the core's queue comes.
 //!
 //! Invariants:
 //! 1. Only the leader of epoch zero is deferred, so no other leader has committed a record.
 //! 2. A deferred leader has no records and sends nothing. To other replicas and to the controller,
 //!    it is indistinguishable from a leader with a slow disk.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 
 use super::Replica;
 use super::leader::Startup;
 use crate::context::{Context, Environment};
-use crate::ids::{LeaderEpoch, PartitionId};
-use crate::limits::LEADER_STARTS_MAX;
-use crate::rejection::Rejection;
+use crate::ids::{LeaderEpoch, PartitionId, TopicId};
+use crate::partition_map::PartitionMap;
 use crate::time::Monotonic;
 
 /// The deferred leaders of one core. An entry can outlive its leader.
@@ -28,17 +28,23 @@ pub(crate) struct DeferredLeaders {
     starting: VecDeque<(PartitionId, Monotonic)>,
 }
 
+impl DeferredLeaders {
+    /// Ends the start of a leader whose epoch entry is committed.
+    pub(super) fn on_started(&mut self, id: PartitionId) {
+        self.starting.retain(|it| it.0 != id);
+    }
+}
+
 /// Starts queued leaders up to the core's limit. None starts while the core `is_opening` logs, because
 /// an unopened log serves no request and would wait for the same disk.
 pub(super) fn start_queued(
-    replicas: &mut BTreeMap<PartitionId, Replica>,
+    replicas: &mut PartitionMap<Box<Replica>>,
     is_opening: bool,
     cx: &mut Context,
 ) {
     let (now, limit) = (cx.now, cx.env.settings.replication.background_starts_max);
-    let limit = limit.min(LEADER_STARTS_MAX);
     let is_over = |(id, until): &mut (PartitionId, Monotonic)| {
-        *until <= now || replicas.get(id).and_then(Replica::startup) != Some(Startup::Starting)
+        *until <= now || replicas.get(id).and_then(|it| it.startup()) != Some(Startup::Starting)
     };
     while cx.deferred.starting.pop_front_if(is_over).is_some() {}
     while cx.deferred.starting.len() < limit
@@ -47,10 +53,14 @@ pub(super) fn start_queued(
         && let Some(id) = cx.deferred.queue.pop_front()
     {
         if let Some(replica) = replicas.get_mut(&id) {
-            // This cannot fail below the limit.
-            let _ = replica.start_if_deferred(cx);
+            replica.start_if_deferred(cx);
         }
     }
+}
+
+/// Whether the topic has had a cutover, which waits for the commits of its sources.
+pub(super) fn has_cutover(topic: TopicId, env: &Environment) -> bool {
+    env.image.slot_map(topic).is_some_and(|it| it.epoch() > 0)
 }
 
 impl Replica {
@@ -69,6 +79,7 @@ impl Replica {
             && self.store.epoch == LeaderEpoch::ZERO
             && self.role.leads_other_voters()
             && partition.remote.is_none()
+            && !has_cutover(self.partition().topic, env)
             && partition.replicas.iter().all(|it| !it.initialized)
     }
 
@@ -84,25 +95,17 @@ impl Replica {
         }
     }
 
-    /// Starts a deferred leader.
-    ///
-    /// # Errors
-    /// [`Rejection::NotLeader`] while too many leaders are starting. Their disk requests would
-    /// otherwise delay the writes of all other partitions, and their commits would time out.
-    pub(super) fn start_if_deferred(&mut self, cx: &mut Context) -> Result<(), Rejection> {
+    /// Starts a deferred leader, regardless of the core's limit. A rejected first write could be overtaken by a later one.
+    pub(super) fn start_if_deferred(&mut self, cx: &mut Context) {
         let (id, leader) = (self.partition(), self.role.leader_mut());
         let Some(leader) = leader.filter(|it| it.startup == Startup::Deferred) else {
-            return Ok(());
+            return;
         };
-        if cx.deferred.starting.len() >= LEADER_STARTS_MAX {
-            return Err(Rejection::NotLeader);
-        }
         leader.start(cx.now);
         self.store.log.initialize(cx.disk(id));
         let timeout_ms = cx.env.settings.replication.commit_timeout_ms;
         let until = cx.now.plus_ms(timeout_ms / 2);
         cx.deferred.starting.push_back((id, until));
         cx.scheduler.mark_dirty(id);
-        Ok(())
     }
 }

@@ -155,8 +155,8 @@ impl Replica {
     /// If other replicas are initialized, this log must create its files before it can promise. The
     /// report stays accurate because the log does not change until the epoch has a leader.
     pub(super) fn poll_promise(&mut self, cx: &mut Context) -> Option<Promised> {
-        let (env, queue) = (cx.env, cx.disk(self.store.partition));
         let epoch = self.election_epoch?;
+        let (env, queue) = (cx.env, cx.disk(self.store.partition));
         if self.store.log.phase() != LogPhase::Ready {
             return None;
         }

@@ -214,8 +214,13 @@ impl FollowerState {
         store.advance_log_start(start, cx);
     }
 
+    /// Makes an acknowledgment due.
+    pub(super) fn schedule_ack(&mut self) {
+        self.is_ack_due = true;
+    }
+
     /// Sends the leader an acknowledgment, if one is due.
-    pub(super) fn acknowledge(&mut self, store: &Store, cx: &mut Context) {
+    pub(super) fn acknowledge(&mut self, store: &Store, has_consumers: bool, cx: &mut Context) {
         let metadata = store.metadata(cx.env);
         let (promised, durable_end) = store.durable_state();
         let history_epoch = store.log.durable_epoch();
@@ -244,6 +249,7 @@ impl FollowerState {
             history_epoch,
             end,
             sent_at,
+            has_consumers,
         };
         store.send(leader, PeerBody::Acknowledge(response), cx);
     }

@@ -27,6 +27,9 @@ use crate::metadata::{Partition, VoterSet, commit_quorum};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
+/// A leader that was deferred has this multiple of `commit_timeout_ms` for its first commit.
+const STARTUP_TIMEOUT_FACTOR: u64 = 3;
+
 /// A planned leadership transfer. The leader rejects publishes while it is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Handover {
@@ -264,7 +267,7 @@ impl LeaderState {
         if self.is_entry_committed && !self.is_established {
             reports.push(ReplicaReport::Established { epoch });
         }
-        let is_overdue = now >= self.committed_at.plus_ms(settings.commit_timeout_ms);
+        let is_overdue = now >= self.commit_deadline(settings);
         // A full disk blocks publishes, so leadership should move to another replica.
         let is_full = env.disk_level == DiskLevel::Full && self.has_other_voters();
         if is_full || (self.waits_for_commit(store) && is_overdue) {
@@ -304,6 +307,17 @@ impl LeaderState {
         target
     }
 
+    /// When the leader reports that it cannot commit. Thousands may be creating their logs, and elections would add to that work.
+    fn commit_deadline(&self, settings: &ReplicationSettings) -> Monotonic {
+        let factor = if self.is_provisional() {
+            STARTUP_TIMEOUT_FACTOR
+        } else {
+            1
+        };
+        self.committed_at
+            .plus_ms(settings.commit_timeout_ms * factor)
+    }
+
     fn waits_for_commit(&self, store: &Store) -> bool {
         !self.is_entry_committed || store.committed() < store.log.end()
     }
@@ -317,7 +331,7 @@ impl LeaderState {
     ) -> Option<Monotonic> {
         let log = store.leader_offsets();
         let followers = self.followers.iter();
-        let stuck = self.committed_at.plus_ms(settings.commit_timeout_ms);
+        let stuck = self.commit_deadline(settings);
         let waits = self.waits_for_commit(store) && !reporter.has_reported_stuck();
         followers
             .filter_map(|follower| follower.next_deadline(&log, settings))

@@ -22,6 +22,7 @@
 //! 4. The partition of an open replica is in the metadata image.
 
 pub mod compaction;
+mod core_move;
 mod deferred;
 mod delete_records;
 mod election;
@@ -114,6 +115,8 @@ pub struct Replica {
     wake_at: Option<Monotonic>,
     /// Bytes of the core's memory budget reserved for queued appends.
     reserved_bytes: usize,
+    /// The size of the producer table when the core last accounted for it. `None` after maintenance, which can age the table.
+    tracked_producers: Option<usize>,
 }
 
 /// Derives log settings from a topic's settings and the defaults in `base`.
@@ -197,6 +200,7 @@ impl Replica {
             is_role_stale: !is_unreplicated,
             wake_at: None,
             reserved_bytes: 0,
+            tracked_producers: None,
         }
     }
 
@@ -289,6 +293,12 @@ impl Replica {
     /// The producer table.
     pub fn producers(&self) -> &ProducerTable {
         self.store.producers()
+    }
+
+    /// Whether the core must account for the producer table again. Appends by known producers do not require that.
+    pub(crate) fn take_producer_change(&mut self) -> bool {
+        let entries = self.producers().entries();
+        self.tracked_producers.replace(entries) != Some(entries)
     }
 
     /// Checks that the log is readable.

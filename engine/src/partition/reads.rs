@@ -11,6 +11,7 @@ use core::ops::Range;
 
 use super::Replica;
 use super::epochs::{EpochHistory, divergence};
+use super::leader::LeaderState;
 use super::store::Store;
 use crate::context::{Context, Environment};
 use crate::health::DegradedPartition;
@@ -18,6 +19,7 @@ use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset};
 use crate::log::{BatchChunks, DiskQueue, FoundRecord, LogPhase, ReadStatus, TimeQuery};
 use crate::rejection::Rejection;
 use crate::request::{EpochEnd, FetchPartition, FetchRejection, Fetched};
+use crate::time::Monotonic;
 
 /// A partition counts as having consumers for this long after a read, in milliseconds.
 const READER_IDLE_TIMEOUT_MS: u64 = 60_000;
@@ -173,8 +175,9 @@ impl Replica {
         &mut self,
         requested: &FetchPartition,
         client_zone: Option<&str>,
-        env: &Environment,
+        cx: &mut Context,
     ) -> Result<Option<Fetched>, Rejection> {
+        let env = cx.env;
         if let Some(follower) = self.role.follower() {
             let is_local = client_zone.is_some() && client_zone == env.zone_of(env.settings.broker);
             let has_contact = follower.has_leader_contact_since(env.lease_window_start());
@@ -194,7 +197,13 @@ impl Replica {
         } else if let Some(broker) = self.preferred_replica(requested.offset, client_zone, env) {
             response.preferred_replica = Some(broker);
         } else {
-            self.last_read_at = Some(env.now.monotonic);
+            if !self.has_consumers(cx.now)
+                && let Some(follower) = self.role.follower_mut()
+            {
+                follower.schedule_ack();
+                cx.scheduler.mark_dirty(self.store.partition);
+            }
+            self.last_read_at = Some(cx.now);
             return Ok(None);
         }
         Ok(Some(response))
@@ -219,12 +228,17 @@ impl Replica {
         brokers.find(|broker| env.zone_of(*broker) == Some(zone))
     }
 
+    /// Whether a consumer has fetched from this replica recently.
+    pub(super) fn has_consumers(&self, now: Monotonic) -> bool {
+        self.last_read_at
+            .is_some_and(|at| now.ms_since(at) < READER_IDLE_TIMEOUT_MS)
+    }
+
     /// Whether a consumer or follower is likely to read the batches that end at `end`.
     pub(crate) fn expects_reads(&self, end: Offset, env: &Environment) -> bool {
-        let is_recent = |at| env.now.monotonic.ms_since(at) < READER_IDLE_TIMEOUT_MS;
         let earliest = env.lease_window_start();
         let mut followers = self.role.followers().iter();
-        self.last_read_at.is_some_and(is_recent)
+        self.has_consumers(env.now.monotonic)
             || followers.any(|it| it.has_responded_since(earliest) && it.match_offset() < Some(end))
     }
 
@@ -260,11 +274,18 @@ impl Replica {
         }
         let mut is_available = !self.store.has_failed();
         let mut lagging = Vec::new();
-        // The followers of a new partition are still creating their logs, and there is nothing to replicate.
-        if let Some(leader) = self.role.leader()
-            && (self.log().end() > Offset::ZERO || !leader.is_new(now))
+        // The followers of a new partition are still creating their logs, and nothing is committed.
+        let is_starting = |it: &LeaderState| {
+            it.is_new(now) && (it.is_provisional() || self.log().end() == Offset::ZERO)
+        };
+        if self
+            .role
+            .leader()
+            .is_some_and(|it| it.is_provisional() || !is_starting(it))
         {
             is_available &= self.role.check_control_lease(env).is_ok();
+        }
+        if self.role.leader().is_some_and(|it| !is_starting(it)) {
             let behind = self.role.followers().iter();
             let behind = behind.filter(|follower| !follower.is_in_sync(now));
             lagging.extend(behind.map(|follower| follower.log_id));

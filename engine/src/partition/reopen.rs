@@ -9,6 +9,7 @@
 //! 2. A replica never leads the same epoch twice. Batches that did not become durable locally may
 //!    exist on other replicas with the same epoch and offset.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -16,6 +17,7 @@ use super::Replica;
 use super::election::LeadershipEpochs;
 use crate::ids::{LeaderEpoch, LogId, PartitionId, TopicId};
 use crate::log::LogError;
+use crate::partition_map::PartitionMap;
 use crate::time::Monotonic;
 
 /// Initial delay before reopening a log, in milliseconds. It doubles with each consecutive failure.
@@ -77,7 +79,7 @@ impl FailedLogs {
     /// Returns the logs that the caller must reopen now, and saves the state of their replicas.
     pub fn take_due(
         &mut self,
-        replicas: &BTreeMap<PartitionId, Replica>,
+        replicas: &PartitionMap<Box<Replica>>,
         now: Monotonic,
     ) -> Vec<PartitionId> {
         let mut due = Vec::new();
@@ -87,7 +89,7 @@ impl FailedLogs {
             }
             let has_failed =
                 |it: &&Replica| it.store.log.log_id() == state.log_id && it.store.has_failed();
-            let Some(replica) = replicas.get(id).filter(has_failed) else {
+            let Some(replica) = replicas.get(id).map(Box::as_ref).filter(has_failed) else {
                 // The log was discarded or deleted.
                 return false;
             };

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use super::follower::FollowerState;
 use super::protocol::mutations::{Rule, holds};
 use super::protocol::validation::{LeaderMessage, MalformedMessage};
-use super::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
+use super::protocol::{PeerBody, PeerMessage, ReplicaReport};
 use super::repair::{apply_repair, serve_copy_request, serve_repair_request};
 use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
@@ -75,12 +75,13 @@ impl Replica {
 
     /// Applies the queued appends and acknowledges the durable ones.
     fn advance_follower(&mut self, cx: &mut Context) {
+        let has_consumers = self.has_consumers(cx.now);
         let follower = self.role.follower_mut().expect("not a follower");
         let high_watermark = self.store.high_watermark();
         follower.apply(&mut self.store, &mut self.reporter, cx);
         let needed = follower.queued_bytes().saturating_sub(self.reserved_bytes);
         if self.election_epoch.is_none() {
-            follower.acknowledge(&self.store, cx);
+            follower.acknowledge(&self.store, has_consumers, cx);
         }
         if !holds(Rule::OwnBatch) {
             self.on_high_watermark(cx);
@@ -122,6 +123,7 @@ impl Replica {
         if leader.advance_high_watermark(&mut self.store, cx.now) {
             self.on_high_watermark(cx);
             if !was_current {
+                cx.deferred.on_started(self.store.partition);
                 self.store.notify(PartitionEvent::LeaderReady, cx);
             }
         }
@@ -212,9 +214,9 @@ impl Replica {
         voter.map_or(from, |it| it.log_id)
     }
 
-    /// Handles a request from the controller.
-    pub(crate) fn on_control(&mut self, request: ControlRequest, cx: &mut Context) {
-        let ControlRequest::Handover { epoch, to } = request;
+    /// Starts handing the leadership of `epoch` to the replica `to`.
+    pub(super) fn start_handover(&mut self, epoch: LeaderEpoch, to: LogId, cx: &mut Context) {
+        self.start_if_deferred(cx);
         if let Some(leader) = self.role.leader_of(epoch) {
             leader.start_handover(&self.store, to, cx.env);
         }

@@ -28,7 +28,7 @@ impl Replica {
         if start > self.store.high_watermark() {
             return Err(self.store.out_of_range(start));
         }
-        self.start_if_deferred(cx)?;
+        self.start_if_deferred(cx);
         self.deletions.push(id, start, cx.now);
         cx.scheduler.on_deletion_started(self.store.partition);
         self.advance_deletions(cx);
@@ -88,7 +88,7 @@ impl Replica {
         if leader.is_some_and(|state| state.is_handing_over(cx.now)) {
             return Err(Rejection::NotLeader);
         }
-        self.start_if_deferred(cx)?;
+        self.start_if_deferred(cx);
         self.publishes
             .accept(&mut self.store, batches, waiter, deadline, cx)?;
         if !self.is_unreplicated() {

@@ -370,12 +370,11 @@ impl Store {
     /// Advances the log start offset to `start`, unless that was already requested. Does nothing if
     /// `start` is above the durable end offset, so the caller must retry.
     pub(super) fn advance_log_start(&mut self, start: Offset, cx: &mut Context) {
-        let queue = cx.disk(self.partition);
         let current = self.log.start().max(self.requested_start);
         let may_move = self.log.phase() == LogPhase::Ready && start <= self.log.durable_end();
         if start > current && may_move {
             self.requested_start = start;
-            self.log.delete_before(start, queue);
+            self.log.delete_before(start, cx.disk(self.partition));
         }
     }
 

@@ -10,13 +10,15 @@
 //! 2. Replicas are opened only by [`Partitions::open_queued`], after all events have been
 //!    delivered. An event therefore never reaches the successor of the replica that emitted it.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::{Bound, RangeInclusive};
 
 use super::Replica;
-use super::protocol::ReplicaReport;
+use super::core_move::CoreMove;
+use super::protocol::{ControlRequest, ReplicaReport};
 use super::reopen::FailedLogs;
 use crate::context::{Context, Environment};
 use crate::disk::{DiskResult, OperationId};
@@ -25,6 +27,7 @@ use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicI
 use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
 use crate::log::{LogError, LogPhase, LogProgress, PreallocationBudget};
 use crate::metadata::Applied;
+use crate::partition_map::PartitionMap;
 use crate::rejection::Rejection;
 use crate::request::RequestId;
 
@@ -34,14 +37,15 @@ const MAINTENANCE_LOGS_MAX: usize = 256;
 /// The partition table of one core.
 #[derive(Debug)]
 pub(crate) struct Partitions {
-    replicas: BTreeMap<PartitionId, Replica>,
+    replicas: PartitionMap<Box<Replica>>,
     to_open: VecDeque<PartitionId>,
     recovering: BTreeSet<PartitionId>,
     /// Closed replicas whose directories are being removed.
-    removing: BTreeMap<PartitionId, Replica>,
+    removing: BTreeMap<PartitionId, Box<Replica>>,
     /// Logs that lost durable state and are not yet marked lost in the metadata.
     lost_logs: BTreeMap<PartitionId, LogId>,
     failed_logs: FailedLogs,
+    moving: Option<CoreMove>,
     preallocation: PreallocationBudget,
     /// The start of the next maintenance pass.
     maintenance_cursor: Bound<PartitionId>,
@@ -53,23 +57,24 @@ impl Partitions {
         let settings = &env.settings;
         let owned = env.image.replicas_on_core(settings.broker, settings.core);
         Self {
-            replicas: BTreeMap::new(),
+            replicas: PartitionMap::default(),
             to_open: owned.map(|(id, ..)| id).collect(),
             recovering: BTreeSet::new(),
             removing: BTreeMap::new(),
             lost_logs: BTreeMap::new(),
             failed_logs: FailedLogs::default(),
+            moving: None,
             preallocation: PreallocationBudget::new(settings.preallocation),
             maintenance_cursor: Bound::Unbounded,
         }
     }
 
     pub fn get(&self, id: PartitionId) -> Option<&Replica> {
-        self.replicas.get(&id)
+        self.replicas.get(&id).map(Box::as_ref)
     }
 
     pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut Replica> {
-        self.replicas.get_mut(&id)
+        self.replicas.get_mut(&id).map(Box::as_mut)
     }
 
     /// Returns a replica that the caller knows to be open.
@@ -106,13 +111,13 @@ impl Partitions {
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Replica> {
-        self.replicas.values()
+        self.replicas.iter().map(|(_, replica)| &**replica)
     }
 
     /// The open replica that follows `id`.
     pub fn after(&self, id: PartitionId) -> Option<PartitionId> {
-        let mut later = self.replicas.range((Bound::Excluded(id), Bound::Unbounded));
-        later.next().map(|it| *it.0)
+        self.replicas
+            .first_in((Bound::Excluded(id), Bound::Unbounded))
     }
 
     /// Starts a DeleteRecords request, unless the topic is internal or the core has too many.
@@ -138,6 +143,25 @@ impl Partitions {
             .delete_records(request, before, cx)
     }
 
+    /// Handles a request from the controller. One that does not apply is ignored.
+    pub fn on_control(&mut self, id: PartitionId, request: ControlRequest, cx: &mut Context) {
+        match (self.replicas.get_mut(&id), request) {
+            (Some(replica), ControlRequest::Handover { epoch, to }) => {
+                replica.start_handover(epoch, to, cx)
+            }
+            (Some(replica), ControlRequest::MoveToCore(to)) if self.moving.is_none() => {
+                self.moving = CoreMove::start(replica, to, cx)
+            }
+            _ => {}
+        }
+    }
+
+    fn advance_move(&mut self, cx: &mut Context) {
+        if let Some(moving) = &mut self.moving {
+            moving.advance(&self.replicas[&moving.partition], cx);
+        }
+    }
+
     /// Opens queued logs and starts deferred leaders, up to their limits. The offsets topic has no priority.
     pub fn open_queued(&mut self, cx: &mut Context) {
         super::deferred::start_queued(&mut self.replicas, !self.to_open.is_empty(), cx);
@@ -151,7 +175,7 @@ impl Partitions {
             let epochs = self.failed_logs.leadership_epochs(id, assigned.log_id);
             let replica = Replica::open(id, assigned, epochs, cx);
             assert_eq!(replica.store.log.phase(), LogPhase::Recovering);
-            let is_new = self.replicas.insert(id, replica).is_none();
+            let is_new = self.replicas.insert(id, replica.into()).is_none();
             assert!(is_new, "partition {id} was opened twice");
             self.recovering.insert(id);
         }
@@ -165,6 +189,11 @@ impl Partitions {
             Applied::PartitionsAdded(first) => {
                 self.apply_topic_settings(first.topic, cx.env);
                 self.queue_from(*first, cx.env);
+                if super::deferred::has_cutover(first.topic, cx.env) {
+                    let sources = partitions_of(first.topic);
+                    self.replicas
+                        .update(sources, usize::MAX, |_, it| it.start_if_deferred(cx));
+                }
             }
             Applied::TopicDeleted(topic) => self.remove_topic(topic.id, cx),
             Applied::TopicSettings(topic) => self.apply_topic_settings(*topic, cx.env),
@@ -220,16 +249,18 @@ impl Partitions {
 
     fn apply_topic_settings(&mut self, topic: TopicId, env: &Environment) {
         let topic = env.image.topic(topic).expect("unknown topic");
-        for (_, replica) in self.replicas.range_mut(partitions_of(topic.id)) {
-            let settings = super::log_settings(&topic.settings, topic.internal, &env.settings.log);
-            replica.store.log.set_settings(settings);
-            replica.publishes.configure(&topic.settings);
-            replica.store.refresh_tiering(env);
-        }
+        self.replicas
+            .update(partitions_of(topic.id), usize::MAX, |_, replica| {
+                let settings =
+                    super::log_settings(&topic.settings, topic.internal, &env.settings.log);
+                replica.store.log.set_settings(settings);
+                replica.publishes.configure(&topic.settings);
+                replica.store.refresh_tiering(env);
+            });
     }
 
     fn remove_topic(&mut self, topic: TopicId, cx: &mut Context) {
-        while let Some((&id, _)) = self.replicas.range(partitions_of(topic)).next() {
+        while let Some(id) = self.replicas.first_in(partitions_of(topic)) {
             let mut replica = self.close(id, Rejection::UnknownTopicOrPartition, cx);
             replica.store.log.remove(cx.disk(id));
             self.removing.insert(id, replica);
@@ -252,6 +283,11 @@ impl Partitions {
 
     /// Applies a metadata change that may have added a replica, removed one, or marked one lost.
     fn reconcile(&mut self, id: PartitionId, cx: &mut Context) {
+        if (self.moving.as_ref()).is_some_and(|it| it.partition == id && it.is_complete(cx)) {
+            cx.counters.core_moves += 1;
+            self.failed_logs.remove(id);
+            return drop(self.close(id, Rejection::NotLeader, cx));
+        }
         match self.get_mut(id) {
             Some(replica) if is_in_metadata(id, replica.store.log.log_id(), cx.env) => {
                 replica.store.refresh_tiering(cx.env);
@@ -291,6 +327,9 @@ impl Partitions {
             let closed = self.removing.get_mut(&id)?;
             return Some((id, closed.store.on_disk(operation, result, cx)));
         };
+        if let Some(moving) = self.moving.as_mut().filter(|it| it.partition == id) {
+            moving.on_disk(operation, result.is_ok(), replica, cx);
+        }
         let progress = replica.store.on_disk(operation, result, cx);
         self.preallocation.update(&mut replica.store.log);
         Some((id, progress))
@@ -322,6 +361,10 @@ impl Partitions {
                 self.failed_logs.remove(id);
                 replica.on_progress(progress, cx);
             }
+            LogProgress::Stopped => {
+                replica.on_progress(progress, cx);
+                self.advance_move(cx);
+            }
             _ => replica.on_progress(progress, cx),
         }
         self.resume_catch_ups(cx);
@@ -345,6 +388,7 @@ impl Partitions {
 
     fn on_log_failed(&mut self, id: PartitionId, error: &LogError, cx: &mut Context) {
         let was_recovering = self.recovering.remove(&id);
+        self.moving.take_if(|it| it.partition == id);
         let replica = self.expect_open(id);
         let is_replaceable = replica.is_replaceable(error, cx.env);
         if is_replaceable && was_recovering && !replica.store.is_initialized() {
@@ -377,9 +421,10 @@ impl Partitions {
         self.removing.insert(id, replica);
     }
 
-    fn close(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) -> Replica {
+    fn close(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) -> Box<Replica> {
         let mut replica = self.replicas.remove(&id).expect("the replica is not open");
         replica.close(rejection, cx);
+        self.moving.take_if(|it| it.partition == id);
         self.recovering.remove(&id);
         self.preallocation.remove(id);
         self.resume_catch_ups(cx);
@@ -436,6 +481,7 @@ impl Partitions {
     /// Retries failed removals, reclaims preallocated space, and queues the failed logs whose
     /// backoff has elapsed for reopening.
     pub fn maintain_storage(&mut self, cx: &mut Context) {
+        self.advance_move(cx);
         for (id, replica) in &mut self.removing {
             replica.store.log.tick(cx.env.now, cx.disk(*id));
         }
@@ -456,20 +502,16 @@ impl Partitions {
 
     /// Runs [`Replica::maintain`] on a bounded number of replicas, round-robin.
     pub fn maintain_replicas(&mut self, idle_before_ms: u64, cx: &mut Context) {
-        let from = core::mem::replace(&mut self.maintenance_cursor, Bound::Unbounded);
-        for (count, (id, replica)) in (1..).zip(self.replicas.range_mut((from, Bound::Unbounded))) {
-            replica.maintain(idle_before_ms, cx);
-            if count == MAINTENANCE_LOGS_MAX {
-                self.maintenance_cursor = Bound::Excluded(*id);
-                break;
-            }
-        }
+        let range = (self.maintenance_cursor, Bound::Unbounded);
+        let maintain = |_, replica: &mut Box<Replica>| replica.maintain(idle_before_ms, cx);
+        self.maintenance_cursor = self.replicas.update(range, MAINTENANCE_LOGS_MAX, maintain);
     }
 
     /// Starts a clean shutdown of all logs.
     pub fn stop(&mut self, cx: &mut Context) {
         self.to_open.clear();
-        self.replicas.values_mut().for_each(|it| it.store.stop(cx));
+        self.replicas
+            .update(.., usize::MAX, |_, it| it.store.stop(cx));
     }
 
     pub fn set_preallocation_limit(&mut self, bytes: u64) {
@@ -505,8 +547,8 @@ impl Partitions {
 
     /// Whether a replica of the topic is open or still being removed.
     pub fn contains_topic(&self, topic: TopicId) -> bool {
-        let mut maps = [&self.replicas, &self.removing].into_iter();
-        maps.any(|map| map.range(partitions_of(topic)).next().is_some())
+        self.replicas.first_in(partitions_of(topic)).is_some()
+            || self.removing.range(partitions_of(topic)).next().is_some()
     }
 }
 

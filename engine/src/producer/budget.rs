@@ -81,7 +81,7 @@ impl ProducerBudget {
         (self.used * ENTRY_BYTES, self.capacity * ENTRY_BYTES)
     }
 
-    /// Accounts for changes to a table. Appends by known producers cost one lookup.
+    /// Accounts for changes to a table.
     pub fn track(&mut self, partition: PartitionId, table: &ProducerTable) {
         let Some(oldest_ms) = table.oldest_ms() else {
             return self.release(partition);

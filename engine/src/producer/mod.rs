@@ -230,13 +230,11 @@ impl ProducerTable {
             return;
         };
         let (first_sequence, last_sequence) = sequence_range(header);
-        match self.producers.get(&producer.id) {
-            Some(state) => self.recency.remove(producer.id, state),
-            None => self.added += 1,
-        }
+        let count = self.producers.len();
         let state = self
             .producers
             .entry(producer.id)
+            .and_modify(|state| self.recency.remove(producer.id, state))
             .or_insert_with(|| ProducerState {
                 epoch: producer.epoch,
                 appended_ms,
@@ -277,6 +275,7 @@ impl ProducerTable {
         });
         state.appended_ms = appended_ms;
         self.recency.insert(producer.id, state);
+        self.added += self.producers.len() - count;
         self.trim();
     }
 
@@ -412,7 +411,7 @@ impl ProducerTable {
     }
 
     /// The size of the table with its transactions, in entries of [`ENTRY_BYTES`].
-    fn entries(&self) -> usize {
+    pub(crate) fn entries(&self) -> usize {
         self.len() + self.transactions.entries()
     }
 

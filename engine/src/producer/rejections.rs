@@ -183,6 +183,13 @@ pub struct Submission {
     pub follows_rejected: bool,
 }
 
+impl Submission {
+    /// Whether the batch has a producer id.
+    pub fn is_idempotent(&self) -> bool {
+        self.start.is_some()
+    }
+}
+
 impl<P: Ord + Clone> ConnectionOrder<P> {
     /// Looks up the first batch in `records`. It need not be validated, because a forged header
     /// affects only this connection.

@@ -164,6 +164,9 @@ pub struct TopicDescription {
     /// The settings.
     #[n(4)]
     pub settings: TopicSettings,
+    /// `Some(true)` if a slot table placed the keys, which a restored topic does not have.
+    #[n(5)]
+    pub has_slot_map: Option<bool>,
 }
 
 /// A segment, or a page of consecutive segments.

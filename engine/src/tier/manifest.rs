@@ -117,6 +117,7 @@ pub(super) fn plan(
             name: topic.name.clone(),
             partitions: topic.partition_count(),
             settings: topic.settings.clone(),
+            has_slot_map: topic.slot_map.as_ref().map(|_| true),
         },
         pages,
         segments,

@@ -12,7 +12,9 @@ use corelog_engine::partition::protocol::{
     Reset,
 };
 use corelog_engine::time::Monotonic;
+use rkyv::api::high::to_bytes_in;
 use rkyv::rancor::Error;
+use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::CodecError;
@@ -26,6 +28,12 @@ pub const LENGTH_BYTES: usize = 4;
 
 /// Maximum header size, in bytes. Fits a full epoch history.
 const HEADER_BYTES_MAX: usize = 1_024 + 16 * HISTORY_ENTRIES_MAX;
+
+/// A payload of up to this many bytes is copied, because a system call sends a limited number of buffers.
+const COPIED_BYTES_MAX: usize = 2 << 10;
+
+/// The payload of an acknowledgment from a follower without consumers. Earlier builds ignore it and never send it.
+const NO_CONSUMERS: &[u8] = &[1];
 
 /// A topic id and a partition number.
 type WirePartitionId = ([u8; 16], u32);
@@ -134,34 +142,64 @@ fn history_from_wire(entries: &[(u32, u64)]) -> Vec<EpochStart> {
     entries.iter().map(entry).collect()
 }
 
-/// Encodes a message as a frame. The returned buffers must be written in order.
-///
-/// # Errors
-/// [`CodecError`] if the frame or its header exceeds the size limit.
-pub fn encode(message: PeerMessage) -> Result<Vec<Bytes>, CodecError> {
-    let (body, payload) = split_body(message.body);
-    let header = Header {
-        partition: partition_to_wire(message.partition),
-        from: message.from.0,
-        to: message.to.0,
-        body,
-    };
-    let header = rkyv::to_bytes::<Error>(&header).map_err(CodecError::new)?;
-    let payload_bytes: usize = payload.iter().map(Bytes::len).sum();
-    let length = LENGTH_BYTES + header.len() + payload_bytes;
-    if length > FRAME_BYTES_MAX || header.len() > HEADER_BYTES_MAX {
-        return Err(CodecError::new(format_args!(
-            "frame of {length} bytes exceeds the frame or header size limit"
-        )));
+/// The frames of one write to a connection.
+#[derive(Debug, Default)]
+pub struct Frames {
+    parts: Vec<Bytes>,
+    /// The bytes that follow `parts`.
+    buffer: BytesMut,
+    header: AlignedVec,
+    bytes: usize,
+}
+
+impl Frames {
+    /// Adds a message as a frame.
+    ///
+    /// # Errors
+    /// [`CodecError`] if the frame or its header exceeds the size limit. Nothing is added then.
+    pub fn push(&mut self, message: PeerMessage) -> Result<(), CodecError> {
+        let (body, payload) = split_body(message.body);
+        let header = Header {
+            partition: partition_to_wire(message.partition),
+            from: message.from.0,
+            to: message.to.0,
+            body,
+        };
+        self.header.clear();
+        to_bytes_in::<_, Error>(&header, &mut self.header).map_err(CodecError::new)?;
+        let payload_bytes: usize = payload.iter().map(Bytes::len).sum();
+        let length = LENGTH_BYTES + self.header.len() + payload_bytes;
+        if length > FRAME_BYTES_MAX || self.header.len() > HEADER_BYTES_MAX {
+            return Err(CodecError::new(format_args!(
+                "frame of {length} bytes exceeds the frame or header size limit"
+            )));
+        }
+        self.bytes += LENGTH_BYTES + length;
+        self.buffer.put_u32_le(length as u32);
+        self.buffer.put_u32_le(self.header.len() as u32);
+        self.buffer.put_slice(&self.header);
+        for part in payload {
+            if part.len() <= COPIED_BYTES_MAX {
+                self.buffer.put_slice(&part);
+            } else {
+                self.parts.extend([self.buffer.split().freeze(), part]);
+            }
+        }
+        Ok(())
     }
-    let mut prefix = BytesMut::with_capacity(2 * LENGTH_BYTES + header.len());
-    prefix.put_u32_le(length as u32);
-    prefix.put_u32_le(header.len() as u32);
-    prefix.put_slice(&header);
-    let mut parts = Vec::with_capacity(1 + payload.len());
-    parts.push(prefix.freeze());
-    parts.extend(payload);
-    Ok(parts)
+
+    /// The total size of the frames, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Removes all frames. The returned buffers must be written in order.
+    pub fn take(&mut self) -> Vec<Bytes> {
+        self.bytes = 0;
+        self.parts.push(self.buffer.split().freeze());
+        self.parts.retain(|part| !part.is_empty());
+        std::mem::take(&mut self.parts)
+    }
 }
 
 /// Splits a message body into its header fields and its payload.
@@ -190,12 +228,16 @@ fn split_body(body: PeerBody) -> (WireBody, Vec<Bytes>) {
             return (header, vec![reset.producers]);
         }
         PeerBody::RepairResponse { batch } => return (WireBody::RepairResponse, vec![batch]),
-        PeerBody::Acknowledge(response) => WireBody::Acknowledge {
-            epoch: response.epoch.0,
-            history_epoch: response.history_epoch.map(|epoch| epoch.0),
-            end: response.end.0,
-            sent_at: response.sent_at.0,
-        },
+        PeerBody::Acknowledge(response) => {
+            let header = WireBody::Acknowledge {
+                epoch: response.epoch.0,
+                history_epoch: response.history_epoch.map(|epoch| epoch.0),
+                end: response.end.0,
+                sent_at: response.sent_at.0,
+            };
+            let payload = (!response.has_consumers).then(|| Bytes::from_static(NO_CONSUMERS));
+            return (header, Vec::from_iter(payload));
+        }
         PeerBody::Diverge(response) => WireBody::Diverge {
             epoch: response.epoch.0,
             last_epoch: response.last_epoch.map(|epoch| epoch.0),
@@ -294,6 +336,7 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             history_epoch: history_epoch.map(LeaderEpoch),
             end: Offset(end),
             sent_at: Monotonic(sent_at),
+            has_consumers: payload != NO_CONSUMERS,
         }),
         WireBody::Diverge {
             epoch: raw,
@@ -386,6 +429,7 @@ pub(super) mod tests {
                 history_epoch: None,
                 end: Offset(4),
                 sent_at: Monotonic(u64::MAX),
+                has_consumers: true,
             }),
             PeerBody::Diverge(Diverge {
                 epoch: LeaderEpoch(5),
@@ -433,19 +477,35 @@ pub(super) mod tests {
         bodies.into_iter().map(message).collect()
     }
 
-    fn frame(message: &PeerMessage) -> Bytes {
-        let parts = encode(message.clone()).unwrap();
-        Bytes::from(parts.concat())
+    pub fn frame(message: &PeerMessage) -> Bytes {
+        let mut frames = Frames::default();
+        frames.push(message.clone()).unwrap();
+        Bytes::from(frames.take().concat())
     }
 
     #[test]
     fn all_messages_round_trip() {
-        for message in messages() {
-            let frame = frame(&message);
-            let length = frame_length(&frame).unwrap();
-            assert_eq!(length, Some(frame.len() - LENGTH_BYTES));
-            assert_eq!(decode(frame.slice(LENGTH_BYTES..)).unwrap(), message);
+        let mut sent = messages();
+        for mut message in messages() {
+            match &mut message.body {
+                PeerBody::Append(append) => {
+                    append.batches = vec![vec![7; COPIED_BYTES_MAX + 1].into()]
+                }
+                PeerBody::Acknowledge(ack) => ack.has_consumers = false,
+                _ => {}
+            }
+            sent.push(message);
         }
+        let mut frames = Frames::default();
+        sent.iter().for_each(|it| frames.push(it.clone()).unwrap());
+        let (bytes, mut stream) = (frames.bytes(), Bytes::from(frames.take().concat()));
+        assert_eq!(bytes, stream.len());
+        for message in sent {
+            let length = frame_length(&stream).unwrap().unwrap();
+            stream.advance(LENGTH_BYTES);
+            assert_eq!(decode(stream.split_to(length)).unwrap(), message);
+        }
+        assert!(stream.is_empty());
     }
 
     #[test]

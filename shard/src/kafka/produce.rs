@@ -25,6 +25,8 @@ const ABORTABLE_VERSION: i16 = 11;
 struct PendingPartition {
     topic: usize,
     index: i32,
+    /// Whether the topic is ordered and the batch has no sequence number, so that a later batch could overtake its retry.
+    may_reorder: bool,
     outcome: Result<PendingPublish, PublishRejection>,
 }
 
@@ -38,7 +40,9 @@ pub(super) async fn produce(
     call: Call,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
-    let mut plan = ProducePlan::decode(body, call.version)?;
+    let mut plan = ProducePlan::decode(body.clone(), call.version)?;
+    // The log takes over a buffer that is not shared. The last batch would then keep the whole frame in the cache.
+    let frame = (plan.partitions.len() > 1).then_some(body);
     let now = call.shard.now();
     let mut admitted = admit(&call, &mut plan, now);
     let ProducePlan {
@@ -58,9 +62,11 @@ pub(super) async fn produce(
         let submission = order
             .borrow()
             .begin(order_key, &planned.records, now.monotonic);
+        let mut may_reorder = false;
         let outcome = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
             let target = produce.target(key, index)?;
+            may_reorder = target.is_ordered() && !submission.is_idempotent();
             check_records(&planned.records, call.version)?;
             produce
                 .submit(target, planned.records, submission.follows_rejected)
@@ -72,13 +78,14 @@ pub(super) async fn produce(
         submitted.push(PendingPartition {
             topic,
             index,
+            may_reorder,
             outcome,
         });
     }
     Ok(Pending::deferred(async move {
         let action = build_response(&call, acks, topics, submitted).await;
         // Releases the memory of recompressed batches.
-        drop(admitted);
+        drop((admitted, frame));
         action
     }))
 }
@@ -114,6 +121,7 @@ async fn build_response(
     for PendingPartition {
         topic,
         index,
+        may_reorder,
         outcome,
     } in submitted
     {
@@ -122,6 +130,10 @@ async fn build_response(
             Ok(pending) => pending.response().await,
             Err(error) => Err(error),
         };
+        let outcome = outcome.map_err(|error| match error.rejection {
+            Rejection::SlotPaused if may_reorder => Rejection::WrongPartition.into(),
+            _ => error,
+        });
         let rejection = outcome.as_ref().err().map(|failure| failure.rejection);
         error = error.or(rejection);
         let needs_leader_hint =

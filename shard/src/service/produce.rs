@@ -48,9 +48,15 @@ pub struct ProduceTarget {
     partition: PartitionId,
     rules: PublishRules,
     routing: Option<KeyRouting>,
+    is_ordered: bool,
 }
 
 impl ProduceTarget {
+    /// Whether the topic's contract keeps the order of each key.
+    pub fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
     /// Checks the keys with the slot table by which the broker itself chose the partition. If that table is outdated, the
     /// batch fails with [`Rejection::SlotPaused`], as do all later ones of the same table.
     pub fn routed_by(self, routing: Option<KeyRouting>) -> Self {
@@ -107,6 +113,7 @@ impl Produce {
                 partition: resolve_partition(topic, index)?,
                 rules: PublishRules::for_topic(&topic.settings, self.received),
                 routing: topic.slot_map.as_ref().map(|it| it.routing()),
+                is_ordered: topic.settings.contract().is_ordered(),
             })
         })
     }

@@ -43,6 +43,8 @@ pub struct ApiSettings {
     pub request_bytes_per_connection: usize,
     /// Bytes that a core keeps in flight on the disk while several tenants use it.
     pub shared_disk_window_bytes: usize,
+    /// The width of the commit window, in microseconds.
+    pub commit_window_us: u64,
     /// Memory, connection and disk limits.
     pub resources: Resources,
     /// Maximum incremental fetch sessions per connection.

@@ -31,7 +31,7 @@ impl Shard {
             self.responders
                 .borrow_mut()
                 .insert(id, Responder::Local(reply_to));
-            self.step(Event::Request { id, request });
+            self.submit(id, request, tenants::current());
             return PendingResponse {
                 shard: Some(Rc::clone(self)),
                 owner: (self.settings.broker, core),

@@ -64,6 +64,7 @@ pub(crate) async fn run_controller(
     let settings = ControllerSettings {
         partitions_per_broker_max: defaults.limits.partitions_per_broker_max,
         colocate_retry_logs: defaults.colocate_retry_logs,
+        balance_replicas: defaults.balance_replicas,
         ..ControllerSettings::default()
     };
     let mut driver = ControllerDriver {

@@ -10,7 +10,7 @@ use corelog_engine::disk::DiskLevel;
 use tokio::sync::watch;
 
 use super::SupportOptions;
-use super::quotas::QuotaDriver;
+use super::health_monitor::HealthMonitor;
 use crate::data_directory::DataDirectory;
 use crate::mesh::{CoreSenders, ToCore};
 
@@ -32,7 +32,7 @@ pub(super) async fn watch_space(
     options: SupportOptions,
     cores: CoreSenders,
     level_sender: watch::Sender<DiskLevel>,
-    quotas: QuotaDriver,
+    health: HealthMonitor,
 ) {
     let mut level = DiskLevel::Normal;
     let mut preallocation = 0;
@@ -44,7 +44,13 @@ pub(super) async fn watch_space(
         let mut interval = CHECK_INTERVAL;
         // A failed check does not mean that the disk is full, so it keeps the current level.
         if let Ok(free) = free_bytes(&options.data_dir) {
-            quotas.state().set_disk_pressure(thresholds.pressure(free));
+            health
+                .quotas
+                .state()
+                .set_disk_pressure(thresholds.pressure(free));
+            health
+                .spare_bytes
+                .send_replace(free.saturating_sub(thresholds.low_free_bytes));
             let new_level = thresholds.level(level, free);
             if std::mem::replace(&mut level, new_level) != new_level {
                 tracing::warn!(

@@ -34,6 +34,8 @@ pub(crate) struct HealthMonitor {
     broker: BrokerId,
     /// The recent load reports, with the times of their arrival.
     loads: watch::Sender<BTreeMap<BrokerId, (Monotonic, BrokerLoad)>>,
+    /// See [`BrokerLoad::spare_bytes`].
+    pub(super) spare_bytes: watch::Sender<u64>,
     pub(super) quotas: QuotaDriver,
 }
 
@@ -47,6 +49,7 @@ impl HealthMonitor {
             local,
             broker,
             loads: watch::Sender::new(BTreeMap::new()),
+            spare_bytes: watch::Sender::new(0),
             quotas: QuotaDriver::new(cores.len()),
         };
         tokio::spawn(
@@ -65,6 +68,7 @@ impl HealthMonitor {
         let mut load = loads.get(&self.broker).map(|(_, load)| load.clone());
         if let Some(load) = load.as_mut().filter(|_| !is_for_controller) {
             load.leaders.clear();
+            load.followers.clear();
         }
         ControllerResponse::Health(self.local.borrow().clone(), Some(report), load)
     }
@@ -81,7 +85,9 @@ impl HealthMonitor {
         let now = clock::monotonic();
         self.loads.send_modify(|loads| {
             loads.retain(|_, (at, _)| now.ms_since(*at) < CONTACT_TIMEOUT_MS);
-            if let Some(load) = load.filter(|it| it.leaders.len() <= LEADERS_REPORTED_MAX) {
+            if let Some(load) =
+                load.filter(|it| it.leaders.len().max(it.followers.len()) <= LEADERS_REPORTED_MAX)
+            {
                 loads.insert(from, (now, load));
             }
         });
@@ -120,6 +126,7 @@ impl HealthMonitor {
                 }
             }
             self.quotas.tick(&control, broker, &cores);
+            load.spare_bytes = *self.spare_bytes.borrow();
             self.record_load(broker, (!health.has_stalled_core).then_some(load));
             collected.send_replace(health.clone());
             self.observe(broker, Observation::Health(health)).await;

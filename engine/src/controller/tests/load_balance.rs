@@ -1,4 +1,4 @@
-//! Leader balancing and core placement by measured load.
+//! Leader balancing, replica balancing and core placement by measured load.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -7,7 +7,9 @@ use super::world::World;
 use crate::controller::{ControllerEvent, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, PartitionId};
-use crate::load::{BrokerLoad, ClusterLoad};
+use crate::load::{BrokerLoad, ClusterLoad, FollowerLoad};
+use crate::metadata::MetadataRecord;
+use crate::partition::protocol::ControlRequest;
 use crate::tenant::DEFAULT_TENANT;
 
 const MB: u64 = 1_000_000;
@@ -139,7 +141,6 @@ fn new_partitions_prefer_idle_cores_within_a_bound() {
     let mut create = |partitions, cores: [u64; 2]| {
         let load = BrokerLoad {
             cores: cores.into(),
-            replica_max: 10 * MB,
             ..BrokerLoad::default()
         };
         let defaults = TopicDefaults {
@@ -166,7 +167,101 @@ fn new_partitions_prefer_idle_cores_within_a_bound() {
     };
     assert_eq!(create(4, [20 * MB, 18 * MB]), [2, 2]);
     assert_eq!(create(1, [20 * MB, 0]), [0, 1]);
-    assert_eq!(create(10, [20 * MB, 0]), [4, 6]);
+    assert_eq!(create(10, [20 * MB, 0]), [5, 5]);
     let on_busy_core: u32 = (0..40).map(|_| create(1, [20 * MB, 0])[0]).sum();
     assert!((10..20).contains(&on_busy_core), "{on_busy_core}");
+}
+
+#[test]
+fn saturated_broker_gets_no_further_leaders() {
+    let (mut world, ids) = cluster(36);
+    (world.is_scripted, world.tick_ms) = (false, 100);
+    for _ in 0..40 {
+        let reports = [1, 2, 3].map(BrokerId).map(|broker| {
+            let is_led = |id: &&PartitionId| world.leader(**id) == Some(broker);
+            let led = ids.iter().filter(is_led);
+            let load = if broker.0 == 3 {
+                40 * MB / led.clone().count() as u64
+            } else {
+                10 * MB
+            };
+            (broker, BrokerLoad::of_core(led.map(|id| (*id, load, true))))
+        });
+        world.step(0, ControllerEvent::Load(reports.into()));
+        world.run(5_000);
+    }
+    let leaders = world.image.broker(BrokerId(3)).unwrap().leader_count();
+    assert!((13..=16).contains(&leaders), "{leaders}");
+}
+
+/// Reports `load` for each replica of `ids`, on the core that the image assigns, for `seconds`.
+fn report_replicas(world: &mut World, ids: &[PartitionId], spare_bytes: u64, seconds: u64) {
+    for _ in 0..seconds / 5 {
+        let reports = world.running.keys().map(|&broker| {
+            let mut report = BrokerLoad {
+                cores: [0; 2].into(),
+                spare_bytes,
+                ..BrokerLoad::default()
+            };
+            for &partition in ids {
+                let Some(replica) = world.image.replica(partition, broker) else {
+                    continue;
+                };
+                report.cores[usize::from(replica.core.0)] += 10 * MB;
+                let follower = FollowerLoad {
+                    partition,
+                    load: 10 * MB,
+                    bytes: MB,
+                };
+                report
+                    .followers
+                    .extend((world.leader(partition) != Some(broker)).then_some(follower));
+            }
+            (broker, report)
+        });
+        let reports = reports.collect();
+        world.step(0, ControllerEvent::Load(reports));
+        world.run(5_000);
+    }
+}
+
+#[test]
+fn follower_moves_off_a_busy_core_while_all_replicas_are_up() {
+    let (mut world, ids) = cluster(6);
+    let moves = |world: &World| {
+        let requests = world.requests.iter();
+        requests
+            .filter(|it| matches!(it, ControlRequest::MoveToCore(_)))
+            .count()
+    };
+    let busy = [ids[0], ids[2]];
+    assert_eq!(
+        busy.map(|id| world.partition(id).replicas[0].core.0),
+        [0, 0]
+    );
+    report_replicas(&mut world, &ids[..2], 0, 90);
+    report_replicas(&mut world, &busy[..1], 0, 90);
+    report_replicas(&mut world, &busy, 0, 50);
+    assert_eq!(moves(&world), 0);
+    // Three brokers could move one, but a partition has one move at a time.
+    report_replicas(&mut world, &busy, 0, 25);
+    assert_eq!(moves(&world), 2);
+    world.kill(2, true);
+    report_replicas(&mut world, &busy, 0, 150);
+    assert_eq!(moves(&world), 2);
+}
+
+#[test]
+fn followers_move_to_an_idle_broker_of_their_zone_that_has_space() {
+    let mut world = World::new(&["a", "b", "c", "c"]);
+    let ids = world.create_topic("orders", &[&[1, 2, 3], &[2, 1, 3], &[1, 2, 3], &[2, 1, 3]]);
+    let copies =
+        |world: &World| world.count(|it| matches!(it, MetadataRecord::ReplicaAdded { .. }));
+    world.tick_ms = 500;
+    report_replicas(&mut world, &ids, MB, 700);
+    report_replicas(&mut world, &ids, 10 * MB, 550);
+    assert_eq!(copies(&world), 0);
+    report_replicas(&mut world, &ids, 10 * MB, 1_500);
+    let replicas = |id| world.image.broker(BrokerId(id)).unwrap().replica_count();
+    assert_eq!((copies(&world), replicas(3), replicas(4)), (2, 2, 2));
 }

@@ -142,7 +142,9 @@ impl World {
         partition: PartitionId,
         request: ControlRequest,
     ) {
-        let ControlRequest::Handover { epoch, to } = request;
+        let ControlRequest::Handover { epoch, to } = request else {
+            return;
+        };
         let deadline = self.now_ms + HANDOVER_MS;
         self.mark_changed(partition);
         for replica in self

@@ -295,6 +295,7 @@ fn leader_ignores_acks_with_wrong_epoch_log_id_or_offset() {
         history_epoch: Some(LeaderEpoch(1)),
         end: Offset(2),
         sent_at: Monotonic(1),
+        has_consumers: false,
     };
     let follower = LogId::ZERO;
     assert!(commits_after_ack(follower, &valid));
@@ -406,6 +407,7 @@ fn arbitrary_message(random: &mut Rng, epoch: u32) -> PeerBody {
             history_epoch: before.epoch,
             end: offset,
             sent_at,
+            has_consumers: false,
         }),
         1 => PeerBody::Diverge(Diverge {
             epoch,

@@ -6,11 +6,11 @@ use std::vec::Vec;
 use super::cluster::{Cluster, orders};
 use super::harness::{ORDERS, partition};
 use crate::effect::Event;
-use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
-use crate::limits::LEADER_STARTS_MAX;
+use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, LogId, Offset};
 use crate::metadata::{
     MetadataRecord, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,
 };
+use crate::partition::protocol::ControlRequest;
 use crate::rejection::Rejection;
 use crate::tenant::DEFAULT_TENANT;
 
@@ -89,6 +89,7 @@ fn deferred_leader_needs_current_metadata() {
     cluster.step(1, Event::ControllerResponded(cluster.now().wall));
     assert_eq!(cluster.latest_offset(1), Err(Rejection::NotLeader));
     assert_eq!(cluster.publish(1, 0).unwrap_err(), Rejection::NotLeader);
+    assert!(!cluster.core(1).health().degraded[0].is_available);
     confirm_metadata(&mut cluster);
     cluster.publish(1, 0).unwrap();
 
@@ -112,18 +113,27 @@ fn background_starts_are_limited_and_outlast_a_missing_quorum() {
 }
 
 #[test]
-fn first_writes_above_the_limit_are_retriable() {
-    let mut cluster = cluster_with(LEADER_STARTS_MAX + 1, 0);
+fn first_writes_are_accepted_and_healthy_beyond_the_background_limit() {
+    let mut cluster = cluster_with(300, 0);
     cluster.run();
-    let send = |cluster: &mut Cluster, index: usize| {
-        cluster.send_publish(1, partition(ORDERS, index as u32), 0)
-    };
-    let accepted: Vec<_> = (1..=LEADER_STARTS_MAX)
-        .map(|index| send(&mut cluster, index))
-        .collect();
-    assert_eq!(cluster.publish(1, 0).unwrap_err(), Rejection::NotLeader);
+    let send = |index| cluster.send_publish(1, partition(ORDERS, index), 0);
+    let accepted: Vec<_> = (0..300).map(send).collect();
+    assert!(cluster.core(1).health().degraded.is_empty());
+    cluster.run();
     for id in accepted {
         cluster.published(1, id).unwrap().unwrap();
     }
-    cluster.publish(1, 0).unwrap();
+}
+
+#[test]
+fn handover_starts_a_deferred_leader() {
+    let mut cluster = cluster_with(1, 0);
+    cluster.run();
+    let (epoch, to) = (LeaderEpoch::ZERO, LogId(2_u128.to_be_bytes()));
+    cluster.step(
+        1,
+        Event::Control(orders(), ControlRequest::Handover { epoch, to }),
+    );
+    cluster.advance_ms(100);
+    assert_eq!(initialized_logs(&cluster, 2), 1);
 }

@@ -27,6 +27,21 @@ fn publish_is_acknowledged_once_durable_on_quorum() {
 }
 
 #[test]
+fn only_follower_with_consumers_gets_the_high_watermark_promptly() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.advance_ms(200);
+    let fetch = cluster.long_poll_in_zone(2, 1);
+    cluster.run();
+    cluster.publish(1, 1).unwrap();
+    cluster.advance_ms(25);
+    assert!(cluster.take_response(2, fetch).is_some());
+    assert_eq!(cluster.replica(3, orders()).high_watermark(), Offset(1));
+    cluster.advance_ms(100);
+    assert_eq!(cluster.replica(3, orders()).high_watermark(), Offset(2));
+}
+
+#[test]
 fn followers_commit_while_leader_disk_is_stalled() {
     let mut cluster = Cluster::new();
     cluster.stall(1, true);

@@ -12,7 +12,8 @@
 //! 2. No request that could observe or overwrite a tail starts before the tail is flushed.
 //! 3. No request after which other bytes could take the place of recorded ones starts before those records are retired or
 //!    canceled. A cancellation is written in two groups, because a corrupt last group looks like a torn one.
-//! 4. Every byte of a tail is in one of two generations or queued for one, which bounds memory and replay.
+//! 4. Every byte of a tail is in one of two generations, queued for one, or part of one blocked append. This bounds memory
+//!    and replay.
 //! 5. A failed flush fails the log: through a request that waits for it, or else its next write. The tail is kept, and
 //!    written again in full.
 
@@ -26,6 +27,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::{Buf, Bytes};
+use hashbrown::HashSet;
 
 use super::DiskQueue;
 use crate::disk::{
@@ -35,6 +37,7 @@ use crate::effect::Effect;
 use crate::ids::{CoreIndex, Offset, PartitionId, Position};
 use crate::limits::BLOCK_BYTES;
 use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition_map::PartitionMap;
 use crate::time::Monotonic;
 pub use format::Replay;
 use format::{GroupBuilder, Header, RECORD_HEADER_BYTES};
@@ -45,6 +48,8 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 const GROUP_BYTES: usize = 2 << 20;
 /// With several tenants, appends are written directly while this many bytes are queued, because only the disk queue is fair.
 const SHARED_QUEUE_BYTES: usize = 512 << 10;
+/// An append with more new bytes gets no record, because writing them twice costs more than a separate write.
+const RECORD_BYTES_MAX: u64 = 24 << 10;
 /// A tail of this many bytes is flushed.
 const TAIL_BYTES: usize = 512 << 10;
 /// Paced flushes start while fewer than this many writes and bytes are in flight, because groups queue behind them.
@@ -124,12 +129,12 @@ enum Task {
 pub(crate) struct Journal {
     settings: JournalSettings,
     directory: PartitionId,
-    partitions: BTreeMap<PartitionId, JournaledPartition>,
+    partitions: PartitionMap<JournaledPartition>,
     tasks: BTreeMap<OperationId, Task>,
     /// The results of the logs' operations that the owner has not taken yet.
     completions: VecDeque<(OperationId, DiskResult)>,
     /// Small appends in flight, whether journaled or not.
-    appends: BTreeSet<OperationId>,
+    appends: HashSet<OperationId, ahash::RandomState>,
     in_use_until: Monotonic,
     /// No group is written before this time.
     paused_until: Monotonic,
@@ -161,10 +166,10 @@ impl Journal {
         Self {
             settings,
             directory: journal_directory(core),
-            partitions: BTreeMap::new(),
+            partitions: PartitionMap::default(),
             tasks: BTreeMap::new(),
             completions: VecDeque::new(),
-            appends: BTreeSet::new(),
+            appends: HashSet::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
             in_use_until: Monotonic::default(),
             paused_until: Monotonic::default(),
             retry_at: None,
@@ -188,16 +193,23 @@ impl Journal {
         self.counters
     }
 
+    /// Whether enough logs have recently had small writes in flight at once.
+    pub fn is_in_use(&self, now: Monotonic) -> bool {
+        now < self.in_use_until
+    }
+
     /// Whether the segments are complete without a replay, or an error prevents that.
     pub fn is_idle(&self) -> bool {
         self.tasks.is_empty() && (self.partitions.is_empty() || self.retry_at.is_some())
     }
 
     /// Takes the next result that the owner must pass to its log.
-    pub fn next_completion(&mut self) -> Option<(OperationId, DiskResult)> {
-        let completion = self.completions.pop_front()?;
-        self.appends.remove(&completion.0);
-        Some(completion)
+    pub fn next_completion(&mut self, now: Monotonic) -> Option<(OperationId, DiskResult)> {
+        let (operation, mut result) = self.completions.pop_front()?;
+        if self.appends.remove(&operation) && self.is_in_use(now) {
+            result = result.map(|_| DiskReply::Journaled);
+        }
+        Some((operation, result))
     }
 
     /// Takes over the logs' requests among the effects from index `first` on, where necessary. Unless `is_enabled`, no
@@ -226,9 +238,9 @@ impl Journal {
                 return false;
             };
             let small_append = operations.small_append(*operation).filter(|_| is_enabled);
-            if small_append
-                .is_some_and(|from| self.append(*operation, request, from, is_shared, now))
-            {
+            if small_append.is_some_and(|from| {
+                self.append(*operation, request, from, (is_shared, now), &mut blocked)
+            }) {
                 return true;
             }
             let id = request.partition();
@@ -256,14 +268,15 @@ impl Journal {
         blocked.into_iter().for_each(|id| self.unblock(id, queue));
     }
 
-    /// Queues the record of a small append whose new bytes start at `from`. Returns false if it must be written directly.
+    /// Takes over an append whose new bytes start at `from`: queues its record, or adds its partition to `blocked` so that a
+    /// flush completes it. Returns false if it must be written directly.
     fn append(
         &mut self,
         operation: OperationId,
         request: &mut DiskRequest,
         from: u64,
-        is_shared: bool,
-        now: Monotonic,
+        (is_shared, now): (bool, Monotonic),
+        blocked: &mut Vec<PartitionId>,
     ) -> bool {
         let DiskRequest::Write {
             file,
@@ -283,15 +296,19 @@ impl Journal {
         if now >= self.in_use_until || self.headers < 2 {
             return false;
         }
-        if self.position + self.queued_bytes as u64 >= self.file_bytes() && !self.can_rotate()
+        let end = position.get() + parts.iter().map(Bytes::len).sum::<usize>() as u64;
+        assert!(end > from, "append without new bytes");
+        let is_full = self.position + self.queued_bytes as u64 >= self.file_bytes()
+            && !self.can_rotate()
             || self.queued_bytes as u64 >= self.file_bytes()
-            || is_shared && self.queued_bytes >= SHARED_QUEUE_BYTES
-        {
-            self.counters.overflows += 1;
+            || is_shared && self.queued_bytes >= SHARED_QUEUE_BYTES;
+        let is_small = end - from <= RECORD_BYTES_MAX;
+        self.counters.overflows += u64::from(is_small && is_full);
+        let (id, is_recorded) = (file.partition, is_small && !is_full);
+        if !is_recorded && self.partitions.get(&id).is_none_or(|it| it.tail.is_empty()) {
             return false;
         }
-        let id = file.partition;
-        let partition = self.partitions.entry(id).or_default();
+        let partition = self.partitions.get_or_default(id);
         let tail = &mut partition.tail;
         let is_contiguous = tail.is_empty() || (tail.base, tail.end()) == (base, from);
         if !is_contiguous || !partition.blocked.is_empty() || partition.error.is_some() {
@@ -303,21 +320,34 @@ impl Journal {
         }
         // The write starts with the durable bytes of its first block.
         let mut durable_bytes = (from - position.get()) as usize;
-        for part in &mut parts {
+        parts.retain_mut(|part| {
             let skipped = durable_bytes.min(part.len());
             durable_bytes -= skipped;
-            tail.bytes
-                .extend_from_slice(&part[if was_empty { 0 } else { skipped }..]);
+            if was_empty {
+                tail.push(part.clone());
+            } else if skipped < part.len() {
+                tail.push(part.slice(skipped..));
+            }
             part.advance(skipped);
+            !part.is_empty()
+        });
+        if !is_recorded {
+            // The tail has to be written first in any case, so one write serves both.
+            partition.blocked.push(Blocked {
+                operation,
+                request: None,
+                background: false,
+            });
+            blocked.push(id);
+            return true;
         }
-        let bytes = RECORD_HEADER_BYTES + (tail.end() - from) as usize;
-        assert!(bytes > RECORD_HEADER_BYTES, "append without new bytes");
-        if tail.bytes.len() >= TAIL_BYTES
+        if tail.bytes() >= TAIL_BYTES
             && !partition.is_flushing
             && !core::mem::replace(&mut partition.is_due, true)
         {
             self.due.push_back(id);
         }
+        let bytes = RECORD_HEADER_BYTES + (end - from) as usize;
         if !partition.has_records() {
             partition.first_base = base;
         }
@@ -394,14 +424,14 @@ impl Journal {
                 file: LogFile::Segment(tail.base),
             },
             position: Position(tail.start),
-            parts: vec![Bytes::copy_from_slice(&tail.bytes)],
+            parts: tail.parts(),
         };
-        self.flushes = (self.flushes.0 + 1, self.flushes.1 + tail.bytes.len());
+        self.flushes = (self.flushes.0 + 1, self.flushes.1 + tail.bytes());
         let task = Task::Flush {
             partition: id,
             generation: self.generation,
             end: tail.end(),
-            bytes: tail.bytes.len(),
+            bytes: tail.bytes(),
         };
         self.submit(task, request, queue);
     }
@@ -413,12 +443,12 @@ impl Journal {
             let partition = self.directory;
             self.submit(Task::Yield, DiskRequest::Yield { partition }, queue);
         }
-        let is_in_use = now < self.in_use_until;
+        let is_in_use = self.is_in_use(now);
         let is_finished = self.position >= self.file_bytes() || (self.has_data && !is_in_use);
         if is_finished && self.can_rotate() {
             (self.generation, self.position, self.has_data) = (self.generation + 1, BLOCK, false);
             let unflushed = self.partitions.iter().filter(|it| !it.1.tail.is_empty());
-            self.draining.extend(unflushed.map(|it| *it.0));
+            self.draining.extend(unflushed.map(|it| it.0));
             self.schedule_draining();
         }
         if self.retry_at.take_if(|at| *at <= now).is_some() {
@@ -629,10 +659,10 @@ impl Journal {
         self.is_writing_header = false;
         self.headers += 1;
         let mut retired = Vec::new();
-        for (id, partition) in &mut self.partitions {
+        self.partitions.update(.., usize::MAX, |id, partition| {
             let generation = partition.generation.take_if(|it| *it < self.generation);
-            retired.extend(generation.map(|_| *id));
-        }
+            retired.extend(generation.map(|_| id));
+        });
         retired.into_iter().for_each(|id| self.unblock(id, queue));
     }
 
@@ -672,7 +702,7 @@ impl Journal {
         partition.error = (!failed.iter().any(is_reported)).then(|| error.clone());
         if is_deleted {
             partition.error.take_if(|_| !partition.blocked.is_empty());
-            partition.tail.bytes = Vec::new();
+            partition.tail.clear();
             self.draining.remove(&id);
         }
         let results = failed.iter().map(|it| (it.operation, Err(error.clone())));

@@ -1,8 +1,9 @@
 //! The journal's state of one partition.
 
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::disk::{DiskError, DiskRequest, LogFile, OperationId};
 use crate::ids::Offset;
@@ -32,7 +33,7 @@ pub(super) struct JournaledPartition {
 #[derive(Debug)]
 pub(super) struct Blocked {
     pub operation: OperationId,
-    /// `None` for a write that is part of the tail, and that the journal failed to record.
+    /// `None` for a write that is part of the tail, and that has no record.
     pub request: Option<DiskRequest>,
     pub background: bool,
 }
@@ -41,29 +42,50 @@ pub(super) struct Blocked {
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     pub base: Offset,
-    /// The position of `bytes`, at a block boundary.
+    /// The position of `parts`, at a block boundary.
     pub start: u64,
-    pub bytes: Vec<u8>,
+    /// The buffers of the appends, which are shared with the tail cache.
+    parts: VecDeque<Bytes>,
+    bytes: usize,
 }
 
 impl Tail {
     pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.bytes == 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn end(&self) -> u64 {
-        self.start + self.bytes.len() as u64
+        self.start + self.bytes as u64
+    }
+
+    pub fn parts(&self) -> Vec<Bytes> {
+        self.parts.iter().cloned().collect()
+    }
+
+    pub fn push(&mut self, part: Bytes) {
+        self.bytes += part.len();
+        self.parts.push_back(part);
+    }
+
+    pub fn clear(&mut self) {
+        (self.parts, self.bytes) = (VecDeque::new(), 0);
     }
 
     /// Drops the blocks that a flush up to `end` has completed.
     pub fn on_flushed(&mut self, end: u64) {
         if end == self.end() {
-            self.bytes = Vec::new();
-        } else {
-            let start = end - end % BLOCK_BYTES as u64;
-            self.bytes = self.bytes.split_off((start - self.start) as usize);
-            self.start = start;
+            return self.clear();
         }
+        let mut flushed = (end - end % BLOCK_BYTES as u64 - self.start) as usize;
+        (self.start, self.bytes) = (self.start + flushed as u64, self.bytes - flushed);
+        while let Some(part) = self.parts.pop_front_if(|part| part.len() <= flushed) {
+            flushed -= part.len();
+        }
+        self.parts[0].advance(flushed);
     }
 
     /// The result of a read that lies within the tail.
@@ -76,9 +98,19 @@ impl Tail {
         else {
             return None;
         };
-        let from = position.get().checked_sub(self.start)? as usize;
-        let bytes = self.bytes.get(from..from.checked_add(length_bytes)?)?;
-        (file.file == LogFile::Segment(self.base)).then(|| Bytes::copy_from_slice(bytes))
+        let mut skipped = position.get().checked_sub(self.start)? as usize;
+        if file.file != LogFile::Segment(self.base)
+            || skipped.checked_add(length_bytes)? > self.bytes
+        {
+            return None;
+        }
+        let mut bytes = Vec::with_capacity(length_bytes);
+        for part in &self.parts {
+            let rest = &part[skipped.min(part.len())..];
+            skipped -= part.len() - rest.len();
+            bytes.extend_from_slice(&rest[..rest.len().min(length_bytes - bytes.len())]);
+        }
+        Some(bytes.into())
     }
 }
 

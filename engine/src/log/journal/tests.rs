@@ -68,7 +68,7 @@ impl Core {
         };
         let first = event(&mut self.journal, queue);
         self.journal.intercept(first, true, false, self.now, queue);
-        while let Some((operation, result)) = self.journal.next_completion() {
+        while let Some((operation, result)) = self.journal.next_completion(self.now) {
             let log = queue.operations.finish(operation).unwrap().partition.0;
             let model = &mut self.logs[log as usize];
             match (model.pending.take().unwrap(), result) {
@@ -141,8 +141,13 @@ impl Core {
             };
             self.submit(log, request, false);
         } else {
-            let (bytes, is_large) = (self.rng.between(1, 3_000), self.rng.one_in(15));
-            self.append(log, bytes, !is_large);
+            let (bytes, is_direct) = (self.rng.between(1, 3_000), self.rng.one_in(15));
+            let extra_bytes = if self.rng.one_in(15) {
+                RECORD_BYTES_MAX
+            } else {
+                0
+            };
+            self.append(log, bytes + extra_bytes, !is_direct);
         }
     }
 
@@ -261,6 +266,18 @@ fn concurrent_appends_share_one_write_and_few_logs_bypass_the_journal() {
         (counters.appends, counters.writes, counters.flushes),
         (60, 3, 0)
     );
+}
+
+#[test]
+fn larger_append_has_no_record_and_is_written_together_with_the_tail() {
+    let mut core = Core::new(20, 8, 1);
+    core.append_rounds(2);
+    core.append(0, RECORD_BYTES_MAX + 1, true);
+    assert!(core.complete(0) && core.logs[0].pending.is_none());
+    assert!(!core.complete(0));
+    let counters = core.journal.counters();
+    assert_eq!((counters.appends, counters.flushes), (20, 1));
+    assert!(core.crash());
 }
 
 #[test]

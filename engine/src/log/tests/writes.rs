@@ -115,13 +115,17 @@ fn batches_of_one_publish_get_consecutive_offsets() {
 }
 
 #[test]
-fn uniquely_owned_buffer_is_stamped_in_place() {
+fn large_uniquely_owned_buffer_is_stamped_in_place() {
     let mut harness = initialized_log(settings());
-    let unique = bytes::BytesMut::from(&batch(5_000, 1)[..]).freeze();
+    let unique = bytes::BytesMut::from(&batch(70_000, 1)[..]).freeze();
     let address = unique.as_ptr();
     let appended = harness.append_verified(VerifiedBatches::from_internal(unique));
     assert_eq!(appended.batches[0].as_ptr(), address);
-    let shared = batch(5_000, 2);
+    let small = bytes::BytesMut::from(&batch(5_000, 1)[..]).freeze();
+    let address = small.as_ptr();
+    let appended = harness.append_verified(VerifiedBatches::from_internal(small));
+    assert_ne!(appended.batches[0].as_ptr(), address);
+    let shared = batch(70_000, 2);
     let other = shared.clone();
     let appended = harness.append_verified(VerifiedBatches::from_internal(shared));
     assert_ne!(appended.batches[0].as_ptr(), other.as_ptr());

@@ -381,6 +381,32 @@ fn cutover_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// A move between cores, and a snapshot that counts it.
+fn core_move_records() -> (Vec<MetadataRecord>, Image) {
+    let mut image = Image::new();
+    apply_all(&mut image, &initial_records()[..5]);
+    image.feature_level = FeatureLevel::CORE_MOVES;
+    let (partition, metadata) = image.partitions().next().unwrap();
+    let started = |it: &Replica| Some((it.log_id, image.broker(it.broker)?.incarnation?));
+    let (log_id, incarnation) = metadata.replicas.iter().find_map(started).unwrap();
+    let moved = record::CoreMoved {
+        partition,
+        log_id,
+        to: CoreIndex(0),
+        incarnation,
+        sequence: None,
+    };
+    let restarted = record::CoreMoved {
+        incarnation: IncarnationId([99; 16]),
+        ..moved
+    };
+    let records = vec![MetadataRecord::CoreMoved(moved)];
+    assert!(image.apply(&MetadataRecord::CoreMoved(restarted)).is_err());
+    apply_all(&mut image, &records);
+    assert!(image.apply(&records[0]).is_err());
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -403,12 +429,14 @@ fn stored_form_is_stable() {
     let (delivery_records, delivery_image) = delivery_records();
     let (object_records, object_images) = object_records();
     let (cutover_records, cutover_image) = cutover_records();
+    let (move_records, move_image) = core_move_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
         (vec![delivery_image], delivery_records),
         (object_images, object_records),
         (vec![cutover_image], cutover_records),
+        (vec![move_image], move_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -161,6 +161,9 @@ impl Replica {
 
     /// Exchanges progress with the other replicas, and asks the cleaner for a pass if one is due.
     pub(super) fn maintain_compaction(&mut self, cx: &mut Context) {
+        if self.is_deferred() {
+            return;
+        }
         self.advance_segment_repair(cx);
         let target = self.compaction.target.max(self.compacted_end());
         // After the policy is removed, the replicas still converge, so that they can repair each other.

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::log::BatchChunks;
 use crate::time::Monotonic;
 
@@ -137,6 +137,8 @@ pub struct Acknowledge {
     pub end: Offset,
     /// The send time of the newest applied append, on the leader's clock.
     pub sent_at: Monotonic,
+    /// Whether consumers fetch from the follower, so that it needs each new high watermark promptly.
+    pub has_consumers: bool,
 }
 
 /// A follower's rejection of an append whose preceding record is not in its log.
@@ -261,4 +263,7 @@ pub enum ControlRequest {
         #[n(1)]
         to: LogId,
     },
+    /// Move a follower to this core of its broker. Requires feature level 7.
+    #[n(1)]
+    MoveToCore(#[n(0)] CoreIndex),
 }

@@ -21,6 +21,9 @@ use crate::time::Monotonic;
 /// Number of probes without a response after which the backoff reaches the heartbeat interval.
 const FAST_PROBES: u32 = 7;
 
+/// A follower without consumers waits this many times longer for a high watermark, which the next append usually carries.
+const UNREAD_DELAY_FACTOR: u64 = 10;
+
 /// The replication state of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
@@ -90,6 +93,7 @@ pub struct FollowerProgress {
     /// The high watermark at an earlier time, which the follower has not reached yet.
     catch_up_target: Option<(Offset, Monotonic)>,
     sent_high_watermark: Offset,
+    has_consumers: bool,
     /// A log start offset of the leader, and the base offset of the batch that contains it.
     reset_base: Option<(Offset, Offset)>,
     /// Whether a catch-up read is in flight.
@@ -119,6 +123,7 @@ impl FollowerProgress {
             caught_up_at: None,
             catch_up_target: None,
             sent_high_watermark: Offset::ZERO,
+            has_consumers: true,
             reset_base: None,
             is_reading: false,
             is_paused: false,
@@ -190,6 +195,7 @@ impl FollowerProgress {
     /// Handles an acknowledgment in the leader's epoch.
     pub fn on_acknowledge(&mut self, ack: &Acknowledge, epoch: LeaderEpoch, now: Monotonic) {
         self.record_response(ack.sent_at, now);
+        self.has_consumers = ack.has_consumers;
         let is_after = ack.sent_at > self.acknowledged_after;
         let expected_epoch = match holds(Rule::AcknowledgementOfEpoch) {
             true => epoch,
@@ -375,7 +381,12 @@ impl FollowerProgress {
             Mode::Lost => return None,
             Mode::Resetting => settings.heartbeat_ms.max(settings.report_retry_ms),
             Mode::Streaming if self.sent_high_watermark < log.high_watermark => {
-                settings.high_watermark_delay_ms.min(settings.heartbeat_ms)
+                let factor = if self.has_consumers {
+                    1
+                } else {
+                    UNREAD_DELAY_FACTOR
+                };
+                (settings.high_watermark_delay_ms * factor).min(settings.heartbeat_ms)
             }
             // The follower may not know the partition yet, so the first probes are retried quickly.
             Mode::Probing => (settings.heartbeat_ms >> (FAST_PROBES - self.probes)).max(1),

@@ -7,7 +7,7 @@ use crate::limits::{CATCH_UP_READ_BYTES, CATCH_UP_WINDOW_BYTES, REPLICATION_WIND
 pub struct ReplicationSettings {
     /// Maximum interval between messages from a leader to a follower, in milliseconds.
     pub heartbeat_ms: u64,
-    /// Delay before a new high watermark is sent to an otherwise idle follower, in milliseconds.
+    /// Delay before a new high watermark is sent to an otherwise idle follower with consumers, in milliseconds.
     /// Timer coalescing adds up to 10 ms.
     pub high_watermark_delay_ms: u64,
     /// A leader serves requests while a quorum has responded to a message sent within this period,

@@ -143,8 +143,8 @@ fn wire_format_matches_previous_build() {
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let mut lines = Vec::new();
     for message in replication::tests::messages() {
-        let parts = replication::encode(message).unwrap();
-        lines.push(format!("frame {}", hex(&parts.concat())));
+        let frame = replication::tests::frame(&message);
+        lines.push(format!("frame {}", hex(&frame)));
     }
     for message in controller::tests::messages() {
         lines.push(format!(

@@ -59,7 +59,7 @@ impl Snapshot {
             "Requests rejected by the core, by the error label returned to clients",
             summed,
         )?;
-        let counters: [CounterDefinition; 14] = [
+        let counters: [CounterDefinition; 15] = [
             (
                 "corelog_group_rebalances_started",
                 "Group rebalances started",
@@ -79,6 +79,11 @@ impl Snapshot {
                 "corelog_cutover_proposals",
                 "Cutover offsets that partition leaders have proposed after key slots moved",
                 |core| core.cutover_proposals,
+            ),
+            (
+                "corelog_core_moves",
+                "Replicas that have moved from this core to a less loaded one",
+                |core| core.core_moves,
             ),
             (
                 "corelog_log_failures",

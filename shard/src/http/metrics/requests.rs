@@ -175,6 +175,11 @@ impl Snapshot {
             self.counter_samples(|counter| (counter == Counter::BudgetWait).then(Vec::new)),
         )?;
         out.counters(
+            "corelog_commit_windows",
+            "Commit windows in which small publishes waited for each other",
+            self.counter_samples(|counter| (counter == Counter::CommitWindow).then(Vec::new)),
+        )?;
+        out.counters(
             "corelog_failover_waits",
             "Metadata and FindCoordinator responses that waited for a leader election",
             self.counter_samples(|counter| (counter == Counter::FailoverWait).then(Vec::new)),

@@ -37,6 +37,7 @@ fn snapshot() -> Snapshot {
             (Counter::KeySetLoadFailure, 1),
             (Counter::BudgetWait, 3),
             (Counter::FailoverWait, 1),
+            (Counter::CommitWindow, 1),
             (Counter::LeaseReturned, 1),
             (Counter::PayloadUrl(Direction::Upload, "broker"), 1),
             (Counter::PayloadTransfer(Direction::Download, "success"), 1),

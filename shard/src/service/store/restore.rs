@@ -144,6 +144,7 @@ impl Restore<'_> {
                 validate_only,
             },
             settings: original.description.settings,
+            had_slot_map: original.description.has_slot_map == Some(true),
             logs: original.logs,
             now_ms: self.service.shard.now().wall.0,
         };

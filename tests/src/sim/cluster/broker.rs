@@ -3,6 +3,7 @@
 use corelog_engine::controller::Controller;
 use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::OperationId;
+use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId};
 use corelog_engine::partition::Replica;
 use corelog_engine::time::{Monotonic, Now, Wall};
@@ -72,6 +73,8 @@ pub struct Core {
     pub idle_ticks: u32,
     /// Simulation time at which the core first became ready.
     pub ready_at_us: Option<u64>,
+    /// Publishes and peer messages that wait for a common step.
+    pub held: Vec<Event>,
 }
 
 /// The active or standby controller of a process.
@@ -212,6 +215,37 @@ impl Broker {
         }
     }
 
+    /// Moves a partition's directory between the disks of two running cores. A stopped process does so when it starts.
+    ///
+    /// # Panics
+    /// If the first core could still write to the directory.
+    pub fn move_directory(&mut self, partition: PartitionId, cores: [usize; 2]) {
+        if self.running_cores().is_empty() {
+            return;
+        }
+        let [from, to] = self
+            .disks
+            .get_disjoint_mut(cores)
+            .expect("a replica moves to another core");
+        assert!(
+            from.journal()
+                .writes
+                .keys()
+                .all(|it| it.partition != partition),
+            "{partition} moved to another core with records in the journal"
+        );
+        if let Some(directory) = from.directories.remove(&partition) {
+            assert!(
+                directory.pending.is_empty(),
+                "{partition} moved to another core with I/O in flight"
+            );
+            to.directories.insert(partition, directory);
+        }
+        to.corrupted.extend(from.corrupted.take(&partition));
+        to.failed_partitions
+            .extend(from.failed_partitions.get(&partition));
+    }
+
     /// Whether another core of this broker also has a directory for the partition.
     pub fn shares_directory(&self, core: usize, partition: PartitionId) -> bool {
         let mut disks = self.disks.iter().enumerate();
@@ -256,7 +290,8 @@ impl Broker {
             let mut replicas = owner.state.replicas();
             let replica =
                 replicas.find(|replica| replica.partition() == partition && predicate(replica))?;
-            Some((core, replica, &self.disks[core]))
+            // The old core keeps a moved replica until it has applied the record.
+            (!self.shares_directory(core, partition)).then_some((core, replica, &self.disks[core]))
         })
     }
 }

@@ -3,7 +3,8 @@
 use corelog_engine::controller::{AdminCommand, ControllerEvent};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::Event;
-use corelog_engine::ids::{BrokerId, PartitionId};
+use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
+use corelog_engine::partition::protocol::ControlRequest;
 
 use super::world::{SimEvent, World};
 use crate::sim::mutants::Mutant;
@@ -123,8 +124,32 @@ impl World {
         }
         let delay_us = self.rng.skewed(self.plan.fault_interval_us);
         self.schedule(1_000 + delay_us, SimEvent::Fault);
+        if !self.plan.is_standalone() && self.rng.one_in(2) {
+            self.move_random_replica_to_core()?;
+        }
         let fault = self.rng.pick(&self.plan.faults);
         self.inject(fault)
+    }
+
+    /// Sends the request with which the controller balances cores, regardless of the replica's state.
+    fn move_random_replica_to_core(&mut self) -> CheckResult {
+        let (partition, id) = (
+            self.random_partition_id(),
+            self.rng.pick(&self.broker_ids()),
+        );
+        let to = CoreIndex(self.rng.below(self.broker(id).cores.into()) as u16);
+        match self
+            .consensus
+            .image
+            .replica(partition, id)
+            .filter(|_| self.broker(id).is_up())
+        {
+            Some(replica) => {
+                let event = Event::Control(partition, ControlRequest::MoveToCore(to));
+                self.step(id, replica.core.0.into(), event)
+            }
+            None => Ok(()),
+        }
     }
 
     /// Injects a fault into a random broker for a random duration.

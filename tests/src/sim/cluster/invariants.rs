@@ -237,6 +237,9 @@ impl World {
         for replica in incarnation.cores[core].state.replicas() {
             let partition = replica.partition();
             let log_id = replica.log().log_id();
+            if broker.shares_directory(core, partition) {
+                continue;
+            }
             // Reopening a log after a failure resets its volatile state, as a restart does.
             if replica.log().phase() == LogPhase::Recovering || !self.ledger.is_intact(partition) {
                 self.invariants.observed.remove(&(id, partition));

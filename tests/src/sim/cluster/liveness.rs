@@ -5,10 +5,12 @@
 //! A standalone broker holds no elections. Once it is ready, its intact partitions must serve
 //! requests without retries, and when idle it must release read buffers and preallocated space.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use corelog_engine::controller::missing_replicas;
 use corelog_engine::disk::LogFile;
-use corelog_engine::ids::{BrokerId, PartitionId};
+use corelog_engine::ids::{BrokerId, Offset, PartitionId};
 use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::LogPhase;
 use corelog_engine::metadata::{MetadataRecord, Replica};
@@ -176,8 +178,9 @@ impl World {
                 self.read_to_end(partition)?;
                 continue;
             }
+            let target = OnceCell::new();
             self.eventually("all replicas are in sync", |world| {
-                world.replicas_in_sync(partition)
+                world.replicas_in_sync(partition, &target)
             })?;
             self.check_replicas(partition)?;
             self.read_to_end(partition)?;
@@ -338,7 +341,9 @@ impl World {
 
     /// Whether all replicas on running brokers have the leader's entire log and know that it is
     /// committed.
-    fn replicas_in_sync(&self, partition: PartitionId) -> bool {
+    /// `target` keeps the high watermark at which the logs first matched. While group members keep writing, a follower is always one
+    /// append behind the current one.
+    fn replicas_in_sync(&self, partition: PartitionId, target: &OnceCell<Offset>) -> bool {
         let Some(metadata) = self.consensus.image.partition(partition) else {
             return true;
         };
@@ -375,7 +380,8 @@ impl World {
                 local.is_some_and(|(_, local, _)| {
                     local.log().log_id() == replica.log_id
                         && local.log().durable_end() == end
-                        && local.high_watermark() == committed
+                        && (*target.get_or_init(|| committed)..=committed)
+                            .contains(&local.high_watermark())
                 })
             })
     }

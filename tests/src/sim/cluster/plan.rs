@@ -90,6 +90,8 @@ pub struct Plan {
     pub metadata_delay_us: u64,
     /// Maximum timer delay, in microseconds.
     pub tick_delay_us: u64,
+    /// How long publishes and peer messages may wait for a common step, in microseconds. Zero gives each its own.
+    pub hold_us: u64,
     /// Broker heartbeat interval, in microseconds.
     pub heartbeat_interval_us: u64,
     /// Clock rates to choose from, in microseconds per second of simulation time.
@@ -160,6 +162,7 @@ impl Plan {
             disk_latency_us: 500,
             metadata_delay_us: 2_000,
             tick_delay_us: 500,
+            hold_us: 0,
             heartbeat_interval_us: 400_000,
             clock_rates_ppm: vec![1_000_000],
             lost_proposal_one_in: 0,
@@ -255,6 +258,7 @@ impl Plan {
             clock_step_ms: 36 * 3_600_000,
             liveness_timeout_us: 120_000_000,
             tick_delay_us: 20_000,
+            hold_us: rng.pick(&[0, 4_000]),
             publish_timeouts_ms: vec![60, 500, 30_000],
             client_pause_us: rng.pick(&[4_000, 20_000, 100_000, 400_000]),
             disk_latency_us: rng.pick(&[500, 5_000, 30_000, 100_000]),
@@ -322,6 +326,7 @@ impl Plan {
             disk_latency_us: rng.pick(&[200, 3_000, 30_000]),
             metadata_delay_us: rng.pick(&[1_000, 30_000, 300_000]),
             tick_delay_us: rng.pick(&[500, 20_000]),
+            hold_us: rng.pick(&[0, 0, 200, 4_000]),
             clock_rates_ppm: rng
                 .pick(&[
                     &[1_000_000][..],

@@ -131,6 +131,7 @@ impl World {
                 listener,
                 idle_ticks: 0,
                 ready_at_us: None,
+                held: Vec::new(),
             });
         }
         self.apply_effects(id, core.into(), effects)?;
@@ -161,7 +162,21 @@ impl World {
         self.record_trace(&[8], || {
             format!("metadata {}", trace_format::record(&record))
         });
+        let moved = match record {
+            MetadataRecord::CoreMoved(moved) => {
+                let partition = self.consensus.image.partition(moved.partition);
+                partition.and_then(|it| Some((moved, *it.replica_of(moved.log_id)?)))
+            }
+            _ => None,
+        };
         let applied = self.consensus.commit(record);
+        if let Some((moved, replica)) = moved.filter(|_| applied) {
+            self.trace.cover("move between cores");
+            self.broker_mut(replica.broker).move_directory(
+                moved.partition,
+                [replica.core, moved.to].map(|it| it.0.into()),
+            );
+        }
         if applied {
             self.track_new_partitions();
         }
@@ -219,6 +234,10 @@ impl World {
             return Ok(());
         }
         let deliver_all = self.rng.one_in(2);
+        // The held publishes precede the record, so the checks must not count it as applied yet.
+        if let Component::Core(core) = component {
+            self.run_step(id, core, None)?;
+        }
         loop {
             let incarnation = self.brokers[id.0 as usize - 1].incarnation.as_mut();
             let Some(listener) =

@@ -71,6 +71,8 @@ pub enum ProcessEvent {
     Store(usize, StoreId, StoreResult),
     /// The next metadata record is delivered.
     Metadata(Component),
+    /// A core handles the events that it has held.
+    Release(usize),
     /// A timer fires.
     Tick(Component),
     /// The process registers with the control plane.
@@ -297,6 +299,7 @@ impl World {
                     },
                 )
             }
+            ProcessEvent::Release(core) => self.run_step(id, core, None),
             ProcessEvent::Metadata(component) => self.deliver_metadata(id, component),
             ProcessEvent::Tick(_) if self.has_mutant(Mutant::LostTick) => Ok(()),
             ProcessEvent::Tick(component) => self.tick(id, component),
@@ -366,9 +369,35 @@ impl World {
         }
     }
 
-    /// Steps a core and applies its effects. If the process crashes in this step, only a random
-    /// prefix is applied.
+    /// Passes an event to a core. Like a broker, it may hold publishes and peer messages for a common step.
     pub(super) fn step(&mut self, id: BrokerId, core: usize, event: Event) -> CheckResult {
+        let is_held = self.plan.hold_us > 0 && event.is_groupable();
+        let incarnation = self.broker_mut(id).incarnation.as_mut();
+        let Some(current) = incarnation.and_then(|it| it.cores.get_mut(core)) else {
+            return Ok(());
+        };
+        if is_held {
+            current.held.push(event);
+            if current.held.len() == 1 {
+                let delay_us = self.rng.skewed(self.plan.hold_us);
+                self.schedule_in_process(id, delay_us, ProcessEvent::Release(core));
+            }
+            return Ok(());
+        }
+        if event.follows_publishes() {
+            self.run_step(id, core, None)?;
+        }
+        self.run_step(id, core, Some(event))
+    }
+
+    /// Steps a core with an event, or else with the held ones, and applies its effects. If the process crashes in this step, only
+    /// a random prefix is applied.
+    pub(super) fn run_step(
+        &mut self,
+        id: BrokerId,
+        core: usize,
+        event: Option<Event>,
+    ) -> CheckResult {
         let broker = &mut self.brokers[id.0 as usize - 1];
         let now = broker.now(self.now_us);
         let Some(incarnation) = &mut broker.incarnation else {
@@ -377,9 +406,21 @@ impl World {
         let Some(current) = incarnation.cores.get_mut(core) else {
             return Ok(());
         };
-        let is_tick = matches!(event, Event::Tick);
+        if event.is_none() && current.held.is_empty() {
+            return Ok(());
+        }
+        let is_tick = matches!(event, Some(Event::Tick));
         let mut effects = std::mem::take(&mut self.effects);
-        current.state.step(event, now, &mut effects);
+        self.trace.cover_if(
+            event.is_none() && current.held.len() > 1,
+            "step with several events",
+        );
+        match event {
+            Some(event) => current.state.step(event, now, &mut effects),
+            None => current
+                .state
+                .step_all(current.held.drain(..), now, &mut effects),
+        }
         current.idle_ticks = match is_tick && effects.is_empty() {
             true => current.idle_ticks + 1,
             false => 0,
