@@ -237,7 +237,10 @@ impl World {
         for replica in incarnation.cores[core].state.replicas() {
             let partition = replica.partition();
             let log_id = replica.log().log_id();
-            if broker.shares_directory(core, partition) {
+            // The old core keeps a moved replica until it has applied the record, even if the replica has moved back since.
+            let moves = [incarnation.cores[core].state.image(), &self.consensus.image]
+                .map(|it| it.broker(id).and_then(|it| it.last_core_move));
+            if replica.log().phase() == LogPhase::Stopped && moves[0] != moves[1] {
                 continue;
             }
             // Reopening a log after a failure resets its volatile state, as a restart does.
