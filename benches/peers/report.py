@@ -123,8 +123,8 @@ def panels(runs):
         ("Records per second at full speed (higher is better)", max,
          [(step, (step, "records_per_s")) for step, is_paced in steps if not is_paced]
          + [(label, (step, "records_per_s")) for step, label in batches.items()]),
-        ("Ack latency at a fixed rate, p99 in ms (lower is better)", min,
-         [(step, (step, "ack_us", "p99")) for step, is_paced in steps if is_paced]),
+        *((f"Ack latency at a fixed rate, {quantile} in ms (lower is better)", min,
+           [(step, (step, "ack_us", quantile)) for step, is_paced in steps if is_paced]) for quantile in ("p50", "p99")),
         ("Broker CPU per record and replica, µs (lower is better)", min, [(step, (step, "cpu_per_record")) for step, _ in steps]),
     ]
     result = []
