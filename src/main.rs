@@ -1,9 +1,13 @@
 //! The `corelog` binary: parses the command line and calls the library crates.
+// The futures of the mirror wrap the deeply nested ones of the client.
+#![recursion_limit = "256"]
 
 mod calibration_file;
 mod command;
+mod console;
 mod failure;
 mod logging;
+mod mirror;
 mod notify;
 mod output;
 mod profile;
@@ -68,6 +72,9 @@ enum Command {
     /// Check the object store, and restore topics from it.
     #[command(subcommand)]
     Store(command::store::StoreCommand),
+    /// Mirror topics to a cluster in another region, and switch between the two.
+    #[command(subcommand)]
+    Mirror(command::mirror::MirrorCommand),
     /// Create, list, describe, alter and delete tenants.
     #[command(subcommand)]
     Tenant(command::tenant::TenantCommand),
@@ -85,6 +92,8 @@ enum Command {
     /// Read segment files without a broker.
     #[command(subcommand)]
     Log(command::log::LogCommand),
+    /// Check a cluster end to end for lost, duplicated and delayed messages.
+    Canary(command::canary::CanaryArguments),
     /// Generate load and measure broker performance.
     #[command(subcommand)]
     Bench(command::bench::BenchCommand),
@@ -149,12 +158,14 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Dlq(command) => command::dlq::run(&command, output),
         Command::Cluster(command) => command::cluster::run(&command, output),
         Command::Store(command) => command::store::run(&command, output),
+        Command::Mirror(command) => command::mirror::run(&command, output),
         Command::Tenant(command) => command::tenant::run(&command, output),
         Command::User(command) => command::user::run(&command, output),
         Command::Acl(command) => command::acl::run(&command, output),
         Command::Quota(command) => command::quota::run(&command, output),
         Command::Whoami(connection) => command::user::whoami(&connection, output),
         Command::Log(command) => command::log::run(&command, output),
+        Command::Canary(arguments) => command::canary::run(&arguments, output),
         Command::Bench(command) => command::bench::run(&command, output),
         Command::Tune(command) => command::tune::run(&command, output),
         Command::Completion(arguments) => {

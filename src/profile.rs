@@ -91,6 +91,11 @@ impl Profile {
         {
             self = self.overriding(Self::read(&path)?);
         }
+        self.load_secrets()
+    }
+
+    /// Reads the password file, and checks that the credentials are complete.
+    pub fn load_secrets(mut self) -> Result<Self, Failure> {
         // The file may be a pipe, which can be read only once.
         if let Some(path) = self.password_file.take() {
             self.password = Some(Secret::from_file(&path)?);

@@ -196,6 +196,8 @@ settings! {
     /// Comma-separated host names that anonymous HTTP clients may use on loopback, besides `localhost`, IP addresses and
     /// the advertised host. If set, the restriction applies on all addresses. It prevents DNS rebinding.
     http_allowed_hosts: String = String::new(), "CORELOG_HTTP_ALLOWED_HOSTS", "start";
+    /// Whether the HTTP listener serves the web console at `/`.
+    console: bool = true, "CORELOG_CONSOLE", "start";
     /// Allow client listeners on non-loopback addresses even though `authentication` is `optional`.
     allow_unauthenticated: bool = false, "CORELOG_ALLOW_UNAUTHENTICATED", "start";
     /// Memory budget of each core for requests, responses and the cache of recent batches, in bytes.

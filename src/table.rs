@@ -112,6 +112,21 @@ impl Table {
             objects.iter().map(row),
         )
     }
+
+    /// Formats the table as Markdown, with a line break after each row.
+    pub fn to_markdown(&self) -> String {
+        let mut text = String::new();
+        for (index, row) in self.0.iter().enumerate() {
+            for cell in row {
+                text += &format!("| {} ", cell.text.replace('|', "\\|"));
+            }
+            text += "|\n";
+            if index == 0 {
+                text += &format!("{}|\n", "| --- ".repeat(row.len()));
+            }
+        }
+        text
+    }
 }
 
 /// Creates a cell from a JSON time in Unix milliseconds.

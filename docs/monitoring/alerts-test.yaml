@@ -194,3 +194,129 @@ tests:
           - {labels: '{alertname="CorelogHotKey", topic="large"}', value: 1}
       - {expr: 'max_over_time(ALERTS{alertstate="firing", topic="burst"}[45m])', eval_time: 45m, exp_samples: []}
       - {expr: 'ALERTS', eval_time: 45m, exp_samples: []}
+
+  - name: a canary sees a failover, restarts, and shares the brokers with the canary of another pool
+    interval: 1m
+    input_series:
+      - {series: 'up{job="corelog-canary", instance="a"}', values: "1x19 0 0 1x40"}
+      - {series: 'corelog_canary_last_violation_timestamp_seconds{instance="a", kind="loss"}', values: "0x60"}
+      - {series: 'corelog_canary_last_violation_timestamp_seconds{instance="a", kind="order"}', values: "0x60"}
+      - {series: 'corelog_canary_published_total{instance="a", broker="1"}', values: "0+60x60"}
+      - {series: 'corelog_canary_failed_total{instance="a", broker="1", outcome="unknown"}', values: "0x9 6x50"}
+      - {series: 'corelog_canary_oldest_pending_seconds{instance="a"}', values: "5x21 130 5x37"}
+      - {series: 'corelog_canary_last_reconciliation_timestamp_seconds{instance="a"}', values: "0+60x21 0 1380+60x37"}
+      - {series: 'corelog_canary_latency_seconds_bucket{instance="a", broker="1", stage="end_to_end", le="1.0"}', values: "0+58x60"}
+      - {series: 'corelog_canary_latency_seconds_bucket{instance="a", broker="1", stage="end_to_end", le="+Inf"}', values: "0+60x60"}
+      - {series: 'corelog_canary_broker_covered{instance="a", broker="1"}', values: "1x9 0x2 1x47"}
+      - {series: 'corelog_canary_broker_covered{instance="a", broker="4"}', values: "0x60"}
+      - {series: 'corelog_canary_broker_covered{instance="b", broker="4"}', values: "1x60"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[60m])', eval_time: 60m, exp_samples: []}
+
+  - name: canaries report faults, including a loss from before the first scrape
+    interval: 1m
+    input_series:
+      - {series: 'corelog_canary_last_violation_timestamp_seconds{instance="a", kind="loss"}', values: "_x9 500x80"}
+      - {series: 'corelog_canary_last_violation_timestamp_seconds{instance="a", kind="duplicate"}', values: "0x9 590x80"}
+      - {series: 'corelog_canary_published_total{instance="a", broker="1"}', values: "0+6x40"}
+      - {series: 'corelog_canary_failed_total{instance="a", broker="1", outcome="unknown"}', values: "0+6x40"}
+      - {series: 'corelog_canary_oldest_pending_seconds{instance="a"}', values: "0+60x40"}
+      - {series: 'corelog_canary_last_reconciliation_timestamp_seconds{instance="b"}', values: "0x40"}
+      - {series: 'corelog_canary_latency_seconds_bucket{instance="a", broker="2", stage="end_to_end", le="1.0"}', values: "0+10x40"}
+      - {series: 'corelog_canary_latency_seconds_bucket{instance="a", broker="2", stage="end_to_end", le="2.5"}', values: "0+60x40"}
+      - {series: 'corelog_canary_latency_seconds_bucket{instance="a", broker="2", stage="end_to_end", le="+Inf"}', values: "0+60x40"}
+      - {series: 'corelog_canary_broker_covered{instance="a", broker="3"}', values: "0x40"}
+      - {series: 'up{job="corelog-canary", instance="c"}', values: "0x40"}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="CorelogCanaryLoss"}', value: 1}
+          - {labels: '{alertname="CorelogCanaryDuplicateOrReordering"}', value: 1}
+          - {labels: '{alertname="CorelogCanaryPublishesFail"}', value: 1}
+          - {labels: '{alertname="CorelogCanaryStalled"}', value: 2}
+          - {labels: '{alertname="CorelogCanarySlow"}', value: 1}
+          - {labels: '{alertname="CorelogCanaryBrokerUncovered"}', value: 1}
+          - {labels: '{alertname="CorelogCanaryDown"}', value: 1}
+      - {expr: 'ALERTS', eval_time: 75m, exp_samples: []}
+
+  - name: broker a has persistent faults, and broker b has brief or harmless ones
+    interval: 1m
+    input_series:
+      - {series: 'corelog_connections{job="corelog", instance="a", core="0", protocol="kafka"}', values: "95x420"}
+      - {series: 'corelog_connections{job="corelog", instance="b", core="0", protocol="kafka"}', values: "95x5 10x420"}
+      - {series: 'corelog_connections_limit{job="corelog", instance="a", core="0"}', values: "100x420"}
+      - {series: 'corelog_connections_limit{job="corelog", instance="b", core="0"}', values: "100x420"}
+      - {series: 'corelog_group_rebalances_started_total{job="corelog", instance="a"}', values: "0+10x420"}
+      - {series: 'corelog_group_rebalances_started_total{job="corelog", instance="b"}', values: "0+100x5 500x420"}
+      - {series: 'corelog_cutover_proposals_total{job="corelog", instance="a"}', values: "0+5x420"}
+      - {series: 'corelog_cutover_proposals_total{job="corelog", instance="b"}', values: "0 8x420"}
+      - {series: 'corelog_journal_failures_total{job="corelog", instance="a"}', values: "0+1x420"}
+      - {series: 'corelog_journal_failures_total{job="corelog", instance="b"}', values: "0 1x420"}
+      - {series: 'corelog_compaction_failures_total{job="corelog", instance="a"}', values: "0+1x420"}
+      - {series: 'corelog_compaction_failures_total{job="corelog", instance="b"}', values: "0 1x420"}
+      - {series: 'corelog_compaction_lagging_partitions{job="corelog", instance="a"}', values: "2x420"}
+      - {series: 'corelog_compaction_lagging_partitions{job="corelog", instance="b"}', values: "2x60 0x360"}
+      - {series: 'corelog_authentication_failures_total{job="corelog", instance="a", reason="invalid_password"}', values: "0+100x420"}
+      - {series: 'corelog_authentication_failures_total{job="corelog", instance="b", reason="invalid_password"}', values: "0+5x420"}
+      - {series: 'corelog_jwks_load_failures_total{job="corelog", instance="a"}', values: "0+1x420"}
+      - {series: 'corelog_jwks_load_failures_total{job="corelog", instance="b"}', values: "0 1x420"}
+      - {series: 'corelog_audit_entries_dropped_total{job="corelog", instance="a", log="admin"}', values: "0x390 1x30"}
+      - {series: 'corelog_audit_entries_dropped_total{job="corelog", instance="b", log="denied"}', values: "0+9x420"}
+      - {series: 'corelog_handshake_failures_total{job="corelog", instance="a", listener="peer", reason="certificate"}', values: "0+1x420"}
+      - {series: 'corelog_handshake_failures_total{job="corelog", instance="b", listener="peer", reason="closed"}', values: "0+9x420"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing", instance="b"}[400m])', eval_time: 400m, exp_samples: []}
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 400m
+        exp_samples:
+          - {labels: '{alertname="CorelogConnectionsAtLimit", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogRebalancesFrequent", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogCutoverStalled", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogJournalFailing", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogCompactionFailing", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogCompactionBehind", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogAuthenticationFailing", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogTokenKeysStale", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogAuditEntriesDropped", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogPeerHandshakesFailing", instance="a"}', value: 1}
+
+  - name: replicas move to their pool, and the last ones cannot
+    interval: 1m
+    input_series:
+      - {series: 'corelog_cluster_misplaced_replicas{job="corelog", instance="a"}', values: "100-1x95 5x120"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[120m])', eval_time: 120m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 200m
+        exp_samples: [{labels: '{alertname="CorelogReplicasMisplaced"}', value: 1}]
+
+  - name: a broker fails its scrapes, and then loses its target
+    interval: 1m
+    input_series:
+      - {series: 'up{job="corelog", instance="b"}', values: "0x15 stale"}
+      - {series: 'corelog_cluster_offline_brokers{job="corelog", instance="a"}', values: "1x30"}
+      - {series: 'corelog_controller_active{job="corelog", instance="a"}', values: "1x30"}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="CorelogBrokerDown"}', value: 1}]
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="CorelogBrokerMissing"}', value: 1}]
+
+  - name: a mirror falls behind with errors, and then stops
+    interval: 1m
+    input_series:
+      - {series: 'corelog_mirror_lag_seconds{job="corelog-mirror", instance="m", topic="t"}', values: "0+60x20 stale"}
+      - {series: 'corelog_mirror_problems{job="corelog-mirror", instance="m"}', values: "1x20 stale"}
+      - {series: 'up{job="corelog-mirror", instance="m"}', values: "1x20 0x30"}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="CorelogMirrorBehind"}', value: 1}
+          - {labels: '{alertname="CorelogMirrorIncomplete"}', value: 1}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 45m
+        exp_samples: [{labels: '{alertname="CorelogMirrorStopped"}', value: 1}]

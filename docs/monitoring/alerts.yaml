@@ -15,6 +15,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding"
 
+      # Service discovery, as in Kubernetes, removes the target of a stopped broker, so `up` is absent instead of 0.
+      - alert: CorelogBrokerMissing
+        expr: >
+          max by (job) (corelog_cluster_offline_brokers and corelog_controller_active == 1) > 0
+          unless on (job) (up == 0 or corelog_quorum_available == 0)
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} brokers are down and have no scrape target"
+
       - alert: CorelogQuorumLost
         expr: max by (job) (corelog_quorum_available) == 0
         for: 1m
@@ -244,6 +254,87 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a transaction has not reached all its partitions after its timeout"
 
+      - alert: CorelogConnectionsAtLimit
+        expr: >
+          max by (instance) (sum by (instance, core) (corelog_connections)
+          / max by (instance, core) (corelog_connections_limit)) > 0.9
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: a core is at or near its connection limit"
+
+      - alert: CorelogReplicasMisplaced
+        expr: >
+          min by (job) (corelog_cluster_misplaced_replicas) > 0
+          and min by (job) (delta(corelog_cluster_misplaced_replicas[30m])) >= 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} replicas are not moving to their tenant's pool"
+
+      - alert: CorelogRebalancesFrequent
+        expr: sum by (instance) (rate(corelog_group_rebalances_started_total[10m])) > 0.1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: groups keep rebalancing"
+
+      - alert: CorelogCutoverStalled
+        expr: sum by (instance) (rate(corelog_cutover_proposals_total[5m])) > 0
+        for: 15m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: a cutover does not complete, so publishes to the new partitions fail"
+
+      - alert: CorelogJournalFailing
+        expr: sum by (instance) (rate(corelog_journal_failures_total[5m])) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: writes or flushes of the journal keep failing"
+
+      - alert: CorelogCompactionFailing
+        expr: sum by (instance) (rate(corelog_compaction_failures_total[30m])) > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: compaction keeps failing"
+
+      - alert: CorelogCompactionBehind
+        expr: sum by (instance) (corelog_compaction_lagging_partitions) > 0
+        for: 6h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: tombstones are kept because another replica has not compacted as far"
+
+      - alert: CorelogAuthenticationFailing
+        expr: sum by (instance, reason) (rate(corelog_authentication_failures_total{reason!="missing"}[5m])) > 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: logins keep failing ({{ $labels.reason }})"
+
+      - alert: CorelogTokenKeysStale
+        expr: sum by (instance) (rate(corelog_jwks_load_failures_total[15m])) > 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: the keys that verify tokens cannot be loaded"
+
+      - alert: CorelogAuditEntriesDropped
+        expr: sum by (instance) (increase(corelog_audit_entries_dropped_total{log="admin"}[1h])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: administrative changes are missing from the audit log"
+
+      - alert: CorelogPeerHandshakesFailing
+        expr: >
+          sum by (instance, reason) (rate(corelog_handshake_failures_total{listener="peer", reason!~"closed|timeout"}[5m])) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: connections between brokers are rejected ({{ $labels.reason }})"
+
       - alert: CorelogHotKey
         # Set the thresholds to half the rate that `corelog tune calibrate` measures for one key.
         # The maximum over two minutes covers the gap in the measurement after a leader change.
@@ -254,3 +345,84 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "one key of {{ $labels.topic }} of tenant {{ $labels.tenant }} is approaching the capacity of its partition"
+
+  # These rules assume that canaries are scraped by the job "corelog-canary". See docs/canary.md.
+  - name: corelog-canary
+    rules:
+      - alert: CorelogCanaryLoss
+        # increase() would miss a loss that a restarted canary finds before its first scrape.
+        expr: time() - (corelog_canary_last_violation_timestamp_seconds{kind="loss"} > 0) < 3600
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: the canary lost an acknowledged message, a result or a commit"
+
+      - alert: CorelogCanaryDuplicateOrReordering
+        expr: time() - (corelog_canary_last_violation_timestamp_seconds{kind!="loss"} > 0) < 3600
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: the canary found a violation of kind {{ $labels.kind }} in the log"
+
+      - alert: CorelogCanaryPublishesFail
+        expr: >
+          sum by (instance, broker) (rate(corelog_canary_failed_total[3m]))
+          > 0.5 * sum by (instance, broker) (rate(corelog_canary_published_total[3m]))
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: most publishes of the canary through broker {{ $labels.broker }} fail"
+
+      - alert: CorelogCanaryStalled
+        expr: >
+          max by (instance) (corelog_canary_oldest_pending_seconds) > 120
+          or max by (instance) (time() - corelog_canary_last_reconciliation_timestamp_seconds) > 120
+        for: 3m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: the canary cannot consume, commit or verify its messages"
+
+      - alert: CorelogCanarySlow
+        expr: >
+          histogram_quantile(0.9, sum by (instance, broker, le)
+          (rate(corelog_canary_latency_seconds_bucket{stage="end_to_end"}[5m]))) > 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: canary messages through broker {{ $labels.broker }} take over a second"
+
+      - alert: CorelogCanaryBrokerUncovered
+        expr: max by (job, broker) (corelog_canary_broker_covered) == 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "no canary publishes through broker {{ $labels.broker }}"
+
+      - alert: CorelogCanaryDown
+        expr: up{job="corelog-canary"} == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the canary {{ $labels.instance }} is not responding"
+
+  # These rules assume that mirrors are scraped by the job "corelog-mirror". See docs/mirror.md.
+  - name: corelog-mirror
+    rules:
+      - alert: CorelogMirrorBehind
+        expr: corelog_mirror_lag_seconds > 60
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "the mirror of topic {{ $labels.topic }} is {{ $value }} seconds behind"
+
+      - alert: CorelogMirrorStopped
+        expr: up{job="corelog-mirror"} == 0 or time() - corelog_mirror_compared_timestamp_seconds > 60
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "the mirror {{ $labels.instance }} is down or cannot reach a cluster"
+
+      - alert: CorelogMirrorIncomplete
+        expr: min_over_time(corelog_mirror_problems[10m]) > 0 or increase(corelog_mirror_skipped_records_total[1h]) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the mirror {{ $labels.instance }} fails to copy a topic or a group, or has skipped records"

@@ -6,6 +6,7 @@
 //! 2. It is constructed only by [`BatchValidator`] (for clients), by
 //!    [`VerifiedBatches::from_internal`] (for the broker's own records), or by deserializing
 //!    batches that another broker has validated.
+//! 3. Mirrored batches have consecutive offsets, no producer and no transaction. They are never forwarded.
 //!
 //! A compressed batch is decompressed incrementally for validation, because an unreadable batch
 //! would stop every consumer at its offset. It is stored as the producer built it unless the topic
@@ -23,6 +24,7 @@ use corelog_batch::{
 };
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
+use crate::ids::TopicId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
 use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
@@ -33,6 +35,13 @@ use crate::time::Wall;
 
 /// Maximum number of batches in one publish to one partition.
 pub const BATCHES_PER_PUBLISH_MAX: usize = 1_024;
+
+/// The highest end offset of mirrored batches. It leaves room for the publishes after a promotion.
+const MIRRORED_OFFSET_MAX: i64 = 1 << 52;
+/// The most offsets that the mirrored batches of one publish can cover. A segment has room for about as many.
+pub const MIRRORED_SPAN_MAX: u64 = i32::MAX as u64;
+/// The most distinct payloads in the mirrored batches of one publish.
+const MIRRORED_PAYLOADS_MAX: usize = 64;
 
 /// The header and byte range of one batch in a [`VerifiedBatches`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +60,7 @@ pub struct VerifiedBatches {
     bytes: Bytes,
     batches: Vec<VerifiedBatch>,
     references: Option<Box<References>>,
+    mirror_source: Option<Box<TopicId>>,
 }
 
 /// The payloads that the records of a publish refer to.
@@ -64,6 +74,11 @@ impl VerifiedBatches {
     /// The payloads that must be pinned before the batches are appended.
     pub fn references(&self) -> &[PayloadRef] {
         self.references.as_ref().map_or(&[], |it| &it.payloads)
+    }
+
+    /// The topic of another cluster from which the batches were copied. They must then keep their offsets.
+    pub fn mirror_source(&self) -> Option<TopicId> {
+        self.mirror_source.as_deref().copied()
     }
 
     /// Whether the references were copied from stored messages, and not supplied by a client.
@@ -100,12 +115,20 @@ impl VerifiedBatches {
         &self.batches
     }
 
-    /// The total number of records, which is the number of offsets that the batches occupy.
+    /// The total number of records. Only mirrored batches can occupy more offsets than that.
     pub fn record_count(&self) -> u64 {
         self.batches
             .iter()
-            .map(|batch| u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1)
+            .map(|batch| u64::from(batch.header.record_count.unsigned_abs()))
             .sum()
+    }
+
+    /// The number of offsets that have no record.
+    pub fn skipped_offsets(&self) -> u64 {
+        let skipped = |it: &VerifiedBatch| {
+            i64::from(it.header.last_offset_delta) + 1 - i64::from(it.header.record_count)
+        };
+        self.batches.iter().map(skipped).sum::<i64>().unsigned_abs()
     }
 
     /// The producer and base sequence, if this is a single batch with a producer id. Idempotent
@@ -138,6 +161,7 @@ impl VerifiedBatches {
             bytes: bytes.freeze(),
             batches,
             references: self.references,
+            mirror_source: self.mirror_source,
         }
     }
 
@@ -203,6 +227,7 @@ impl VerifiedBatches {
                 end
             }],
             references: None,
+            mirror_source: None,
         }
     }
 }
@@ -268,6 +293,7 @@ impl<C> Decode<'_, C> for VerifiedBatches {
             bytes,
             batches,
             references,
+            mirror_source: None,
         })
     }
 }
@@ -296,6 +322,8 @@ pub struct PublishRules {
     pub compression: Option<Compression>,
     /// Whether every record must have a key, because the topic is compacted.
     pub requires_keys: bool,
+    /// Set for the batches of a mirror, which are validated as stored batches and may have the broker's headers.
+    pub mirror_source: Option<TopicId>,
 }
 
 impl PublishRules {
@@ -309,6 +337,7 @@ impl PublishRules {
         deliver_at_ms_max: u64::MAX,
         compression: None,
         requires_keys: false,
+        mirror_source: None,
     };
 
     /// The rules for publishing one batch to a topic at the time `now`.
@@ -329,6 +358,7 @@ impl PublishRules {
             deliver_at_ms_max: now.0.saturating_add(DELAY_MS_MAX),
             compression: settings.compression(),
             requires_keys: settings.is_compacted(),
+            mirror_source: None,
         }
     }
 }
@@ -476,7 +506,10 @@ impl BatchValidator {
             batch_bytes_max: self.rules.batch_bytes_max,
             ..BatchLimits::default()
         };
-        let header = corelog_batch::verify_producer_batch(&batch, &limits)?;
+        let header = match self.rules.mirror_source {
+            None => corelog_batch::verify_producer_batch(&batch, &limits)?,
+            Some(_) => self.verify_mirrored(&batch, &limits)?,
+        };
         if batch_producer(&header).is_some_and(|it| it.id.is_outbox()) {
             return Err(Rejection::UnknownProducer.into());
         }
@@ -494,6 +527,34 @@ impl BatchValidator {
             )?);
             Ok(())
         }
+    }
+
+    fn verify_mirrored(
+        &self,
+        batch: &[u8],
+        limits: &BatchLimits,
+    ) -> Result<BatchHeader, PublishRejection> {
+        if batch.len() > limits.batch_bytes_max {
+            return Err(Rejection::MessageTooLarge.into());
+        }
+        let header = corelog_batch::verify_stored_batch(batch)?;
+        let previous = self.batches.last().map(|it| it.header.next_offset());
+        let first = self
+            .batches
+            .first()
+            .map_or(header, |it| it.header)
+            .base_offset;
+        let is_valid = !header.has_producer_id()
+            && !header.attributes.is_transactional()
+            && !header.attributes.is_control()
+            && header.record_count <= limits.records_max
+            && header.next_offset().abs_diff(first) <= MIRRORED_SPAN_MAX
+            && header.base_timestamp_ms.min(header.max_timestamp_ms) >= corelog_batch::NO_TIMESTAMP
+            && header.next_offset() <= MIRRORED_OFFSET_MAX
+            && previous.is_none_or(|it| it == header.base_offset);
+        is_valid
+            .then_some(header)
+            .ok_or(Rejection::InvalidRecord.into())
     }
 
     fn validate_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
@@ -539,11 +600,25 @@ impl BatchValidator {
         if scan.deliver_at_ms_max > self.rules.deliver_at_ms_max || cannot_be_parked {
             return Err(Rejection::InvalidDelay.into());
         }
-        if let Some(index) = scan.reserved_header_at {
+        if self.rules.mirror_source.is_some() {
+            if scan.reserved_header_at.is_some() {
+                let records = corelog_batch::record_refs(&batch.header, body).flatten();
+                let payloads = records.filter_map(|it| PayloadRef::from_headers(it.headers));
+                let references = &mut self.references.get_or_insert_default().payloads;
+                for payload in payloads {
+                    // Any number of records may share a payload.
+                    if !references.contains(&payload) {
+                        references.push(payload);
+                    }
+                    if references.len() > MIRRORED_PAYLOADS_MAX {
+                        return Err(Rejection::InvalidRecord.into());
+                    }
+                }
+            }
+        } else if let Some(index) = scan.reserved_header_at {
             let (index, cause) = (index.unsigned_abs(), RecordError::ReservedHeader);
             return Err(BatchError::Record { index, cause }.into());
-        }
-        if scan.has_uploads {
+        } else if scan.has_uploads {
             // The batch grows by its references, and because it is no longer compressed.
             let bytes_max = (2 * self.rules.batch_bytes_max + (1 << 20)).min(BATCH_BYTES_MAX);
             let (stored, payloads) = replace_uploads(&batch.header, body, bytes_max)?;
@@ -585,6 +660,7 @@ impl BatchValidator {
             bytes,
             batches,
             references,
+            mirror_source: self.rules.mirror_source.map(Box::new),
         }))
     }
 }
@@ -622,6 +698,7 @@ mod tests {
         deliver_at_ms_max: 0,
         compression: None,
         requires_keys: false,
+        mirror_source: None,
     };
 
     fn batch(codec: Codec, timestamps: &[i64], value: &[u8]) -> Vec<u8> {

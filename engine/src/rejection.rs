@@ -331,6 +331,10 @@ rejections! {
     SlotPaused, 19, 503, "slot_paused", Later, "the topic is moving key slots to new partitions; retry after a backoff";
     /// A key belongs to another partition. No other error of a publish has this Kafka code, which clients do not retry.
     WrongPartition, 37, 409, "wrong_partition", Never, "a key belongs to another partition, so the batch was not stored; refresh the metadata, and use the topic's corelog.partitioner";
+    /// The topic is a mirror, or is frozen for a switchover. Nothing was appended.
+    TopicReadOnly, 44, 409, "topic_read_only", Never, "the topic is read-only because corelog.mirror.source is set; use the primary cluster, or promote the topic with corelog mirror";
+    /// A mirror's request names another source than the topic's, or does not continue its log.
+    MirrorConflict, 42, 409, "mirror_conflict", Never, "the topic does not mirror this source, or the batches do not start at its log end offset; describe the topic and continue from there";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
 }

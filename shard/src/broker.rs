@@ -38,6 +38,7 @@ use crate::authentication::{
 use crate::counters::{AdmissionRejection, Counter};
 use crate::data_directory::DataDirectory;
 use crate::disk::Disk;
+use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
 use crate::links::{self, PeerIdentity};
 use crate::mesh::{
@@ -75,6 +76,8 @@ pub struct BrokerOptions {
     pub external_kafka: Option<ListenerAddress>,
     /// The HTTP listener. Port 0 selects a free port.
     pub http: ListenerAddress,
+    /// The files of the web console, which the HTTP listener serves.
+    pub console: ConsoleFiles,
     /// The virtual node listener, if enabled.
     pub nodes: Option<VirtualNodeOptions>,
     /// TLS for clients and between brokers.
@@ -150,6 +153,7 @@ impl BrokerOptions {
             kafka: ListenerAddress::loopback(9092),
             external_kafka: None,
             http: ListenerAddress::loopback(8080),
+            console: ConsoleFiles::default(),
             nodes: None,
             tls: TlsOptions::default(),
             resources: ResourceOptions::default(),
@@ -736,6 +740,7 @@ fn build_api_settings(
         auto_create_topics: options.auto_create_topics,
         requires_authentication: options.authentication.mode == AuthenticationMode::Required,
         authentication: AuthenticationSettings::default(),
+        console: options.console.clone(),
         defaults,
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),

@@ -26,6 +26,10 @@ pub enum Counter {
     KafkaUnsupported(Option<u8>),
     /// An HTTP response, by route label and status class (the status code divided by 100).
     HttpResponse(&'static str, u8),
+    /// An HTTP error response, by problem type.
+    HttpError(&'static str),
+    /// An error for one partition of a Produce response, by the name of its code.
+    ProduceError(&'static str),
     /// A successful authentication, by mechanism.
     Authentication(&'static str),
     /// A failed authentication, by mechanism and reason.

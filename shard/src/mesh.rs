@@ -137,8 +137,8 @@ pub struct CoreReport {
     pub connections: (usize, usize),
     /// The state of each local replica.
     pub partitions: HashMap<PartitionId, PartitionDescription>,
-    /// The largest follower lag among the partitions that this core leads, in committed records.
-    pub follower_lag: u64,
+    /// The activity of each local replica that has any.
+    pub activity: HashMap<PartitionId, ReplicaActivity>,
     /// The topic and the traffic per second of each hot key in the partitions that this core leads.
     pub hot_keys: Vec<(TopicId, Traffic)>,
     /// The write load per second of the core's replicas, and of those that it leads.
@@ -157,6 +157,17 @@ pub struct CoreReport {
     pub disk_operations: (usize, usize),
     /// The free space level of the disk.
     pub disk_level: DiskLevel,
+}
+
+/// The writes and the replication progress of a replica, for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaActivity {
+    /// What the replica has appended as the leader since it was opened.
+    pub ingress: Traffic,
+    /// The write load per second.
+    pub load: u64,
+    /// The committed records that the slowest follower lacks; 0 unless the replica is the leader.
+    pub follower_lag: u64,
 }
 
 /// The result of creating or altering a topic.

@@ -40,7 +40,7 @@ use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
 use crate::forwarding::Forwarder;
 use crate::links::Links;
-use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport};
+use crate::mesh::{CoreReport, CoreSenders, Protocol, ReplicaActivity, ToCore, ToSupport};
 use crate::quotas::{CoreQuotas, QuotaRequest};
 use crate::reservation::{Pool, Pools, Reservation};
 use crate::semaphore::Semaphore;
@@ -513,11 +513,11 @@ impl Shard {
                 .replicas()
                 .map(|replica| (replica.partition(), replica.describe()))
                 .collect(),
-            follower_lag: state
+            activity: state
                 .replicas()
-                .map(Replica::follower_lag)
-                .max()
-                .unwrap_or(0),
+                .map(|replica| (replica.partition(), activity(replica)))
+                .filter(|(_, activity)| *activity != ReplicaActivity::default())
+                .collect(),
             hot_keys: state.hot_key_rates().collect(),
             load: (load.cores.iter().sum(), load.led),
             share_stalls: state
@@ -695,5 +695,13 @@ impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let cell = &self.shard.connections[self.protocol as usize];
         cell.set(cell.get().saturating_sub(1));
+    }
+}
+
+fn activity(replica: &Replica) -> ReplicaActivity {
+    ReplicaActivity {
+        ingress: replica.ingress(),
+        load: replica.write_load(),
+        follower_lag: replica.follower_lag(),
     }
 }

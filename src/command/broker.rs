@@ -8,6 +8,7 @@ use clap::Args;
 use corelog_bench::CODE_INTERRUPTED;
 use corelog_bench::local_cluster::{LocalCluster, PORTS_FILE};
 use corelog_shard::data_directory::DataDirectory;
+use corelog_shard::http::ConsoleFiles;
 use corelog_shard::{
     AuthenticationMode, Broker, BrokerOptions, CompactionSettings, IoBackend, ListenerAddress,
     MachineShare, ProcessLimits, TlsMode, VirtualNodeOptions,
@@ -16,13 +17,13 @@ use rustix::process::Signal;
 use serde::Serialize;
 
 use super::dev_security::{DevSecurity, reject_secured};
-use super::zones;
+use super::{demo, zones};
 use crate::failure::Failure;
-use crate::notify;
 use crate::output::Output;
 use crate::settings::reference::{ReferenceFormat, reference};
 use crate::settings::{SettingFlags, Settings};
 use crate::signals::stop_on_signal;
+use crate::{console, notify};
 
 /// The default Kafka port of `dev`.
 pub const KAFKA_PORT: u16 = 9092;
@@ -52,6 +53,9 @@ pub struct DevArguments {
     /// (admin.toml) to the data directory.
     #[arg(long)]
     secure: bool,
+    /// Generate sample topics, groups and traffic to explore in the web console.
+    #[arg(long)]
+    pub demo: bool,
     /// Kafka port on 127.0.0.1, by default 9092; 0 picks a free port. Additional zones use
     /// consecutive ports.
     #[arg(long)]
@@ -193,6 +197,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             kafka: ListenerAddress::loopback(arguments.kafka_port.unwrap_or(KAFKA_PORT)),
             http: ListenerAddress::loopback(arguments.http_port.unwrap_or(HTTP_PORT)),
             nodes: arguments.nodes(0),
+            console: console::files(),
             resources: settings.resources(),
             busy_poll_us: settings.busy_poll_us,
             io_limits: settings.io_limits(),
@@ -204,6 +209,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             ..BrokerOptions::new(&arguments.data_dir)
         },
         security.as_ref(),
+        arguments.demo,
         output,
     )
 }
@@ -229,6 +235,10 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             kafka: settings.kafka_listener()?,
             external_kafka: settings.external_listener()?,
             http: settings.http_listener()?,
+            console: match settings.console {
+                true => console::files(),
+                false => ConsoleFiles::default(),
+            },
             nodes: settings.nodes()?,
             tls: settings.tls_options(),
             resources: settings.resources(),
@@ -253,6 +263,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             ..BrokerOptions::new(&settings.data_dir)
         },
         None,
+        false,
         output,
     )
 }
@@ -291,6 +302,7 @@ pub fn cores(configured: usize) -> usize {
 fn run(
     options: BrokerOptions,
     security: Option<&DevSecurity>,
+    has_demo: bool,
     output: &Output,
 ) -> Result<(), Failure> {
     let _log_reporter = crate::logging::init()?;
@@ -306,6 +318,7 @@ fn run(
     } else {
         "https"
     };
+    let has_console = !options.console.is_empty();
     let data_dir = options.data_dir.display().to_string();
     let started_at = Instant::now();
     let startup_thread = std::thread::spawn(move || Broker::start(options));
@@ -338,13 +351,15 @@ fn run(
     }
     output.result(&started, |started| {
         let external = started.external_kafka.map(|address| format!(" (external {address})"));
+        let console = has_console.then(|| format!("\n  console     {scheme}://{}/", started.http));
         format!(
-            "corelog broker {} is up\n  Kafka       {}{}\n  HTTP        {scheme}://{}/v1\n  data        {}\n  \
+            "corelog broker {} is up\n  Kafka       {}{}\n  HTTP        {scheme}://{}/v1{}\n  data        {}\n  \
              cores       {}\n  durability  {}\n  stop        Ctrl-C",
             started.broker,
             started.kafka,
             external.unwrap_or_default(),
             started.http,
+            console.unwrap_or_default(),
             started.data_dir,
             started.cores,
             started.durability
@@ -354,6 +369,9 @@ fn run(
         .notices()
         .iter()
         .for_each(|notice| output.note(notice));
+    if has_demo {
+        demo::start(vec![started.http.clone()], security, &stop, output)?;
+    }
     let mut is_ready = false;
     while !stop.is_requested() {
         if !is_ready && broker.is_ready() {

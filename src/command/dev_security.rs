@@ -145,11 +145,16 @@ impl DevSecurity {
     }
 
     fn operator(&self) -> Profile {
+        self.profile_of(OPERATOR, &self.password)
+    }
+
+    /// The TLS settings and credentials of a user of this cluster.
+    pub fn profile_of(&self, user: &str, password: &Secret) -> Profile {
         let cluster = Profile {
             ca_file: Some(self.ca_file.clone()),
             ..Profile::default()
         };
-        cluster.for_user(OPERATOR, &self.password)
+        cluster.for_user(user, password)
     }
 
     /// The operator's access to the HTTP API.
@@ -220,6 +225,7 @@ impl DevSecurity {
              export CORELOG_PROFILE={profile}\n  \
              corelog tenant create shop\n  \
              corelog user create alice --tenant shop --admin --write-profile alice.toml\n\n\
+             In the console, sign in as {OPERATOR} with the password in that profile.\n\n\
              Kafka clients use SASL_SSL, SCRAM-SHA-256 and the CA {ca_file}. As the operator {OPERATOR}:\n  \
              kcat        -F {librdkafka}\n  \
              Java tools  --command-config {java}"

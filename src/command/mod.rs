@@ -3,12 +3,15 @@
 pub mod acl;
 pub mod bench;
 pub mod broker;
+pub mod canary;
 pub mod cluster;
 pub mod consume;
+mod demo;
 mod dev_security;
 pub mod dlq;
 pub mod group;
 pub mod log;
+pub mod mirror;
 pub mod publish;
 pub mod quota;
 mod record_format;

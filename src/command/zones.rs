@@ -10,6 +10,7 @@ use corelog_shard::{IoBackend, directory_url};
 use serde::Serialize;
 
 use super::broker::{DevArguments, HTTP_PORT, KAFKA_PORT};
+use super::demo;
 use super::dev_security::DevSecurity;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -81,6 +82,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             .collect(),
         cpus: Vec::new(),
         is_benchmark: false,
+        is_proxied: false,
         http_access: security
             .map(DevSecurity::http_access)
             .transpose()?
@@ -119,6 +121,9 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
                     security.wait_for_login(http, &stop, output)?;
                 }
                 print_cluster_info(&cluster, directory, security, output)?;
+                if arguments.demo {
+                    demo::start(http.clone(), security, &stop, output)?;
+                }
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -176,7 +181,9 @@ fn print_cluster_info(
                 broker.id, broker.zone, broker.kafka, broker.http, broker.pid
             )
         };
-        let lines: String = cluster.brokers.iter().map(line).collect();
+        let console = cluster.brokers.first();
+        let console = console.map(|broker| format!("\n  console     {scheme}://{}/", broker.http));
+        let lines: String = cluster.brokers.iter().map(line).chain(console).collect();
         format!(
             "corelog: {} brokers are up{lines}\n  data        {}\n  durability  every acknowledged record is on \
              stable storage in two zones\n  stop        Ctrl-C{}",

@@ -9,8 +9,9 @@ use corelog_tests::architecture::rules::{
 };
 use corelog_tests::architecture::source::SourceFile;
 use corelog_tests::architecture::{
-    Violation, check_alerts_documented, check_crate_layering, check_dependencies_documented,
-    check_documented_paths, check_fault_coverage, check_lints_inherited, check_monitored_metrics,
+    Violation, check_alerts_documented, check_alerts_tested, check_crate_layering,
+    check_dependencies_documented, check_documented_paths, check_fault_coverage,
+    check_features_monitored, check_lints_inherited, check_monitored_metrics,
     check_versions_pinned, read_repository,
 };
 
@@ -33,6 +34,8 @@ const RULES: &[Rule] = &[
     ("documented faults have tests", check_fault_coverage),
     ("monitored metrics exist", check_monitored_metrics),
     ("alerts are documented", check_alerts_documented),
+    ("alerts are tested", check_alerts_tested),
+    ("features are monitored", check_features_monitored),
 ];
 
 #[test]

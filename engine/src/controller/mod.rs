@@ -74,7 +74,7 @@ pub use subscriptions::{
     find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,
 };
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
-pub use topic_changes::{TopicChange, change_topic};
+pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
     ensure_objects_topic, ensure_offsets_topic, ensure_transactions_topic,

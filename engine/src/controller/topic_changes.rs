@@ -19,7 +19,7 @@ use crate::ids::TopicId;
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
 use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
-use crate::metadata::slots::{SlotMap, SlotsMoved};
+use crate::metadata::slots::{SlotMap, SlotsMirrored, SlotsMoved};
 use crate::metadata::{
     DetailedRejection, FeatureLevel, Image, Partition, Topic, TopicTag, VoterSet,
 };
@@ -42,12 +42,23 @@ pub struct TopicChange {
     pub partitions: Option<u32>,
     /// Slots of a `routed` topic that move to one new partition. Excludes `partitions`.
     pub moved_slots: Vec<u32>,
+    /// Set if the topic is a mirror that follows its source to `partitions`, which may be its current count.
+    pub mirrored: Option<MirroredPartitions>,
     /// The brokers of each new partition, leader first. If empty, the controller chooses them.
     pub assignments: Vec<Vec<i32>>,
     /// If set, the change is rejected unless the topic still has this tag.
     pub expected: Option<TopicTag>,
     /// Validates the request without applying it.
     pub validate_only: bool,
+}
+
+/// The source of a mirror, whose partitions the mirror adopts without a cutover of its own.
+#[derive(Clone, Debug)]
+pub struct MirroredPartitions {
+    /// The id of the source.
+    pub source: TopicId,
+    /// The slot map of the source, if it has one.
+    pub slots: Option<Box<SlotMap>>,
 }
 
 /// Plans an atomic change to a topic.
@@ -58,6 +69,7 @@ pub struct TopicChange {
 /// - [`Rejection::InvalidConfig`], naming the key, for an invalid or read-only setting;
 /// - [`Rejection::InvalidPartitions`] if the count does not increase or exceeds the limit, or no
 ///   cutover can keep the key order;
+/// - [`Rejection::TopicReadOnly`] or [`Rejection::MirrorConflict`] unless the partitions of a mirror follow its source;
 /// - [`Rejection::SlotPaused`] while the previous cutover is incomplete;
 /// - [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::InvalidReplicaAssignment`];
@@ -83,11 +95,15 @@ pub fn change_topic(
             return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
         }
     };
+    check_mirror(topic, &settings, change.mirrored.as_ref(), total)?;
+    let is_mirrored = change.mirrored.is_some();
     let mut table = None;
-    let added = match total {
+    let added = match total.filter(|it| !is_mirrored || *it != topic.partition_count()) {
         Some(total) => {
             check_partition_increase(topic, total)?;
-            table = plan_cutover(image, topic, &settings, total, &change.moved_slots)?;
+            if !is_mirrored {
+                table = plan_cutover(image, topic, &settings, total, &change.moved_slots)?;
+            }
             defaults.limits.check_partitions(total)?;
             image
                 .check_partition_quota(&topic.tenant, (total - topic.partition_count()) as usize)?;
@@ -111,14 +127,21 @@ pub fn change_topic(
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {
         let (expected, settings) = (topic.tag(), settings.clone());
-        records.push(match table {
-            None => MetadataRecord::TopicChanged {
+        let slots = change.mirrored.as_ref().and_then(|it| it.slots.as_deref());
+        records.push(match (table, slots) {
+            (None, Some(map)) => MetadataRecord::SlotsMirrored(Box::new(SlotsMirrored {
+                topic: change.topic,
+                expected,
+                added,
+                map: map.clone(),
+            })),
+            (None, None) => MetadataRecord::TopicChanged {
                 topic: change.topic,
                 expected,
                 settings,
                 added,
             },
-            Some(table) => MetadataRecord::SlotsMoved(Box::new(SlotsMoved {
+            (Some(table), _) => MetadataRecord::SlotsMoved(Box::new(SlotsMoved {
                 topic: change.topic,
                 expected,
                 settings,
@@ -137,6 +160,29 @@ pub fn change_topic(
     })
 }
 
+/// Checks that a mirror grows only with its source. `total` is the requested partition count.
+fn check_mirror(
+    topic: &Topic,
+    settings: &TopicSettings,
+    mirrored: Option<&MirroredPartitions>,
+    total: Option<u32>,
+) -> Result<(), DetailedRejection> {
+    match (mirrored, total) {
+        (None, Some(_)) if settings.mirror_source().is_some() => {
+            Err(Rejection::TopicReadOnly.into())
+        }
+        (None, _) => Ok(()),
+        (Some(it), Some(total)) if topic.settings.mirror_source() == Some(it.source) => {
+            match (&it.slots, &topic.slot_map) {
+                (Some(slots), _) => slots.check_mirrored(topic, total),
+                (None, Some(_)) => Err(Rejection::MirrorConflict.into()),
+                (None, None) => Ok(()),
+            }
+        }
+        (Some(_), _) => Err(Rejection::MirrorConflict.into()),
+    }
+}
+
 fn changed_settings(
     image: &Image,
     topic: &Topic,
@@ -147,7 +193,9 @@ fn changed_settings(
     let is_listed =
         |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
     if change.replaces_settings {
-        let others = Setting::ALL.iter().filter(|setting| !setting.read_only());
+        // Omitting the source of a mirror must not promote it.
+        let is_reset = |it: &&Setting| !it.read_only() && **it != Setting::MirrorSource;
+        let others = Setting::ALL.iter().filter(is_reset);
         for setting in others.filter(|setting| !is_listed(setting)) {
             settings.reset(*setting, &defaults.topic)?;
         }

@@ -300,6 +300,14 @@ impl Subsystems {
                 self.state_logs.handle(id, (log, request), partitions, cx)?
             }
             Request::Marker(partition, marker) => {
+                // A read-only log may not store the marker, which then cannot fence a write that is being held.
+                let producer = marker.producer.id;
+                if partitions.get(partition).is_some_and(Replica::is_read_only)
+                    && (self.verifications.holds(partition, producer)
+                        || self.pins.holds(partition, producer))
+                {
+                    return Err(Rejection::Overloaded);
+                }
                 self.producers
                     .write_marker(id, (partition, marker), partitions, cx)?
             }

@@ -119,6 +119,12 @@ impl Pins {
         Ok(())
     }
 
+    /// Whether a publish of the producer to the partition is held.
+    pub fn holds(&self, partition: PartitionId, producer: ProducerId) -> bool {
+        let mut held = self.held.get(&partition).into_iter().flatten();
+        held.any(|it| producer_of(&it.publish) == Some(producer))
+    }
+
     fn request_pin(calls: &mut Calls, held: &mut Held, index: usize, cx: &mut Context) {
         let (partition, batches) = (held.publish.partition, &held.publish.batches);
         let reference = &batches.references()[index];

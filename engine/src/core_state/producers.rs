@@ -67,7 +67,11 @@ impl ProducerAdmission {
         let (id, replica_count) = (publish.partition, partitions.iter().len());
         let replica = partitions.resolve(id, cx.env)?;
         replica.check_publish(publish, cx.env)?;
-        super::cutovers::check_keys(publish, replica, &cx.env.image)?;
+        replica.check_mirror(&publish.batches)?;
+        // The source has already routed the keys of mirrored batches.
+        if publish.batches.mirror_source().is_none() {
+            super::cutovers::check_keys(publish, replica, &cx.env.image)?;
+        }
         if let Some(start) = publish.batches.start() {
             let is_new = !replica.producers().contains(start.producer.id);
             // A new producer may start at any sequence, but must not overtake its rejected batch.

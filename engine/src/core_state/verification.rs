@@ -170,6 +170,11 @@ impl Verifications {
         Ok(None)
     }
 
+    /// Whether a write of the producer to the partition is held.
+    pub fn holds(&self, partition: PartitionId, producer: ProducerId) -> bool {
+        self.queues.contains_key(&(partition, producer))
+    }
+
     pub fn owns_call(&self, call: CallId) -> bool {
         self.calls.contains(call)
     }

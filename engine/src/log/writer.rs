@@ -85,13 +85,13 @@ impl Writer {
             bytes.len(),
             "replicated batch has the wrong length"
         );
-        if header.record_count <= header.last_offset_delta {
-            store.state.mark_compacted();
-        }
         self.stage(header, bytes, now, store);
     }
 
     fn stage(&mut self, header: &BatchHeader, bytes: Bytes, now: Now, store: &mut Store) {
+        if header.record_count <= header.last_offset_delta {
+            store.state.mark_compacted();
+        }
         store.state.mark_dirty();
         if must_roll_before(bytes.len() as u64, now, store) {
             store.roll();

@@ -150,6 +150,7 @@ impl Image {
             },
             MetadataRecord::CoreMoved(moved) => self.move_to_core(moved),
             MetadataRecord::SlotsMoved(moved) => self.move_slots(moved),
+            MetadataRecord::SlotsMirrored(mirrored) => self.mirror_slots(mirrored),
             MetadataRecord::CutoverRecorded {
                 source,
                 slot_epoch,

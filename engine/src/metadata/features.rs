@@ -40,6 +40,9 @@ impl FeatureLevel {
 
     /// Moves of replicas between the cores of a running broker.
     pub const CORE_MOVES: Self = Self(7);
+
+    /// Read-only topics that mirror a topic of another cluster.
+    pub const MIRRORS: Self = Self(8);
 }
 
 impl Default for FeatureLevel {
@@ -69,7 +72,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::CORE_MOVES,
+        max: FeatureLevel::MIRRORS,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
@@ -95,12 +98,17 @@ impl MetadataRecord {
         match self {
             Self::Unsupported { level } => *level,
             Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
-            Self::SlotsMoved(_) | Self::CutoverRecorded { .. } => FeatureLevel::SCALE,
+            Self::SlotsMirrored(_) => FeatureLevel::MIRRORS,
+            Self::CutoverRecorded { .. } => FeatureLevel::SCALE,
+            Self::SlotsMoved(moved) => FeatureLevel::SCALE.max(moved.settings.min_feature_level()),
             Self::TopicCreated(created) if created.partitioner == Partitioner::Routed => {
-                FeatureLevel::SCALE
+                FeatureLevel::SCALE.max(created.settings.min_feature_level())
             }
             Self::TopicRestored(it) if it.topic.partitioner == Partitioner::Routed => {
-                FeatureLevel::SCALE
+                FeatureLevel::SCALE.max(it.topic.settings.min_feature_level())
+            }
+            Self::TopicRestored(it) => {
+                FeatureLevel::OBJECTS.max(it.topic.settings.min_feature_level())
             }
             Self::RegistryChanged {
                 change:
@@ -113,9 +121,7 @@ impl MetadataRecord {
             Self::RegistryChanged { .. } | Self::TenantProducerEpochBumped(..) => {
                 FeatureLevel::TENANTS
             }
-            Self::RemoteLogChanged { .. } | Self::RemoteTopicPurged(_) | Self::TopicRestored(_) => {
-                FeatureLevel::OBJECTS
-            }
+            Self::RemoteLogChanged { .. } | Self::RemoteTopicPurged(_) => FeatureLevel::OBJECTS,
             Self::TopicCreated(created)
                 if created.internal && created.name == super::OBJECTS_TOPIC =>
             {

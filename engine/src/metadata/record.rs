@@ -309,6 +309,9 @@ pub enum MetadataRecord {
     /// Assigns a replica to another core of its broker. The previous core has stopped the log.
     #[n(92)]
     CoreMoved(#[n(0)] CoreMoved),
+    /// Gives a mirror the slot map of its source.
+    #[n(93)]
+    SlotsMirrored(#[n(0)] Box<super::slots::SlotsMirrored>),
 }
 
 /// A move of a replica between two cores. `incarnation` and `sequence` keep a delayed proposal from moving a running log.

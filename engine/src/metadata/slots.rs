@@ -82,6 +82,23 @@ pub struct SlotsMoved {
     pub table: Arc<SlotTable>,
 }
 
+/// Replaces the slot map of a mirror with that of its source, and adds the partitions that the mirror lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SlotsMirrored {
+    /// The topic.
+    #[n(0)]
+    pub topic: TopicId,
+    /// The tag of the state from which the change was computed.
+    #[n(1)]
+    pub expected: TopicTag,
+    /// The new partitions.
+    #[cbor(n(2), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
+    pub added: Vec<PartitionAssignment>,
+    /// The complete new map.
+    #[n(3)]
+    pub map: SlotMap,
+}
+
 /// The slot table of one slot epoch.
 #[derive(Clone, Debug)]
 pub struct KeyRouting {
@@ -214,6 +231,41 @@ impl SlotMap {
         };
         self.table.partitions().get() == partitions
             && (self.cutovers.iter().zip(ends.chain([partitions]))).all(is_valid)
+    }
+
+    /// Whether every source has recorded its cutover offset.
+    pub fn is_complete(&self) -> bool {
+        self.retained_cutovers().all(|it| it.2.is_some())
+    }
+
+    /// Checks that a map of another cluster can replace that of `topic`, once it has `partitions` partitions.
+    pub(crate) fn check_mirrored(
+        &self,
+        topic: &Topic,
+        partitions: u32,
+    ) -> Result<(), DetailedRejection> {
+        let pairs = self.cutovers.iter().flat_map(|it| &it.sources);
+        // These bound the size of the map like that of a local one.
+        let has_sources = |cutover: &Cutover| {
+            let sources = BTreeSet::from_iter(cutover.sources.iter().flatten());
+            let mut deleted = cutover.deleted.iter().flat_map(BTreeMap::keys);
+            !sources.is_empty()
+                && sources.len() == cutover.offsets.len()
+                && deleted.all(|it| sources.contains(it))
+        };
+        let is_valid = topic.settings.mirror_source().is_some()
+            && self.is_valid(partitions)
+            && self.is_complete()
+            && self.cutovers.iter().all(has_sources)
+            && pairs.map(BTreeSet::len).sum::<usize>() <= SOURCES_PER_TOPIC_MAX
+            && self.table.ranges().is_empty() == (topic.partitioner == Partitioner::Murmur2)
+            && (topic.slot_map.as_ref()).is_none_or(|it| it.epoch() <= self.epoch());
+        is_valid.then_some(()).ok_or_else(|| {
+            invalid(format!(
+                "the slot map does not match topic {} with {partitions} partitions, or is older than its own",
+                topic.name
+            ))
+        })
     }
 
     /// The table that gives each added partition an equal share of the slots, taken from the partitions that have most.
@@ -377,6 +429,23 @@ impl Image {
             topic.slot_map = Some(Box::new(map));
         }
         Ok(applied)
+    }
+
+    pub(super) fn mirror_slots(&mut self, mirrored: &SlotsMirrored) -> Result<Applied, ApplyError> {
+        let (id, expected) = (mirrored.topic, mirrored.expected);
+        let topic = self.topic_with_tag(id, Some(expected))?;
+        let total = topic.partition_count() + mirrored.added.len() as u32;
+        let checked = mirrored.map.check_mirrored(topic, total);
+        checked.map_err(ApplyError::Delivery)?;
+        let settings = topic.settings.clone();
+        let applied = self.change_topic(id, expected, &settings, &mirrored.added)?;
+        if let Some(topic) = self.topics.get_mut(&id) {
+            topic.slot_map = Some(Box::new(mirrored.map.clone()));
+        }
+        Ok(match mirrored.added.is_empty() {
+            true => Applied::TopicSettings(id),
+            false => applied,
+        })
     }
 
     /// Leaders repeat their proposals, so a record that no longer applies is not an error.

@@ -30,6 +30,7 @@ mod epochs;
 mod follower;
 mod leader;
 mod lifecycle;
+pub mod mirror;
 mod peer_reads;
 mod produce;
 pub mod protocol;

@@ -13,7 +13,7 @@ use super::{PartitionEvent, Role};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
 use crate::group::AppendToken;
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
@@ -96,6 +96,7 @@ pub(super) struct Publishes {
     timestamp_type: TimestampType,
     durability: Durability,
     min_insync: usize,
+    mirror_source: Option<TopicId>,
 }
 
 impl Publishes {
@@ -105,7 +106,12 @@ impl Publishes {
             timestamp_type: settings.timestamp_type,
             durability: settings.durability,
             min_insync: settings.integer(Setting::MinInsyncReplicas) as usize,
+            mirror_source: settings.mirror_source(),
         }
+    }
+
+    pub fn mirror_source(&self) -> Option<TopicId> {
+        self.mirror_source
     }
 
     /// Applies changed topic settings.

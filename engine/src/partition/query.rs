@@ -84,4 +84,7 @@ queries! {
     /// The hot keys of the last measurement window, the hottest first. Requires feature level 6.
     DescribeHotKeys = 2 => Vec<crate::load::HotKey>, Read,
         |leader| leader.store.meter.hot_keys().to_vec();
+    /// The offsets and the mirrored source, or `None` until the leader knows its high watermark. Requires feature level 8.
+    DescribeMirror = 3 => Option<super::mirror::MirrorPosition>, Describe,
+        |leader| leader.mirror_position();
 }

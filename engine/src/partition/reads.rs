@@ -16,6 +16,7 @@ use super::store::Store;
 use crate::context::{Context, Environment};
 use crate::health::DegradedPartition;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset};
+use crate::load::Traffic;
 use crate::log::{BatchChunks, DiskQueue, FoundRecord, LogPhase, ReadStatus, TimeQuery};
 use crate::rejection::Rejection;
 use crate::request::{EpochEnd, FetchPartition, FetchRejection, Fetched};
@@ -155,6 +156,16 @@ impl Replica {
         let followers = self.role.followers().iter();
         let matched = followers.map(|it| it.match_offset().unwrap_or(start).max(start));
         end.get().saturating_sub(matched.min().unwrap_or(end).get())
+    }
+
+    /// The records and bytes that this replica has appended as the leader since it was opened.
+    pub fn ingress(&self) -> Traffic {
+        self.store.ingress
+    }
+
+    /// The [`Traffic::load`] per second of the recent appends, as the leader or as a follower.
+    pub fn write_load(&self) -> u64 {
+        self.store.meter.load()
     }
 
     /// Checks that the replica may serve a read that requires the leader.

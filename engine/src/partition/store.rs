@@ -20,7 +20,7 @@ use crate::context::{Context, Environment, Memory};
 use crate::disk::{DiskResult, OperationId};
 use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
-use crate::load::LoadMeter;
+use crate::load::{LoadMeter, Traffic};
 use crate::log::{DiskQueue, Log, LogPhase, LogProgress, Recovered};
 use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
@@ -90,6 +90,8 @@ pub(crate) struct Store {
     /// When the local log start offset last advanced.
     pub(super) start_changed_at: Monotonic,
     pub(crate) meter: LoadMeter,
+    /// The total of the appends as the leader.
+    pub(super) ingress: Traffic,
 }
 
 impl Store {
@@ -113,6 +115,7 @@ impl Store {
             proposed_start: Default::default(),
             start_changed_at: Monotonic::default(),
             meter: LoadMeter::default(),
+            ingress: Traffic::default(),
         }
     }
 
@@ -284,8 +287,10 @@ impl Store {
         timestamp_type: TimestampType,
         cx: &mut Context,
     ) -> (Offset, Option<u64>) {
-        cx.counters.records_in += batches.record_count();
-        cx.counters.bytes_in += batches.bytes().len() as u64;
+        let (records, bytes) = (batches.record_count(), batches.bytes().len() as u64);
+        cx.counters.records_in += records;
+        cx.counters.bytes_in += bytes;
+        self.ingress.add(Traffic { records, bytes });
         let (meter, image, topic) = (&mut self.meter, &cx.env.image, self.partition.topic);
         meter.record(batches.record_count(), batches.bytes().len(), cx.now);
         let has_user_keys = || image.topic(topic).is_some_and(|it| !it.internal);
@@ -295,7 +300,8 @@ impl Store {
             self.log.begin_epoch(self.epoch, queue);
         }
         let append_time_ms = self.log.last_append_ms().max(now.wall.0);
-        let uses_append_time = timestamp_type == TimestampType::LogAppendTime;
+        let uses_append_time =
+            timestamp_type == TimestampType::LogAppendTime && batches.mirror_source().is_none();
         if uses_append_time {
             batches = batches.with_append_time(append_time_ms);
         }

@@ -145,10 +145,22 @@ impl Replica {
             .serial
             .and_then(|it| transactions.marker_of(producer.id, it));
         // A later transaction opens only after the original is committed.
-        if let Some(first_offset) =
-            original.filter(|it| *it < high_watermark || open_epoch.is_some())
-            && holds(Rule::LateMarkerIgnored)
+        let mut needless = original
+            .filter(|it| *it < high_watermark || open_epoch.is_some())
+            .filter(|_| holds(Rule::LateMarkerIgnored));
+        // A marker that ends no transaction would take an offset that belongs to the mirrored source.
+        if self.is_read_only()
+            && marker.serial.is_some()
+            && needless.is_none()
+            && open_epoch.is_none()
         {
+            self.check_leader_read(None, cx.env)?;
+            if original.is_some() || self.check_high_watermark().is_err() {
+                return Err(Rejection::Overloaded);
+            }
+            needless = Some(high_watermark);
+        }
+        if let Some(first_offset) = needless {
             cx.counters.transactions.duplicate_markers += 1;
             let published = Published {
                 first_offset,

@@ -1,6 +1,6 @@
-//! `POST /v1/groups/{group}/messages:fetch`.
+//! `POST /v1/groups/{group}/messages:fetch`, and `POST /v1/topics/{topic}/messages:read`.
 //!
-//! There are three modes:
+//! A fetch has three modes:
 //!
 //! - **With `lease_ms`**: leases single messages for a share group; see [`super::share`].
 //! - **Without membership**: reads all partitions of the requested topics. Each partition starts at
@@ -71,6 +71,46 @@ pub struct FetchBody {
     member_id: Option<String>,
     generation: Option<u32>,
     instance_id: Option<String>,
+}
+
+/// The body of a read without a group.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ReadRequest))]
+#[serde(deny_unknown_fields)]
+pub struct ReadBody {
+    #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<Position, 1, PARTITIONS_MAX>))]
+    positions: Vec<Position>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_MESSAGES_MAX as u64 }>))]
+    max_messages: Option<u32>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_BYTES_MAX as u64 }>))]
+    max_bytes: Option<usize>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, FETCH_WAIT_MS_MAX>))]
+    max_wait_ms: Option<u64>,
+    isolation: Option<IsolationName>,
+}
+
+impl ReadBody {
+    /// Converts the body to a fetch of `topic`.
+    ///
+    /// # Errors
+    ///
+    /// 400 if there is no position, and as in [`FetchBody::validate`].
+    pub fn validate(self, topic: &str) -> Result<FetchRequest, Problem> {
+        if self.positions.is_empty() {
+            return Err(Problem::invalid("positions must not be empty"));
+        }
+        let fetch = FetchBody {
+            topic: Some(topic.to_owned()),
+            positions: self.positions,
+            max_messages: self.max_messages,
+            max_bytes: self.max_bytes,
+            max_wait_ms: self.max_wait_ms,
+            isolation: self.isolation,
+            ..FetchBody::default()
+        };
+        fetch.validate()
+    }
 }
 
 /// The start position for a partition without a committed offset.

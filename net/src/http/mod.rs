@@ -40,6 +40,7 @@ mod messages;
 pub mod offsets;
 pub mod paused;
 pub mod payloads;
+pub mod placement;
 pub mod share;
 pub mod single_message;
 mod openapi;

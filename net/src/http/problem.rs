@@ -191,6 +191,7 @@ impl Problem {
                 .is_transient()
                 .then_some(RETRY_AFTER_S.max(self.retry_after_s.into())),
             allow: self.allow,
+            error_type: Some(self.kind),
             ..json
         }
     }

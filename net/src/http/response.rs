@@ -19,6 +19,8 @@ pub struct HttpResponse {
     pub allow: Option<&'static str>,
     /// The `etag` header.
     pub etag: Option<String>,
+    /// The `type` of the problem in the body, or `None` if the response is not a problem.
+    pub error_type: Option<&'static str>,
     /// The body.
     pub body: Bytes,
 }
@@ -36,6 +38,7 @@ impl HttpResponse {
             retry_after_s: None,
             allow: None,
             etag: None,
+            error_type: None,
             body: Bytes::from(bytes),
         }
     }
@@ -48,6 +51,7 @@ impl HttpResponse {
             retry_after_s: None,
             allow: None,
             etag: None,
+            error_type: None,
             body: Bytes::new(),
         }
     }
@@ -88,6 +92,7 @@ pub const fn metrics_response(text: Bytes) -> HttpResponse {
         retry_after_s: None,
         allow: None,
         etag: None,
+        error_type: None,
         body: text,
     }
 }

@@ -192,6 +192,12 @@ routes! {
     [request::<deletion::DeleteMessagesBody>().response::<deletion::DeleteMessagesResponse>(200)
         .forwarded().errors(&[404, 416])];
 
+    /// Read messages from given offsets, without a group.
+    read_messages: POST "/v1/topics/{topic}/messages:read"
+    => ReadMessages { topic: String }, JSON_BODY,
+    [request::<fetch::ReadBody>().response::<fetch::FetchResponse>(200)
+        .forwarded().errors(&[404, 416])];
+
     /// Read one message or its raw payload.
     read_message: GET "/v1/topics/{topic}/partitions/{partition}/messages/{offset}"
     => ReadMessage { topic: String, partition: PartitionIndex, offset: Offset, query: MessageQuery },
@@ -431,6 +437,10 @@ routes! {
     /// Describe the cluster and its brokers.
     describe_cluster: GET "/v1/cluster" => DescribeCluster, NO_BODY,
     [response::<cluster::ClusterBody>(200).errors(&[503])];
+
+    /// List the replicas of all partitions.
+    list_partitions: GET "/v1/cluster/partitions" => ListPartitions(Page), NO_BODY,
+    [query::<Page>().response::<placement::PlacementList>(200).errors(&[503])];
 
     /// Check the health of the cluster.
     cluster_health: GET "/v1/cluster/health" => ClusterHealth, NO_BODY,

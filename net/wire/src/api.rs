@@ -472,6 +472,15 @@ apis! {
     /// Returns the download URL of a large payload. A corelog extension.
     LocateObject = 10001, advertised 0 to 0, supported from 0, flexible from 0:
         LocateObjectRequest => LocateObjectResponse;
+    /// Describes topics for a mirror. A corelog extension.
+    DescribeMirror = 10002, advertised 0 to 0, supported from 0, flexible from 0:
+        DescribeMirrorRequest => DescribeMirrorResponse;
+    /// Gives a mirror the partitions of its source. A corelog extension.
+    GrowMirror = 10003, advertised 0 to 0, supported from 0, flexible from 0:
+        GrowMirrorRequest => GrowMirrorResponse;
+    /// Appends batches to a mirror at their own offsets. A corelog extension.
+    AppendMirror = 10004, advertised 0 to 0, supported from 0, flexible from 0:
+        AppendMirrorRequest => AppendMirrorResponse;
 }
 
 impl ApiKey {

@@ -13,6 +13,7 @@ use hyper::header::{
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::body::ResponseBody;
+use super::console::ROUTE_LABEL;
 use super::dispatch::reject_unrouted;
 use crate::authentication::Session;
 use crate::counters::{AdmissionRejection, Counter};
@@ -20,11 +21,13 @@ use crate::service::{Routing, Service};
 use crate::shard::Shard;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 const BASIC_CHALLENGE: HeaderValue =
     HeaderValue::from_static("Basic realm=\"corelog\", charset=\"UTF-8\"");
 const BEARER_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"corelog\"");
 
-/// Passes the request to `serve` with the service of its sender, or rejects it.
+/// Passes the request to `serve` with the service of its sender, or rejects it. The files of the
+/// console are served to anyone.
 pub(super) async fn authenticated(
     shard: &Shard,
     session: &Rc<Session>,
@@ -32,15 +35,28 @@ pub(super) async fn authenticated(
     serve: impl AsyncFnOnce(Service, Request<Incoming>) -> Response<ResponseBody>,
 ) -> Response<ResponseBody> {
     let settings = shard.settings();
-    let mut response = match identify(shard, session, &request).await {
-        Ok(service) => serve(service, request).await,
-        Err(problem) => reject_unrouted(shard, request.headers(), problem),
+    // A Basic challenge makes a browser open its own dialog, also for a script that has a login form.
+    let is_script = request.headers().contains_key(REQUESTED_WITH);
+    let file = settings.console.respond(&request);
+    let mut response = match file {
+        Some(file) => {
+            let status_class = (file.status().as_u16() / 100) as u8;
+            let counter = Counter::HttpResponse(ROUTE_LABEL, status_class);
+            shard.counters.increment(counter);
+            file
+        }
+        None => match identify(shard, session, &request).await {
+            Ok(service) => serve(service, request).await,
+            Err(problem) => reject_unrouted(shard, request.headers(), problem),
+        },
     };
     let is_challenge = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
     if is_challenge {
-        headers.append(WWW_AUTHENTICATE, BASIC_CHALLENGE);
-        if settings.authentication.accepts_tokens() {
+        if !is_script {
+            headers.append(WWW_AUTHENTICATE, BASIC_CHALLENGE);
+        }
+        if is_script || settings.authentication.accepts_tokens() {
             headers.append(WWW_AUTHENTICATE, BEARER_CHALLENGE);
         }
     }

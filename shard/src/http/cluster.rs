@@ -3,7 +3,8 @@
 use corelog_engine::metadata::DetailedRejection;
 use corelog_net::http::cluster::{ClusterChange, cluster_response};
 use corelog_net::http::cluster_health::ClusterHealth;
-use corelog_net::http::{HttpResponse, Problem, parse_body};
+use corelog_net::http::placement::placement_response;
+use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
 
 use super::context::RequestContext;
 
@@ -14,6 +15,14 @@ pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem
     Ok(context
         .service
         .describe_cluster(|image| cluster_response(image, &settings.cluster, &view))?)
+}
+
+/// `GET /v1/cluster/partitions`.
+pub(super) fn partitions(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    let view = context.shard.cluster_view();
+    Ok(context
+        .service
+        .describe_cluster(|image| placement_response(image, &view, page))?)
 }
 
 /// `GET /v1/cluster/health`.

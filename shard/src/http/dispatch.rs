@@ -102,6 +102,9 @@ pub(super) async fn serve_request(
     shard
         .counters
         .increment(Counter::HttpResponse(label, status_class));
+    if let Some(error_type) = api_response.error_type {
+        shard.counters.increment(Counter::HttpError(error_type));
+    }
     let response = build_response(
         api_response,
         reservation,
@@ -121,6 +124,7 @@ pub(super) fn reject_unrouted(
         NO_ROUTE,
         (problem.status() / 100) as u8,
     ));
+    shard.counters.increment(Counter::HttpError(problem.kind()));
     build_response(problem.into_response(), None, request_id(headers), true)
 }
 
@@ -202,6 +206,7 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
             offset,
             query,
         } => messages::read(context, topic, *partition, *offset, query.isolation.into()).await,
+        Route::ReadMessages { topic } => Box::pin(fetch::read_positions(context, topic)).await,
         Route::InitProducer => producers::init(context).await,
         Route::RunTransaction { transactional_id } => {
             Box::pin(transactions::run(context, transactional_id)).await
@@ -294,6 +299,7 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::ChangeUser { user } => users::change(context, user).await,
         Route::DeleteUser { user } => users::delete(context, user).await,
         Route::DescribeCluster => cluster::describe(context),
+        Route::ListPartitions(page) => cluster::partitions(context, page),
         Route::ClusterHealth => cluster::health(context),
         Route::ChangeCluster => cluster::change(context).await,
         Route::ListStoredTopics(page) => Box::pin(store::list(context, page)).await,
@@ -318,6 +324,7 @@ fn is_admin(route: &Route) -> bool {
             | Route::GetObject
             | Route::Fetch { .. }
             | Route::ReadMessage { .. }
+            | Route::ReadMessages { .. }
             | Route::ListDeadLetters { .. }
             | Route::JoinGroup { .. }
     )

@@ -1,4 +1,4 @@
-//! `POST /v1/groups/{group}/messages:fetch`.
+//! `POST /v1/groups/{group}/messages:fetch`, and `POST /v1/topics/{topic}/messages:read`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::Isolation;
 use corelog_net::http::fetch::{
-    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response,
-    plan_fetch,
+    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, ReadBody,
+    fetch_response, plan_fetch,
 };
 use corelog_net::http::group::decode_partition_counts;
 use corelog_net::http::limits::PARTITIONS_MAX;
@@ -144,6 +144,27 @@ pub(super) async fn fetch(
     payloads::link(context, &mut read.messages).await;
     // The partitions may have moved to another member since the last renewal.
     renew_lease(context, group, &request, &readable).await?;
+    context.response_reservation = Some(read.reservation);
+    let encode = move || fetch_response(&read.messages, &read.partitions);
+    Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)
+}
+
+/// Reads only the partitions for which the request gives a position. No group is involved.
+pub(super) async fn read_positions(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_body(1).await?;
+    let request = parse_body::<ReadBody>(&body)?.validate(topic)?;
+    let service = &context.service;
+    service.topic_for(TopicAccess::Read, topic, |_| ())?;
+    let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
+    let readable: BTreeSet<TopicPartition> = request.positions.keys().cloned().collect();
+    let rotation = next_request_number() as usize;
+    let planned = plan_fetch(&request, &readable, &BTreeMap::new(), rotation)?;
+    let mut starts = resolve_starts(context, &planned, request.isolation).await;
+    let mut read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
+    payloads::link(context, &mut read.messages).await;
     context.response_reservation = Some(read.reservation);
     let encode = move || fetch_response(&read.messages, &read.partitions);
     Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)

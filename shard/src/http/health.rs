@@ -106,7 +106,7 @@ mod tests {
             connections_max: 0,
             connections: (0, 0),
             partitions: HashMap::new(),
-            follower_lag: 0,
+            activity: HashMap::new(),
             share_stalls: Vec::new(),
             share_memory_bytes: 0,
             open_transactions: (0, 0),

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. Names begin with `corelog_` and end with their unit; counters end with `_total`.
-//! 2. Cardinality is bounded. Per-partition series are exported only below 1,000 partitions, and
-//!    otherwise only the per-topic totals. Topics are limited to 1,000, and group lags to 1,250.
+//! 2. Cardinality is bounded. Partitions, topics and committed offsets are limited to 1,000 each, and
+//!    group lags to 1,250. `corelog_metrics_omitted` counts the rest.
 
 mod authentication;
 mod compaction;
@@ -18,6 +18,7 @@ mod requests;
 mod store;
 mod tenants;
 mod scheduling;
+mod selection;
 mod tls;
 mod transactions;
 
@@ -35,7 +36,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
 
 use self::exposition::{Exposition, Labels};
-use self::group_lags::{GroupMetrics, group_lags};
+use self::group_lags::{GroupLags, group_lags};
 use self::health::HealthMetrics;
 use self::logs::{LogMetrics, collect_log_metrics};
 use self::scheduling::SchedulingMetrics;
@@ -53,7 +54,7 @@ struct Snapshot {
     cores_expected: u16,
     scheduling: SchedulingMetrics,
     logs: LogMetrics,
-    group_lags: Vec<GroupMetrics>,
+    group_lags: GroupLags,
     partition_sums: PartitionCounts,
     health: HealthMetrics,
     tenants: TenantMetrics,
@@ -116,7 +117,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
     } = &snapshot;
     let bytes = (logs.partitions.len()
         + logs.topics.len()
-        + 4 * group_lags.len()
+        + group_lags.offsets.len()
+        + 4 * group_lags.series.len()
         + 4 * snapshot.tenants.tenants.len())
         * 500;
     let text = offload_if_large(service, bytes, move || encode_snapshot(snapshot)).await;
@@ -166,6 +168,7 @@ impl Collector for Snapshot {
         self.cluster(&mut out)?;
         self.health.encode(&mut out)?;
         self.tenants.encode(&mut out)?;
+        self.omissions(&mut out)?;
         self.logs(&mut out)
     }
 }
@@ -178,6 +181,20 @@ impl Snapshot {
     ) -> impl Iterator<Item = (Labels, u64)> + 's {
         let cores = self.cores.iter();
         cores.map(move |(index, core)| (vec![("core", index.to_string())], value(core)))
+    }
+
+    fn omissions(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        let omitted = [
+            ("partition", self.logs.omitted_partitions),
+            ("topic", self.logs.omitted_topics),
+            ("group", self.group_lags.omitted_groups),
+            ("committed_offset", self.group_lags.omitted_offsets),
+        ];
+        out.gauges(
+            "corelog_metrics_omitted",
+            "Objects whose series are missing from this scrape",
+            omitted.map(|(kind, count)| (vec![("kind", kind.to_owned())], count as u64)),
+        )
     }
 
     fn process(&self, out: &mut Exposition<'_>) -> fmt::Result {

@@ -18,6 +18,7 @@ mod body;
 mod cluster;
 mod store;
 mod connection;
+mod console;
 mod context;
 mod dead_letters;
 mod decoder;
@@ -41,3 +42,4 @@ mod users;
 mod write_buffer;
 
 pub use connection::serve;
+pub use console::ConsoleFiles;

@@ -25,9 +25,10 @@ pub(super) async fn admit<'a>(
         // A request without a body only fences, which a tenant at its storage quota must be able to do.
         Route::RunTransaction { .. } if !context.has_unread_body => RequestKind::InitProducer,
         Route::Publish { .. } | Route::RunTransaction { .. } => RequestKind::Publish,
-        Route::Fetch { .. } | Route::ReadMessage { .. } | Route::ListDeadLetters { .. } => {
-            RequestKind::Fetch
-        }
+        Route::Fetch { .. }
+        | Route::ReadMessage { .. }
+        | Route::ReadMessages { .. }
+        | Route::ListDeadLetters { .. } => RequestKind::Fetch,
         Route::InitProducer => RequestKind::InitProducer,
         Route::JoinGroup { .. } | Route::Heartbeat { .. } | Route::LeaveGroup { .. } => {
             RequestKind::Essential

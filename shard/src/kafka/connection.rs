@@ -168,6 +168,7 @@ async fn read_request(
         api,
         Some(
             ApiKey::Produce
+                | ApiKey::AppendMirror
                 | ApiKey::Fetch
                 | ApiKey::ShareFetch
                 | ApiKey::JoinGroup

@@ -14,9 +14,9 @@ use super::call::{Call, Disconnect, Pending};
 use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
-    cluster, configs, fetch, group_heartbeats, group_offsets, groups, logs, offsets, partitions,
-    payloads, produce, quorum, replicas, sasl, share_acknowledge, share_fetch, share_offsets,
-    tenants, topics, transactions,
+    cluster, configs, fetch, group_heartbeats, group_offsets, groups, logs, mirror, offsets,
+    partitions, payloads, produce, quorum, replicas, sasl, share_acknowledge, share_fetch,
+    share_offsets, tenants, topics, transactions,
 };
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -41,6 +41,8 @@ pub(super) const fn is_barrier(api: ApiKey) -> bool {
             | ApiKey::ShareGroupDescribe
             | ApiKey::AlterShareGroupOffsets
             | ApiKey::DeleteShareGroupOffsets
+            | ApiKey::DescribeMirror
+            | ApiKey::AppendMirror
     )
 }
 
@@ -150,6 +152,9 @@ pub(super) async fn handle_request(
         ApiKey::DeleteShareGroupOffsets => deferred(call, body, share_offsets::delete)?,
         ApiKey::OpenUpload => deferred(call, body, payloads::open_upload)?,
         ApiKey::LocateObject => deferred(call, body, payloads::locate_object)?,
+        ApiKey::DescribeMirror => deferred(call, body, mirror::describe)?,
+        ApiKey::GrowMirror => deferred(call, body, mirror::grow)?,
+        ApiKey::AppendMirror => deferred(call, body, mirror::append)?,
         ApiKey::SaslAuthenticate => immediate(call, body, sasl::out_of_sequence)?,
         ApiKey::SaslHandshake => {
             // The connection handles SaslHandshake and the exchange that follows it.

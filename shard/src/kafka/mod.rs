@@ -24,6 +24,7 @@ mod group_heartbeats;
 mod group_offsets;
 mod groups;
 mod logs;
+mod mirror;
 mod offsets;
 mod oversized;
 mod partitions;

@@ -14,6 +14,7 @@ use corelog_wire::ErrorCode;
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::connection::Connection;
+use crate::counters::Counter;
 use crate::service::{PendingPublish, Produce};
 
 /// First version whose error responses include the current leader (KIP-951).
@@ -149,6 +150,10 @@ async fn build_response(
         if response.error_code == ErrorCode::INVALID_TXN_STATE && call.version == ABORTABLE_VERSION
         {
             response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
+        }
+        if !response.error_code.is_none() {
+            let counter = Counter::ProduceError(response.error_code.name());
+            call.shard.counters.increment(counter);
         }
         partition_responses.push(PartitionResult {
             topic,

@@ -100,6 +100,12 @@ async fn describe_topic(
         .call_shares(logs.values().map(|log| (*log, DescribeShare)))
         .await;
     let sources = service.describe_partitions(logs.keys()).await;
+    let is_shadow = service.subscriptions(group).is_ok_and(|all| {
+        let topic = logs.keys().next().map(|it| it.topic);
+        (all.iter()).any(|it| {
+            Some(it.0) == topic && it.2 == corelog_engine::share::SubscriptionKind::Shadow
+        })
+    });
     let states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
     let partitions = topic
         .partitions
@@ -114,6 +120,8 @@ async fn describe_topic(
                 Ok(None) => {}
                 Ok(Some((Ok(status), source))) => {
                     entry.start_offset = status.start_offset.to_wire();
+                    entry.is_shadow = is_shadow;
+                    entry.has_pending_dead_letters = status.dead_letters_pending > 0;
                     if let Ok(source) = source {
                         entry.leader_epoch = source.leader_epoch.to_wire();
                         entry.lag = i64::try_from(status.lag(source)).unwrap_or(i64::MAX);

@@ -118,7 +118,7 @@ impl Throttle {
 
 fn kind(api: Option<ApiKey>) -> RequestKind {
     match api {
-        Some(ApiKey::Produce) => RequestKind::Publish,
+        Some(ApiKey::Produce | ApiKey::AppendMirror) => RequestKind::Publish,
         Some(ApiKey::Fetch | ApiKey::ShareFetch) => RequestKind::Fetch,
         Some(ApiKey::InitProducerId) => RequestKind::InitProducer,
         Some(

@@ -29,6 +29,14 @@ const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Service {
+    /// Checks that all brokers support mirrors.
+    pub fn require_mirrors(&self) -> Result<(), DetailedRejection> {
+        let level = corelog_engine::metadata::FeatureLevel::MIRRORS;
+        let supported = self.shard.image(|image| image.require_feature_level(level));
+        supported
+            .map_err(|it| DetailedRejection::new(Rejection::UnsupportedVersion, it.to_string()))
+    }
+
     /// Whether the broker runs without a cluster, and therefore without a controller.
     pub fn is_standalone(&self) -> bool {
         self.shard.settings().peers.is_none()

@@ -118,6 +118,26 @@ impl Produce {
         })
     }
 
+    /// Like [`Self::target`], for batches that a mirror has copied from `source`. The source has applied the topic's rules.
+    pub fn mirror_target(
+        &self,
+        topic: &str,
+        index: i32,
+        source: TopicId,
+    ) -> Result<ProduceTarget, Rejection> {
+        let target = self.target(topic, index)?;
+        self.service
+            .authorize_topic(TopicAccess::Alter, target.partition.topic)?;
+        Ok(ProduceTarget {
+            rules: PublishRules {
+                mirror_source: Some(source),
+                ..PublishRules::PERMISSIVE
+            },
+            routing: None,
+            ..target
+        })
+    }
+
     /// Validates a batch and enqueues it. Each partition receives batches in the order of the calls.
     /// See [`Publish::follows_rejected`].
     ///
@@ -135,6 +155,8 @@ impl Produce {
         let (batches, key_check) = service
             .prepare_batches(records, target, &mut self.reservations)
             .await?;
+        // A mirror pays 1 MiB for the offsets that fill a segment.
+        let bytes = bytes + (batches.skipped_offsets() >> 11) as usize;
         let is_transactional = |it: &VerifiedBatch| it.header.attributes.is_transactional();
         let transaction = match &self.transaction {
             _ if !batches.batches().iter().any(is_transactional) => None,

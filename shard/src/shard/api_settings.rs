@@ -10,6 +10,7 @@ use corelog_net::http::payloads::UrlSigner;
 use corelog_store::Store;
 
 use crate::authentication::AuthenticationSettings;
+use crate::http::ConsoleFiles;
 use crate::links::PeerIdentity;
 use crate::resources::Resources;
 use crate::tls::TlsState;
@@ -33,6 +34,8 @@ pub struct ApiSettings {
     pub requires_authentication: bool,
     /// How credentials are accepted.
     pub authentication: AuthenticationSettings,
+    /// The files of the web console.
+    pub console: ConsoleFiles,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// The number of cores of this broker.

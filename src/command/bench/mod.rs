@@ -1,6 +1,7 @@
 //! `bench publish|consume|round-trip|run`: load generation and measurement for any Kafka-compatible
-//! broker.
+//! broker. `bench faults`: the fault matrix.
 
+mod faults;
 mod library;
 mod load;
 mod scenario;
@@ -23,6 +24,8 @@ pub enum BenchCommand {
     /// Run a scenario: start brokers, apply load in phases, inject failures and verify every
     /// record.
     Run(Box<scenario::RunArguments>),
+    /// Run the fault matrix on a local three-zone cluster with security on, and write a report.
+    Faults(faults::FaultsArguments),
 }
 
 /// Runs the command.
@@ -32,5 +35,6 @@ pub fn run(command: &BenchCommand, output: &Output) -> Result<(), Failure> {
         BenchCommand::Consume(arguments) => load::consume(arguments, output),
         BenchCommand::RoundTrip(arguments) => load::round_trip(arguments, output),
         BenchCommand::Run(arguments) => scenario::run(arguments, output),
+        BenchCommand::Faults(arguments) => faults::run(arguments, output),
     }
 }

@@ -20,7 +20,9 @@ use source::SourceFile;
 pub use documents::{check_dependencies_documented, check_documented_paths};
 pub use faults::check_fault_coverage;
 pub use manifests::{check_crate_layering, check_lints_inherited, check_versions_pinned};
-pub use monitoring::{check_alerts_documented, check_monitored_metrics};
+pub use monitoring::{
+    check_alerts_documented, check_alerts_tested, check_features_monitored, check_monitored_metrics,
+};
 
 /// A rule violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +72,10 @@ fn read_directory(root: &Path, relative_path: &str, files: &mut Vec<SourceFile>)
             format!("{relative_path}/{name}")
         };
         if entry.file_type()?.is_dir() {
-            if !matches!(name.as_str(), ".git" | "target" | "__pycache__") {
+            if !matches!(
+                name.as_str(),
+                ".git" | "target" | "__pycache__" | "node_modules"
+            ) {
                 read_directory(root, &path, files)?;
             }
         } else if let Ok(text) = fs::read_to_string(entry.path()) {

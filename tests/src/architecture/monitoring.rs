@@ -1,21 +1,29 @@
-//! Checks that alerts and the dashboard use existing metrics, and that every alert is documented.
+//! Checks that alerts and the dashboard use existing metrics and cover every feature, and that every alert is
+//! documented and tested.
 
 use std::collections::BTreeSet;
 
 use super::Violation;
-use super::source::SourceFile;
+use super::source::{SourceFile, has_word};
 
 /// Alert rules, their tests and the dashboard.
 const MONITORING_DIRECTORY: &str = "docs/monitoring/";
 /// The metrics reference. A test in `corelog-shard` compares it with the metrics that a broker
 /// exports.
 const REFERENCE: &str = "docs/metrics.md";
+/// Also the references of the canary and the mirror, which have tests of their own.
+const REFERENCES: [&str; 3] = [REFERENCE, "docs/canary.md", "docs/mirror.md"];
+const ALERTS: &str = "docs/monitoring/alerts.yaml";
+const ALERT_TESTS: &str = "docs/monitoring/alerts-test.yaml";
+const DASHBOARD: &str = "docs/monitoring/dashboard.json";
 /// The operations guide, which has a row for every alert.
 const GUIDE: &str = "docs/operations.md";
 
 /// Reports metrics that alert rules or the dashboard use but the reference does not list.
 pub fn check_monitored_metrics(files: &[SourceFile]) -> Vec<Violation> {
-    let reference = file_text(files, REFERENCE).lines();
+    let reference = REFERENCES
+        .iter()
+        .flat_map(|it| file_text(files, it).lines());
     let rows = reference.filter(|line| line.starts_with("| `corelog_"));
     let known: BTreeSet<&str> = rows
         .filter_map(|line| line.split('|').nth(1))
@@ -50,6 +58,41 @@ pub fn check_alerts_documented(files: &[SourceFile]) -> Vec<Violation> {
             Violation::new(&file.path, line_number, reason)
         })
         .collect()
+}
+
+/// Reports alerts that no test of the rules expects to fire.
+pub fn check_alerts_tested(files: &[SourceFile]) -> Vec<Violation> {
+    let tests = file_text(files, ALERT_TESTS);
+    let lines = file_text(files, ALERTS).lines().zip(1..);
+    lines
+        .filter_map(|(line, number)| Some((line.trim().strip_prefix("- alert: ")?, number)))
+        .filter(|(name, _)| !has_word(tests, name))
+        .map(|(name, number)| {
+            let reason = format!("{ALERT_TESTS} has no test of alert `{name}`");
+            Violation::new(ALERTS, number, reason)
+        })
+        .collect()
+}
+
+/// Reports sections of the metrics references whose metrics appear in no panel, or in no alert.
+pub fn check_features_monitored(files: &[SourceFile]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for reference in REFERENCES {
+        let lines = Vec::from_iter(file_text(files, reference).lines().zip(1..));
+        for section in lines.chunk_by(|_, (next, _)| !next.starts_with("## ")) {
+            let rows = section.iter().filter(|it| it.0.starts_with("| `corelog_"));
+            let cells = rows.filter_map(|(row, _)| row.split('|').nth(1));
+            let metrics = Vec::from_iter(cells.flat_map(|it| it.split('`').skip(1).step_by(2)));
+            for path in [DASHBOARD, ALERTS] {
+                let text = file_text(files, path).replace("_bucket", "");
+                if !metrics.is_empty() && !metrics.iter().any(|it| has_word(&text, it)) {
+                    let reason = format!("{path} uses no metric of this section");
+                    violations.push(Violation::new(reference, section[0].1, reason));
+                }
+            }
+        }
+    }
+    violations
 }
 
 fn file_text<'files>(files: &'files [SourceFile], path: &str) -> &'files str {
@@ -91,5 +134,20 @@ mod tests {
         };
         assert_eq!(lines(check_monitored_metrics(&files)), [4]);
         assert_eq!(lines(check_alerts_documented(&files)), [3]);
+    }
+
+    #[test]
+    fn detects_unmonitored_section_and_untested_alert() {
+        let reference = "## A\n| `corelog_a` |\n## B\n| `corelog_b`, `corelog_c` |\n## Text\n";
+        let files = [
+            SourceFile::new(REFERENCE, reference),
+            SourceFile::new(DASHBOARD, "corelog_a + corelog_c_bucket"),
+            SourceFile::new(ALERTS, "- alert: A\n  expr: corelog_a\n- alert: B\n"),
+            SourceFile::new(ALERT_TESTS, "alertname=\"A\""),
+        ];
+        let unmonitored = check_features_monitored(&files);
+        let untested = check_alerts_tested(&files);
+        assert_eq!((unmonitored.len(), untested.len()), (1, 1));
+        assert_eq!((unmonitored[0].line, untested[0].line), (3, 3));
     }
 }

@@ -3,6 +3,7 @@
 //! Each test lists its requirements (promtool, root, FUSE) in its `#[ignore]` attribute.
 
 mod alerts;
+mod series;
 
 use std::process::Command;
 
@@ -318,7 +319,11 @@ fn low_and_full_disks_are_reported() {
     baseline.assert_alerts(
         &zones.brokers,
         &["DiskFull"],
-        &["LogStopped", "PartitionsUnderReplicated"],
+        &[
+            "LogStopped",
+            "PartitionsUnderReplicated",
+            "AuditEntriesDropped",
+        ],
     );
     disk.limit_free_bytes(None);
     wait_until_healthy(&zones);

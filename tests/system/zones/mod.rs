@@ -7,13 +7,11 @@ mod addresses;
 mod balancing;
 mod pools;
 mod recovery;
+mod upgrade;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
-use std::path::PathBuf;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_batch::{BatchBuilder, BatchOptions};
@@ -529,78 +527,6 @@ fn broker_removes_topic_deleted_while_it_was_down() {
         sleep_secs(0.05);
     }
     assert!(topics.exists() && !directory.exists());
-}
-
-/// Gracefully restarts each broker on the current build while a client publishes.
-/// `CORELOG_PREVIOUS_BIN` is the binary to upgrade from and defaults to the current one.
-#[test]
-fn rolling_upgrade_is_transparent_to_clients() {
-    let previous_binary = std::env::var_os("CORELOG_PREVIOUS_BIN").map(PathBuf::from);
-    let mut zones = TestCluster::start_with_program(previous_binary).unwrap();
-    zones.create_topic(TOPIC, PARTITIONS).unwrap();
-    let bootstrap = zones.addresses().join(",");
-    let corelog = |arguments: &[&str]| {
-        let mut command = Command::new(binary().unwrap());
-        command.args(arguments).args(["--bootstrap", &bootstrap]);
-        command
-    };
-    let mut publisher = corelog(&["publish", TOPIC, "--key-field", "1"]);
-    let mut publisher = publisher.stdin(Stdio::piped()).spawn().unwrap();
-    let mut input = publisher.stdin.take().unwrap();
-    let should_stop = Arc::new(AtomicBool::new(false));
-    let stop_flag = Arc::clone(&should_stop);
-    let writer = std::thread::spawn(move || {
-        let mut lines = 0;
-        while !stop_flag.load(Ordering::Relaxed) {
-            writeln!(input, "key {}\t{lines}", lines % 50).unwrap();
-            lines += 1;
-            std::thread::sleep(Duration::from_micros(200));
-        }
-        lines
-    });
-    let share_fetch = "/v1/groups/workers/messages:fetch";
-    let lease = json!({ "topic": TOPIC, "lease_ms": 1_000, "max_messages": 1 });
-    for broker in 0..zones.brokers.len() {
-        sleep_secs(1.0);
-        zones.brokers[broker].stop().unwrap();
-        zones.brokers[broker].upgrade_to(binary().unwrap());
-        zones.brokers[broker].restart().unwrap();
-        zones.wait_fully_replicated().unwrap();
-        let status = zones.status().unwrap();
-        if broker == 0 && status["feature_level"].as_u64() < Some(3) {
-            let error = zones.brokers[0]
-                .http()
-                .unwrap()
-                .post(share_fetch, &lease)
-                .unwrap_err();
-            assert!(error.to_string().contains("unsupported_version"), "{error}");
-        }
-    }
-    let is_finalized = |status: &serde_json::Value| {
-        status["feature_level"] == status["brokers"][0]["feature_level_max"]
-    };
-    zones.wait("the feature level rises", is_finalized).unwrap();
-    let mut http = zones.brokers[0].http().unwrap();
-    http.post("/v1/tenants", &json!({ "name": "shop" }))
-        .unwrap();
-    wait::until("a share group receives a message", || {
-        http.post(share_fetch, &lease)
-            .is_ok_and(|it| it["messages"][0].is_object())
-    });
-    should_stop.store(true, Ordering::Relaxed);
-    let lines = writer.join().unwrap();
-    assert!(publisher.wait().unwrap().success());
-    let output = corelog(&["consume", TOPIC, "--from", "earliest", "--exit-at-end"]).output();
-    let text = String::from_utf8(output.unwrap().stdout).unwrap();
-    // Each line must appear exactly once, in per-key order.
-    let mut next: BTreeMap<&str, usize> = BTreeMap::new();
-    for (key, number) in text.lines().filter_map(|line| line.split_once('\t')) {
-        let number: usize = number.parse().unwrap();
-        let expected = next.entry(key).or_insert(number % 50);
-        assert_eq!(number, *expected, "{key}");
-        *expected += 50;
-    }
-    assert_eq!(text.lines().count(), lines);
 }
 
 #[test]

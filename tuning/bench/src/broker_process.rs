@@ -38,6 +38,19 @@ impl BrokerProcesses {
         Ok(self.sum("status", rss_kib)? as f64 * KIB / 1e6)
     }
 
+    /// Total number of open file descriptors.
+    ///
+    /// # Errors
+    /// If a process no longer exists.
+    pub fn descriptors(&self) -> Result<usize, Error> {
+        let counts = self.0.iter().map(|pid| {
+            let entries = fs::read_dir(format!("/proc/{pid}/fd"));
+            let entries = entries.map_err(|error| Error::io(format!("process {pid}"), &error));
+            entries.map(Iterator::count)
+        });
+        counts.sum()
+    }
+
     fn sum(&self, file: &str, parse: impl Fn(&str) -> Option<u64>) -> Result<u64, Error> {
         let values = self.0.iter().map(|pid| {
             let path = format!("/proc/{pid}/{file}");

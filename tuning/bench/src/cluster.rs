@@ -64,15 +64,41 @@ impl BenchCluster {
             (0, 2..) => 1,
             (cores, _) => cores,
         };
-        let mut brokers = LocalCluster::start(&LocalClusterOptions {
-            directory: directory.path.clone(),
+        let options = LocalClusterOptions {
             count,
             cores,
             arguments: vec![settings],
             cpus: options.broker_cpus.clone(),
-            is_benchmark: true,
             ..LocalClusterOptions::default()
-        })?;
+        };
+        let mut cluster = Self::spawn(directory, options)?;
+        cluster.wait_until_ready(stop)?;
+        Ok(cluster)
+    }
+
+    /// Starts brokers in `directory` without waiting for them.
+    ///
+    /// # Errors
+    /// See [`LocalCluster::start`].
+    pub fn spawn(directory: BenchDirectory, options: LocalClusterOptions) -> Result<Self, Error> {
+        let options = LocalClusterOptions {
+            directory: directory.path.clone(),
+            is_benchmark: true,
+            ..options
+        };
+        Ok(Self {
+            brokers: LocalCluster::start(&options)?,
+            directory,
+            cores: options.cores,
+        })
+    }
+
+    /// Waits until the brokers that were just started are ready.
+    ///
+    /// # Errors
+    /// If a broker exits or does not become ready, or `stop` is requested first.
+    pub fn wait_until_ready(&mut self, stop: &StopRequest) -> Result<(), Error> {
+        let brokers = &mut self.brokers;
         let started = std::time::Instant::now();
         while !brokers.is_ready() {
             if stop.is_requested() {
@@ -95,11 +121,7 @@ impl BenchCluster {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(Self {
-            brokers,
-            directory,
-            cores,
-        })
+        Ok(())
     }
 
     /// The comma-separated Kafka addresses of all brokers.
@@ -145,14 +167,15 @@ impl BenchCluster {
 
 /// A temporary directory, removed on drop.
 #[derive(Debug)]
-struct BenchDirectory {
-    path: PathBuf,
+pub struct BenchDirectory {
+    pub path: PathBuf,
     /// Marks the directory as in use. The kernel releases the lock when this process exits.
     _lock: File,
 }
 
 impl BenchDirectory {
-    fn new(parent: Option<&Path>) -> Result<Self, Error> {
+    /// Creates a directory in `parent`, or in a disk-backed temporary directory.
+    pub fn new(parent: Option<&Path>) -> Result<Self, Error> {
         let parent = match parent {
             Some(directory) => {
                 fs::create_dir_all(directory)

@@ -29,6 +29,22 @@ impl HttpAccess {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<Response<Body>, ureq::Error> {
+        let body = body.map(|body| ("application/json", body.to_string().into_bytes()));
+        self.send_bytes(address, method, path, body, timeout)
+    }
+
+    /// Like [`HttpAccess::send`], with the media type and the bytes of the body.
+    ///
+    /// # Errors
+    /// See [`HttpAccess::send`].
+    pub fn send_bytes(
+        &self,
+        address: &str,
+        method: &str,
+        path: &str,
+        body: Option<(&str, Vec<u8>)>,
+        timeout: Duration,
+    ) -> Result<Response<Body>, ureq::Error> {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .timeout_global(Some(timeout))
@@ -47,9 +63,9 @@ impl HttpAccess {
         let agent = config.build().new_agent();
         match body {
             None => agent.run(request.body(())?),
-            Some(body) => {
-                let request = request.header(header::CONTENT_TYPE, "application/json");
-                agent.run(request.body(body.to_string())?)
+            Some((media_type, body)) => {
+                let request = request.header(header::CONTENT_TYPE, media_type);
+                agent.run(request.body(body)?)
             }
         }
     }

@@ -5,13 +5,17 @@
 //! calling crate, and the command line is not optimized. Argument parsing, file formats and
 //! rendering belong to the command line or to `corelog-tuning`, which keeps this crate quick to
 //! compile.
+// The futures of the fault matrix wrap the deeply nested ones of the client.
+#![recursion_limit = "256"]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod broker_process;
 pub mod calibration;
+pub mod canary;
 mod cluster;
 pub mod consume;
 mod error;
+pub mod exporter;
 pub mod hardware;
 pub mod http;
 pub mod local_cluster;

@@ -38,6 +38,9 @@ const RESERVED_CORES_MIN: usize = 16;
 /// Keeps the port ranges of five brokers within the range that is searched for free ports.
 const RESERVED_CORES_MAX: usize = 2_048;
 
+/// Where the Kafka and peer listeners of a proxied cluster are bound.
+pub const PROXIED_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
 /// Options for starting a [`LocalCluster`].
 #[derive(Clone, Debug, Default)]
 pub struct LocalClusterOptions {
@@ -62,6 +65,9 @@ pub struct LocalClusterOptions {
     /// Whether the brokers run for a benchmark, in which case they ignore settings in the
     /// environment.
     pub is_benchmark: bool,
+    /// Whether the Kafka and peer listeners are bound to [`PROXIED_HOST`]. The brokers still
+    /// advertise 127.0.0.1, where the caller must forward the same ports.
+    pub is_proxied: bool,
     /// An operator's access to the brokers, for readiness and status requests.
     pub http_access: HttpAccess,
 }
@@ -87,6 +93,9 @@ pub struct BrokerInfo {
     pub kafka: String,
     /// The HTTP listener, as `HOST:PORT`.
     pub http: String,
+    /// The ports of the Kafka listener and of the first peer listener.
+    #[serde(skip)]
+    pub ports: (u16, u16),
 }
 
 /// A set of broker processes, which are killed on drop.
@@ -125,7 +134,7 @@ impl LocalCluster {
             let bootstraps_cluster = index == 0 && !is_bootstrapped;
             let mut broker =
                 BrokerProcess::new(options, index, broker_ports, seeds.join(","), &secret)?;
-            broker.start(bootstraps_cluster)?;
+            broker.start(bootstraps_cluster, &[])?;
             cluster.brokers.push(broker);
         }
         Ok(cluster)
@@ -221,17 +230,18 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Restarts a broker with its existing data and ports. Does not wait for readiness.
+    /// Restarts a broker with its existing data and ports. Does not wait for readiness. The extra
+    /// `serve` arguments apply only to this process.
     ///
     /// # Errors
     /// Fails if no broker has this id, the broker is still running, or the process cannot be
     /// spawned.
-    pub fn restart(&mut self, id: u32) -> Result<(), Error> {
+    pub fn restart(&mut self, id: u32, arguments: &[&str]) -> Result<(), Error> {
         let broker = self.broker(id)?;
         if !broker.has_exited() {
             return Err(Error::new(format!("broker {id} is already running")));
         }
-        broker.start(false)
+        broker.start(false, arguments)
     }
 
     /// Stops all brokers gracefully, and kills any that are still running after 30 seconds.
@@ -302,16 +312,24 @@ impl BrokerProcess {
         }
         argv.extend([program.into(), "serve".into()]);
         argv.extend(["--data-dir".into(), directory.into()]);
+        let listen_address = |port| match options.is_proxied {
+            true => format!("{PROXIED_HOST}:{port}"),
+            false => loopback_address(port),
+        };
         let mut settings = vec![
             ("--broker-id", id.to_string()),
             ("--zone", zone.clone()),
             ("--cores", options.cores.to_string()),
-            ("--kafka-listen", kafka.clone()),
+            ("--kafka-listen", listen_address(ports.kafka)),
             ("--http-listen", http.clone()),
         ];
         if options.count > 1 {
             settings.push(("--cluster-secret-file", secret.display().to_string()));
-            settings.push(("--peer-listen", loopback_address(ports.peer)));
+            settings.push(("--peer-listen", listen_address(ports.peer)));
+        }
+        if options.is_proxied {
+            let flags = ["--advertised-host", "--peer-advertised-host"];
+            settings.extend(flags.map(|flag| (flag, Ipv4Addr::LOCALHOST.to_string())));
         }
         if options.count > 1 && options.cpus.is_empty() {
             settings.push(("--machine-share", format!("{id}/{}", options.count)));
@@ -328,6 +346,7 @@ impl BrokerProcess {
                 pid: 0,
                 kafka,
                 http,
+                ports: (ports.kafka, ports.peer),
             },
             process: None,
             log,
@@ -340,7 +359,7 @@ impl BrokerProcess {
         })
     }
 
-    fn start(&mut self, bootstraps_cluster: bool) -> Result<(), Error> {
+    fn start(&mut self, bootstraps_cluster: bool, arguments: &[&str]) -> Result<(), Error> {
         let io_error = |error: std::io::Error| Error::io("failed to start a broker", &error);
         let log = fs::File::options()
             .create(true)
@@ -348,7 +367,7 @@ impl BrokerProcess {
             .open(&self.log);
         let mut argv = self.argv.iter();
         let mut command = Command::new(argv.next().cloned().unwrap_or_default());
-        command.args(argv);
+        command.args(argv).args(arguments);
         command.args([
             "--seed-brokers",
             if bootstraps_cluster {

@@ -162,6 +162,8 @@ pub struct ProducerCore {
     first_queue: usize,
     /// The time of the latest call to `next_request`.
     last_request_ms: u64,
+    error_counts: BTreeMap<ErrorCode, u64>,
+    lost_responses: u64,
 }
 
 /// Backoff state for metadata refreshes.
@@ -200,6 +202,8 @@ impl ProducerCore {
             first_message_id: seed,
             first_queue: 0,
             last_request_ms: 0,
+            error_counts: BTreeMap::new(),
+            lost_responses: 0,
         }
     }
 
@@ -361,6 +365,17 @@ impl ProducerCore {
     /// The size of all pending records, in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
+    }
+
+    /// How often brokers have answered a batch with each error code, including attempts that were
+    /// retried.
+    pub fn error_counts(&self) -> &BTreeMap<ErrorCode, u64> {
+        &self.error_counts
+    }
+
+    /// How often a batch may have reached a broker without a response arriving.
+    pub fn lost_responses(&self) -> u64 {
+        self.lost_responses
     }
 
     /// Returns whether a batch was opened since the last call. If so,

@@ -84,6 +84,9 @@ impl ProducerCore {
         now_ms: u64,
     ) {
         let code = response.error_code;
+        if !code.is_none() {
+            *self.error_counts.entry(code).or_default() += 1;
+        }
         let options = self.settings.batch_options();
         // Only the coordinator can bump the epoch of a transaction, which aborts it.
         let can_bump_epoch = self.transactional_id.is_none();
@@ -153,6 +156,7 @@ impl ProducerCore {
 
     /// Retries a batch that may have been stored.
     fn on_response_lost(&mut self, id: SendId, key: PartitionKey, now_ms: u64) {
+        self.lost_responses += 1;
         if let Some((queue, index)) = self.sent_batch(id, key)
             && let Some(batch) = queue.in_flight.get_mut(index)
         {

@@ -55,6 +55,25 @@ impl<S: Read + Seek, P: FnMut(u64, u64)> Upload<'_, S, P> {
 }
 
 impl<R: Runtime> Payloads<R> {
+    /// Uploads a payload for `topic` without publishing it. Returns the value for the header `corelog.upload-id`.
+    ///
+    /// # Errors
+    /// If the cluster has no object store, rejects the upload, or is unavailable for [`crate::transport::ClientSettings::leader_timeout_ms`].
+    pub async fn write(&self, topic: &str, payload: &[u8]) -> Result<String, PayloadError> {
+        let mut upload = Upload {
+            topic,
+            source: io::Cursor::new(payload),
+            size: payload.len() as u64,
+            on_progress: |_, _| {},
+            timeout_ms: self.0.settings.leader_timeout_ms,
+        };
+        let upload_id = self.upload(&mut upload).await?.ok_or_else(|| {
+            let kind = PayloadErrorKind::Rejected(ErrorCode::UNSUPPORTED_VERSION);
+            PayloadError::new(kind, "the cluster accepts no uploads; set object_store_url")
+        })?;
+        Ok(upload_id.to_string())
+    }
+
     /// Stores a payload and returns its upload id, or `None` if the cluster accepts no uploads.
     pub(in crate::transport) async fn upload<S: Read + Seek, P: FnMut(u64, u64)>(
         &self,

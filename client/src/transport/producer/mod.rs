@@ -14,9 +14,12 @@ mod lookups;
 mod state;
 mod transaction;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+
+use corelog_wire::ErrorCode;
 
 pub use self::delivery::Delivery;
 pub use self::driver::ProducerDriver;
@@ -168,6 +171,18 @@ impl<R: Runtime> Producer<R> {
     /// The size of all pending records, in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.shared.with(|state| state.core.buffered_bytes())
+    }
+
+    /// How often brokers have answered a batch with each error code, including attempts that were
+    /// retried. The brokers count the same errors in `corelog_produce_errors_total`.
+    pub fn error_counts(&self) -> BTreeMap<ErrorCode, u64> {
+        self.shared.with(|state| state.core.error_counts().clone())
+    }
+
+    /// How often a batch may have reached a broker without a response arriving. The producer sends
+    /// such a batch again, and the broker discards it if it is a duplicate.
+    pub fn lost_responses(&self) -> u64 {
+        self.shared.with(|state| state.core.lost_responses())
     }
 
     async fn enqueue_with_retry(

@@ -17,6 +17,7 @@ mod long_history;
 mod lookups;
 mod repair;
 mod min_insync;
+mod mirror;
 mod producers;
 mod random_cluster;
 mod readahead;

@@ -11,8 +11,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_batch::payload::parse_hex;
+
 use self::Domain::{
-    Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas, StartPosition, TopicName,
+    Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas, StartPosition, TopicId, TopicName,
 };
 use super::group::start_position;
 use super::{RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind};
@@ -53,6 +55,8 @@ pub enum Domain {
     Replicas,
     /// The name of a topic that is not internal; empty by default.
     TopicName,
+    /// The id of a topic, as 32 hexadecimal digits; empty by default.
+    TopicId,
     /// `latest`, the default, `earliest`, or `by_duration:` and an ISO 8601 duration.
     StartPosition,
 }
@@ -206,6 +210,8 @@ settings! {
         "Dead letters per group, partition and minute at which delivery pauses; -1 for no limit.";
     InlineMaxBytes, "corelog.inline.max.bytes", int(0, INLINE_BYTES_MAX as i64, INLINE_BYTES_MAX as i64),
         "Largest payload in bytes that a raw HTTP publish and the native client store in the log. Larger ones go to the object store.";
+    MirrorSource, "corelog.mirror.source", TopicId,
+        "The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.";
 }
 
 /// The last setting that each feature level added.
@@ -213,6 +219,7 @@ const FEATURE_LEVELS: &[(Setting, FeatureLevel)] = &[
     (Setting::UncleanElection, FeatureLevel::INITIAL),
     (Setting::DeadLettersPerMinuteMax, FeatureLevel::DELIVERY),
     (Setting::InlineMaxBytes, FeatureLevel::OBJECTS),
+    (Setting::MirrorSource, FeatureLevel::MIRRORS),
 ];
 
 impl Setting {
@@ -232,7 +239,7 @@ impl Domain {
     pub(super) const fn kind(self) -> SettingKind {
         match self {
             Flag | Disabled(_) => SettingKind::Boolean,
-            Choice(_) | TopicName | StartPosition => SettingKind::String,
+            Choice(_) | TopicId | TopicName | StartPosition => SettingKind::String,
             Integer { max, .. } if max > INT_MAX => SettingKind::Long,
             Integer { .. } => SettingKind::Int,
             Ratio => SettingKind::Double,
@@ -247,7 +254,7 @@ impl Domain {
             Integer { default, .. } => default.to_string(),
             Ratio => "0.5".into(),
             Policies => "delete".into(),
-            Replicas | TopicName => String::new(),
+            Replicas | TopicId | TopicName => String::new(),
             StartPosition => "latest".into(),
         }
     }
@@ -270,6 +277,8 @@ impl Domain {
             TopicName => {
                 (value.is_empty() || check_topic_name(value).is_ok()).then(|| value.into())
             }
+            TopicId => (value.is_empty() || parse_hex::<16>(value).is_some())
+                .then(|| value.to_ascii_lowercase()),
             StartPosition => start_position(value, 0).map(|_| value.into()),
             Ratio => {
                 let ratio: f64 = value.parse().ok()?;
@@ -308,6 +317,7 @@ impl Domain {
             Integer { min, max, default } => {
                 format!("an integer from {min} to {max} (default: {default})")
             }
+            TopicId => "the id of a topic as 32 hexadecimal digits, or empty".into(),
             TopicName => "the name of a topic that is not internal".into(),
             StartPosition => {
                 "latest, earliest or an ISO 8601 duration such as by_duration:PT1H".into()

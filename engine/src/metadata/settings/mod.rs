@@ -18,6 +18,7 @@ pub use self::catalog::{Domain, Setting};
 pub use self::group::{GroupConfig, GroupSetting};
 use super::FeatureLevel;
 use super::rejection::DetailedRejection;
+use crate::ids::TopicId;
 use crate::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
 };
@@ -385,6 +386,11 @@ impl TopicSettings {
     /// Whether `remote.storage.enable` is set.
     pub fn is_tiered(&self) -> bool {
         self.flag(Setting::RemoteStorage)
+    }
+
+    /// The topic of another cluster that this one mirrors. [`TopicId::ZERO`] makes a topic read-only without a source.
+    pub fn mirror_source(&self) -> Option<TopicId> {
+        corelog_batch::payload::parse_hex(self.explicit.value(Setting::MirrorSource)?).map(TopicId)
     }
 
     /// The retention limits of both tiers together.

@@ -407,6 +407,39 @@ fn core_move_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// A mirror that adopts the slot map of its source.
+fn mirror_records() -> (Vec<MetadataRecord>, Image) {
+    let (mut records, source) = cutover_records();
+    let (MetadataRecord::SlotsMoved(moved), MetadataRecord::TopicCreated(mut created)) =
+        (records.remove(1), records.remove(0))
+    else {
+        panic!("not a cutover");
+    };
+    let mut image = Image::new();
+    apply_all(&mut image, &initial_records()[..4]);
+    image.feature_level = FeatureLevel::MIRRORS;
+    let configs = [("corelog.mirror.source".into(), Some("ab".repeat(16)))];
+    created.settings = created.settings.with_configs(&configs).unwrap().0;
+    let mut records = vec![MetadataRecord::TopicCreated(created)];
+    apply_all(&mut image, &records);
+    let mirrored = slots::SlotsMirrored {
+        topic: moved.topic,
+        expected: image.topic(moved.topic).unwrap().tag(),
+        added: moved.added,
+        map: source.slot_map(moved.topic).unwrap().clone(),
+    };
+    let without_partition = slots::SlotsMirrored {
+        added: Vec::new(),
+        ..mirrored.clone()
+    };
+    let without_partition = MetadataRecord::SlotsMirrored(without_partition.into());
+    assert!(image.apply(&without_partition).is_err());
+    records.push(MetadataRecord::SlotsMirrored(mirrored.into()));
+    apply_all(&mut image, &records[1..]);
+    assert_eq!(image.slot_map(moved.topic), source.slot_map(moved.topic));
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -430,6 +463,7 @@ fn stored_form_is_stable() {
     let (object_records, object_images) = object_records();
     let (cutover_records, cutover_image) = cutover_records();
     let (move_records, move_image) = core_move_records();
+    let (mirror_records, mirror_image) = mirror_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
@@ -437,6 +471,7 @@ fn stored_form_is_stable() {
         (object_images, object_records),
         (vec![cutover_image], cutover_records),
         (vec![move_image], move_records),
+        (vec![mirror_image], mirror_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

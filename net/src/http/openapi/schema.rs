@@ -358,6 +358,7 @@ fn domain_value(domain: Domain, documentation: &str) -> Value {
         Domain::Choice(names) => choice(names),
         Domain::Policies => choice(&["delete", ""]),
         Domain::Integer { .. } => pattern("^-?[0-9]{1,19}$"),
+        Domain::TopicId => pattern("^([0-9a-fA-F]{32})?$"),
         Domain::TopicName => pattern("^[a-zA-Z0-9._-]{0,249}$"),
         Domain::StartPosition => pattern("^(latest|earliest|by_duration:.+)$"),
         Domain::Ratio => pattern(r"^[01](\.[0-9]+)?$"),

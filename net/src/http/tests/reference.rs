@@ -4,7 +4,7 @@ use super::super::acls::{CreateAclsBody, DeleteAclsBody};
 use super::super::cluster::ClusterChange;
 use super::super::dead_letters::DeadLetterBody;
 use super::super::deletion::DeleteMessagesBody;
-use super::super::fetch::FetchBody;
+use super::super::fetch::{FetchBody, ReadBody};
 use super::super::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
 use super::super::group_settings::ChangeGroupSettingsBody;
 use super::super::offsets::CommitBody;
@@ -77,6 +77,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::CreateDownload { .. } => parse_body::<DownloadBody>(body).map(drop),
         Route::PutObject => Ok(()),
         Route::Fetch { .. } => parse_body::<FetchBody>(body)?.validate().map(drop),
+        Route::ReadMessages { topic } => parse_body::<ReadBody>(body)?.validate(topic).map(drop),
         Route::Ack { .. } => parse_body::<AckBody>(body)?.validate().map(drop),
         Route::Nack { .. } => parse_body::<NackBody>(body)?.validate().map(drop),
         Route::Extend { .. } => parse_body::<ExtendBody>(body)?.validate().map(drop),

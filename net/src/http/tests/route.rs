@@ -318,6 +318,16 @@ fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
         ),
         ("GET", "/v1/cluster", Route::DescribeCluster),
         ("GET", "/v1/cluster/health", Route::ClusterHealth),
+        (
+            "GET",
+            "/v1/cluster/partitions",
+            Route::ListPartitions(first_page()),
+        ),
+        (
+            "POST",
+            "/v1/topics/orders/messages:read",
+            Route::ReadMessages { topic: topic() },
+        ),
         ("POST", "/v1/cluster/changes", Route::ChangeCluster),
         ("GET", "/v1/openapi.json", Route::OpenApi),
         ("GET", "/health/live", Route::Live),

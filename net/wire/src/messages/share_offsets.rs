@@ -55,6 +55,10 @@ structures! {
         lag: i64 [1..] default [-1];
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];
+        /// A corelog extension: whether the group receives only the messages of shadow redrives.
+        is_shadow: bool [0..] tag [10000];
+        /// A corelog extension: whether a finished message is not in its dead-letter topic yet.
+        has_pending_dead_letters: bool [0..] tag [10001];
     }
 
     /// Sets the start offsets of a share group without members.

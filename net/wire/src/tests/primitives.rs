@@ -238,7 +238,7 @@ fn header_errors_identify_unsupported_api_or_version() {
 
 #[test]
 fn extensions_are_advertised_only_to_the_native_client() {
-    for (name, expected) in [("corelog", 2), ("librdkafka", 0), ("", 0)] {
+    for (name, expected) in [("corelog", 5), ("librdkafka", 0), ("", 0)] {
         let response = ApiVersionsResponse::answering(&crate::ApiVersionsRequest {
             client_software_name: name.into(),
             ..Default::default()

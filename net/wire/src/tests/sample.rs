@@ -30,9 +30,10 @@ impl Source {
         Self { state: seed, fill }
     }
 
-    /// Full samples omit the extension of Metadata, so that their layouts remain those of Apache Kafka.
+    /// Full samples omit the extensions of Metadata and DescribeShareGroupOffsets, so that their layouts remain those of Apache Kafka.
     pub(crate) fn fills(&self, field: &str) -> bool {
-        self.fill != Fill::Full || field != "slot_table"
+        self.fill != Fill::Full
+            || !["slot_table", "is_shadow", "has_pending_dead_letters"].contains(&field)
     }
 
     pub(crate) fn next(&mut self) -> u64 {

@@ -7,6 +7,7 @@
 //!    lag, as in [`crate::http::lag`].
 //! 2. The number of groups queried, the number of series and the collection time are bounded.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use corelog_runtime::{clock, timeout};
 
 use super::exposition::Labels;
 use super::groups::ShareMetrics;
+use super::selection::{magnitude, select_fairly};
 use crate::http::lag::combine;
 use crate::mesh::CoreReport;
 use crate::service::{Positions, Routing, Service, ShareStatuses};
@@ -28,6 +30,9 @@ const GROUPS_MAX: usize = 1_000;
 /// The [`SharedLimit`] on (group, topic) series.
 const LAGS_MAX: usize = 1_000;
 
+/// Maximum number of committed offsets exported.
+const OFFSETS_MAX: usize = 1_000;
+
 /// Lags that are not collected within this time are omitted.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,6 +42,49 @@ const AGE_LOOKUPS_MAX: usize = 16;
 
 /// The state of the source partitions.
 type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
+
+/// The metrics of the groups that this broker coordinates.
+#[derive(Debug, Default)]
+pub(super) struct GroupLags {
+    pub series: Vec<GroupMetrics>,
+    pub offsets: Vec<CommittedOffset>,
+    /// Groups that were not queried.
+    pub omitted_groups: usize,
+    /// Offsets of `series` that are not in `offsets`.
+    pub omitted_offsets: usize,
+}
+
+impl GroupLags {
+    fn add_offsets(&mut self, new: impl Iterator<Item = CommittedOffset>) {
+        self.offsets.extend(new);
+        // Trimming sorts, so it is not done for every series.
+        if self.offsets.len() > 2 * OFFSETS_MAX {
+            self.trim_offsets();
+        }
+    }
+
+    /// Keeps the offsets with the largest lag.
+    fn trim_offsets(&mut self) {
+        let offsets = std::mem::take(&mut self.offsets);
+        let count = offsets.len();
+        self.offsets = select_fairly(offsets, OFFSETS_MAX, |it| {
+            let rank = (Reverse(magnitude(it.lag)), it.series, it.partition);
+            (it.tenant, rank)
+        });
+        self.omitted_offsets += count - self.offsets.len();
+    }
+}
+
+/// The position of a group in one partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CommittedOffset {
+    pub tenant: TenantId,
+    /// An index into [`GroupLags::series`].
+    pub series: usize,
+    pub partition: u32,
+    pub offset: Offset,
+    pub lag: u64,
+}
 
 /// The metrics of one group and topic.
 #[derive(Debug, Default)]
@@ -59,6 +107,8 @@ struct Series {
     oldest_parked_ms: Option<u64>,
     /// The size, partition and first offset of the unread records, largest first.
     cursors: Vec<(u64, PartitionId, Offset)>,
+    /// The partition, committed offset and lag of each partition with a commit.
+    offsets: Vec<(u32, Offset, u64)>,
 }
 
 impl Series {
@@ -82,18 +132,18 @@ fn percent(used: u64, limit: Option<u64>) -> u64 {
 }
 
 /// Returns the metrics of each group and topic.
-pub(super) async fn group_lags(
-    service: &Service,
-    cores: &[(CoreIndex, CoreReport)],
-) -> Vec<GroupMetrics> {
+pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreReport)]) -> GroupLags {
     let local = cores.iter().flat_map(|(_, core)| &core.partitions);
     let mut logs: Logs = local.map(|(id, log)| (*id, Ok(*log))).collect();
     // Retries for one offline partition would use up the time of all other groups.
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
-    let (mut collected, mut observed) = (Vec::new(), Vec::new());
+    let (mut collected, mut observed) = (Vec::<Series>::new(), Vec::new());
+    let mut result = GroupLags::default();
     let collect_all = async {
         let mut limit = SharedLimit::new(LAGS_MAX);
-        for (tenant, group) in select_groups(service.coordinated_groups().await) {
+        let groups = service.coordinated_groups().await;
+        result.omitted_groups = groups.len();
+        for (tenant, group) in select_groups(groups) {
             if !limit.fits(tenant, 1) {
                 continue;
             }
@@ -105,6 +155,7 @@ pub(super) async fn group_lags(
                 positions.entry(*partition).or_default();
             }
             describe_remote_logs(service, &positions, &mut logs).await;
+            result.omitted_groups -= 1;
             for (id, mut series) in topic_series(&positions, &shares, &logs) {
                 service.catalog(|catalog| {
                     let Some(topic) = catalog.topic(id).ok().filter(|_| limit.fits(tenant, 1))
@@ -122,6 +173,14 @@ pub(super) async fn group_lags(
                         percent(unread_bytes, topic.settings.retention_bytes);
                     series.retention_ms = topic.settings.retention_ms;
                     observed.push(((tenant, group.clone(), id), series.metrics.records));
+                    let offsets = std::mem::take(&mut series.offsets).into_iter();
+                    result.add_offsets(offsets.map(|(partition, offset, lag)| CommittedOffset {
+                        tenant,
+                        series: collected.len(),
+                        partition,
+                        offset,
+                        lag,
+                    }));
                     collected.push(series);
                 });
             }
@@ -139,7 +198,9 @@ pub(super) async fn group_lags(
         }
     };
     timeout(COLLECT_TIMEOUT, look_up_ages).await;
-    collected.into_iter().map(|it| it.metrics).collect()
+    result.trim_offsets();
+    result.series = collected.into_iter().map(|it| it.metrics).collect();
+    result
 }
 
 /// Selects the groups to query: round robin over the tenants, and by name within a tenant.
@@ -191,6 +252,8 @@ fn topic_series(
                     lag.cursor()
                         .map(|offset| (stats.bytes_from(Some(offset)), *id, offset)),
                 );
+                let offset = |offset| (lag.partition, offset, lag.records(&stats));
+                series.offsets.extend(lag.committed.map(offset));
                 statuses.extend(shares.get(id).and_then(|it| it.1.as_ref().ok()));
             }
             metrics.share = (statuses.len() == lags.len()).then(|| ShareMetrics::sum(&statuses));
@@ -260,6 +323,24 @@ mod tests {
             lags,
             BTreeMap::from([(TopicId([1; 16]), 13), (TopicId([3; 16]), 4)])
         );
+    }
+
+    #[test]
+    fn offsets_with_the_largest_lag_are_kept() {
+        let mut lags = GroupLags::default();
+        for series in 0..5 {
+            lags.add_offsets((0..600).map(|partition| CommittedOffset {
+                tenant: TenantId(1),
+                series,
+                partition,
+                offset: Offset(1),
+                lag: u64::from(partition == 599),
+            }));
+        }
+        lags.trim_offsets();
+        let behind = lags.offsets.iter().filter(|it| it.lag > 0).count();
+        let counts = (lags.offsets.len(), lags.omitted_offsets, behind);
+        assert_eq!(counts, (OFFSETS_MAX, 2_000, 5));
     }
 
     #[test]

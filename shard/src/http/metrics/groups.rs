@@ -66,6 +66,7 @@ impl Snapshot {
                 name,
                 help,
                 self.group_lags
+                    .series
                     .iter()
                     .filter_map(|it| Some((it.labels.clone(), value(it)?))),
             )
@@ -99,6 +100,15 @@ impl Snapshot {
             "corelog_share_paused_keys",
             "Keys and partitions that wait for a redrive or a skip",
             |it| Some(it.share.as_ref()?.paused_keys),
+        )?;
+        out.gauges(
+            "corelog_group_committed_offset",
+            "The committed offset, or the oldest unfinished offset of a share group",
+            self.group_lags.offsets.iter().filter_map(|it| {
+                let mut labels = self.group_lags.series.get(it.series)?.labels.clone();
+                labels.push(("partition", it.partition.to_string()));
+                Some((labels, it.offset.get()))
+            }),
         )?;
         out.gauges(
             "corelog_share_messages",
@@ -144,7 +154,7 @@ impl Snapshot {
         fields: &'static [Field],
         values: fn(&ShareMetrics) -> &[u64],
     ) -> impl Iterator<Item = (Labels, u64)> {
-        self.group_lags.iter().flat_map(move |group| {
+        self.group_lags.series.iter().flat_map(move |group| {
             group
                 .share
                 .iter()

@@ -1,5 +1,6 @@
 //! Metrics for retained data and replication state.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -10,10 +11,14 @@ use corelog_engine::request::PartitionDescription;
 
 use super::Snapshot;
 use super::exposition::{Exposition, Labels};
-use crate::mesh::CoreReport;
+use super::selection::{magnitude, select_fairly};
+use crate::mesh::{CoreReport, ReplicaActivity};
 
-/// With this many partitions or more, only per-topic totals are exported.
+/// Maximum number of partitions exported.
 const PARTITIONS_MAX: usize = 1_000;
+
+/// A smaller follower lag, in records, is normal under load.
+const FOLLOWER_LAG_NOTABLE: u64 = 1_000;
 
 /// Maximum number of topics exported, ordered by tenant and name.
 const TOPICS_MAX: usize = 1_000;
@@ -21,8 +26,29 @@ const TOPICS_MAX: usize = 1_000;
 /// Retained data per partition and per topic.
 #[derive(Debug)]
 pub(super) struct LogMetrics {
-    pub(super) partitions: Vec<(Labels, PartitionDescription)>,
+    pub(super) partitions: Vec<(Labels, PartitionMetrics)>,
     pub(super) topics: Vec<(Labels, TopicTotals)>,
+    pub(super) omitted_partitions: usize,
+    pub(super) omitted_topics: usize,
+}
+
+/// The values of a local replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PartitionMetrics {
+    pub(super) log: PartitionDescription,
+    pub(super) activity: ReplicaActivity,
+}
+
+impl PartitionMetrics {
+    /// Orders partitions by the need to export them: first those with an open transaction or a lagging
+    /// follower, then by load.
+    pub(super) fn priority(&self) -> (bool, Option<u32>) {
+        let is_open = self.log.stable_end() < self.log.high_watermark;
+        let is_notable = is_open || self.activity.follower_lag >= FOLLOWER_LAG_NOTABLE;
+        // An open transaction in an idle partition is the most likely to be hanging.
+        let load = magnitude(self.activity.load).or(is_open.then_some(u32::MAX));
+        (is_notable, load)
+    }
 }
 
 /// Totals over a topic's partitions on this broker.
@@ -37,20 +63,21 @@ pub(super) struct TopicTotals {
     hot_key: Traffic,
 }
 
-/// Collects per-topic totals and, below [`PARTITIONS_MAX`] partitions, per-partition values.
+/// Collects per-topic totals, and the values of at most [`PARTITIONS_MAX`] partitions.
 pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport)]) -> LogMetrics {
-    let log_state: BTreeMap<PartitionId, PartitionDescription> = cores
+    let replicas: BTreeMap<PartitionId, PartitionMetrics> = cores
         .iter()
         .flat_map(|(_, core)| {
-            core.partitions
-                .iter()
-                .map(|(id, log_state)| (*id, *log_state))
+            core.partitions.iter().map(|(id, &log)| {
+                let activity = core.activity.get(id).copied().unwrap_or_default();
+                (*id, PartitionMetrics { log, activity })
+            })
         })
         .collect();
-    let exports_partitions = log_state.len() < PARTITIONS_MAX;
     let mut partitions = Vec::new();
     let mut topics: BTreeMap<(&str, &str), TopicTotals> = BTreeMap::new();
-    for (id, log_state) in log_state {
+    for (id, replica) in &replicas {
+        let log_state = &replica.log;
         let Some(topic) = image.topic(id.topic) else {
             continue;
         };
@@ -69,15 +96,27 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
             .get()
             .saturating_sub(log_state.stable_end().get());
         totals.unstable_records = totals.unstable_records.saturating_add(unstable);
-        if exports_partitions {
-            let labels = vec![
-                ("tenant", topic.tenant.clone()),
-                ("topic", topic.name.clone()),
-                ("partition", id.partition.to_string()),
-            ];
-            partitions.push((labels, log_state));
-        }
+        partitions.push((topic, *id, replica));
     }
+    let omitted_partitions = partitions.len().saturating_sub(PARTITIONS_MAX);
+    let partitions = select_fairly(partitions, PARTITIONS_MAX, |&(topic, id, replica)| {
+        // Among idle partitions, a large topic must not displace the small ones.
+        let rank = (
+            Reverse(replica.priority()),
+            topic.internal,
+            id.partition,
+            id,
+        );
+        (topic.tenant.as_str(), rank)
+    });
+    let partitions = partitions.into_iter().map(|(topic, id, replica)| {
+        let labels = vec![
+            ("tenant", topic.tenant.clone()),
+            ("topic", topic.name.clone()),
+            ("partition", id.partition.to_string()),
+        ];
+        (labels, *replica)
+    });
     for (id, rate) in cores.iter().flat_map(|(_, core)| &core.hot_keys) {
         if let Some(topic) = image.topic(*id) {
             let totals = topics.entry((&topic.tenant, &topic.name)).or_default();
@@ -85,6 +124,7 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
             totals.hot_key.bytes = totals.hot_key.bytes.max(rate.bytes);
         }
     }
+    let omitted_topics = topics.len().saturating_sub(TOPICS_MAX);
     let topics = topics
         .into_iter()
         .take(TOPICS_MAX)
@@ -94,8 +134,12 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
                 totals,
             )
         });
-    let topics = topics.collect();
-    LogMetrics { partitions, topics }
+    LogMetrics {
+        partitions: partitions.collect(),
+        topics: topics.collect(),
+        omitted_partitions,
+        omitted_topics,
+    }
 }
 
 impl Snapshot {
@@ -124,7 +168,10 @@ impl Snapshot {
         out.gauges(
             "corelog_follower_lag_records",
             "Maximum follower lag, in committed records, over the partitions that the core leads",
-            self.by_core(|core| core.follower_lag),
+            self.by_core(|core| {
+                let lags = core.activity.values().map(|it| it.follower_lag);
+                lags.max().unwrap_or(0)
+            }),
         )?;
         out.gauges(
             "corelog_replica_load_bytes_per_second",
@@ -178,29 +225,44 @@ impl Snapshot {
             "Highest byte rate of a hot key in the topic's partitions that this broker leads",
             topics(|totals| totals.hot_key.bytes),
         )?;
-        let partitions = |value: fn(&PartitionDescription) -> u64| {
+        let partitions = |value: fn(&PartitionMetrics) -> u64| {
             let partitions = self.logs.partitions.iter();
-            partitions.map(move |(labels, log_state)| (labels.clone(), value(log_state)))
+            partitions.map(move |(labels, replica)| (labels.clone(), value(replica)))
         };
+        out.counters(
+            "corelog_partition_published_records",
+            "Records that this replica has appended as the leader",
+            partitions(|it| it.activity.ingress.records),
+        )?;
+        out.counters(
+            "corelog_partition_published_bytes",
+            "Bytes of record batches that this replica has appended as the leader",
+            partitions(|it| it.activity.ingress.bytes),
+        )?;
+        out.gauges(
+            "corelog_partition_follower_lag_records",
+            "Committed records that the slowest follower lacks; 0 unless this replica is the leader",
+            partitions(|it| it.activity.follower_lag),
+        )?;
         out.gauges(
             "corelog_partition_log_start_offset",
             "The oldest retained offset",
-            partitions(|log_state| log_state.log_start_offset.get()),
+            partitions(|it| it.log.log_start_offset.get()),
         )?;
         out.gauges(
             "corelog_partition_high_watermark",
             "The high watermark: the first offset that is not readable yet",
-            partitions(|log_state| log_state.high_watermark.get()),
+            partitions(|it| it.log.high_watermark.get()),
         )?;
         out.gauges(
             "corelog_partition_last_stable_offset",
             "The first offset that read_committed consumers cannot read yet",
-            partitions(|log_state| log_state.stable_end().get()),
+            partitions(|it| it.log.stable_end().get()),
         )?;
         out.gauges(
             "corelog_partition_log_bytes",
             "Bytes of the local log",
-            partitions(|log_state| log_state.log_bytes),
+            partitions(|it| it.log.log_bytes),
         )
     }
 }

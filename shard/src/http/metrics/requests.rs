@@ -130,6 +130,22 @@ impl Snapshot {
             }),
         )?;
         out.counters(
+            "corelog_http_errors",
+            "HTTP error responses, by problem type",
+            self.counter_samples(|counter| match counter {
+                Counter::HttpError(error_type) => Some(vec![label("type", error_type)]),
+                _ => None,
+            }),
+        )?;
+        out.counters(
+            "corelog_produce_errors",
+            "Partitions of Produce responses that have an error, by error code",
+            self.counter_samples(|counter| match counter {
+                Counter::ProduceError(code) => Some(vec![label("code", code)]),
+                _ => None,
+            }),
+        )?;
+        out.counters(
             "corelog_kafka_requests",
             "Kafka requests received, by API",
             self.counter_samples(|counter| match counter {

@@ -2,7 +2,10 @@ use std::collections::{BTreeSet, HashMap};
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, TenantId};
+use corelog_engine::ids::{
+    BrokerId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TenantId, TopicId,
+};
+use corelog_engine::load::Traffic;
 use corelog_engine::quota::QuotaView;
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::Quota;
@@ -10,13 +13,27 @@ use corelog_engine::time::Monotonic;
 use corelog_net::http::payloads::Direction;
 use corelog_runtime::directory::Space;
 
-use super::logs::TopicTotals;
+use super::group_lags::{CommittedOffset, GroupMetrics};
+use super::logs::{PartitionMetrics, TopicTotals};
 use super::*;
 use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
+use crate::mesh::ReplicaActivity;
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
 
 fn snapshot() -> Snapshot {
+    let partition = PartitionId {
+        topic: TopicId([1; 16]),
+        partition: PartitionIndex(0),
+    };
+    let activity = ReplicaActivity {
+        ingress: Traffic {
+            records: 20,
+            bytes: 3_000,
+        },
+        load: 0,
+        follower_lag: 8,
+    };
     let mut report = CoreReport {
         is_ready: true,
         opened: (3, 4),
@@ -27,6 +44,8 @@ fn snapshot() -> Snapshot {
             (Counter::HttpResponse("publish", 2), 6),
             (Counter::KafkaUnsupported(Some(24)), 1),
             (Counter::KafkaRequest("Fetch"), 5),
+            (Counter::HttpError("stale_receipt"), 1),
+            (Counter::ProduceError("NOT_LEADER_OR_FOLLOWER"), 1),
             (Counter::Rejected(AdmissionRejection::ExceedsBudget), 1),
             (Counter::Authentication("PLAIN"), 1),
             (Counter::AuthenticationFailure("PLAIN", "invalid"), 1),
@@ -53,7 +72,7 @@ fn snapshot() -> Snapshot {
         connections_max: 9,
         connections: (1, 2),
         partitions: HashMap::new(),
-        follower_lag: 8,
+        activity: HashMap::from([(partition, activity)]),
         share_stalls: Vec::new(),
         share_memory_bytes: 0,
         open_transactions: (2, 7_500),
@@ -69,7 +88,7 @@ fn snapshot() -> Snapshot {
     counters.publishes = 7;
     report.counters.record_rejection(Rejection::Overloaded);
     report.counters.record_rejection(Rejection::Overloaded);
-    let description = PartitionDescription {
+    let log = PartitionDescription {
         leader_epoch: LeaderEpoch(1),
         log_start_offset: Offset(10),
         high_watermark: Offset(30),
@@ -106,17 +125,32 @@ fn snapshot() -> Snapshot {
         cores_expected: 2,
         scheduling: SchedulingMetrics(vec![Default::default()]),
         logs: LogMetrics {
-            partitions: vec![(vec![topic(), ("partition", String::from("0"))], description)],
+            partitions: vec![(
+                vec![topic(), ("partition", String::from("0"))],
+                PartitionMetrics { log, activity },
+            )],
             topics: vec![(vec![topic()], TopicTotals::default())],
+            omitted_partitions: 11,
+            omitted_topics: 0,
         },
-        group_lags: vec![GroupMetrics {
-            labels: vec![("group", String::from("g")), topic()],
-            records: 9,
-            age_ms: Some(1),
-            net_rate: Some(3.0),
-            share: Some(Default::default()),
-            ..GroupMetrics::default()
-        }],
+        group_lags: GroupLags {
+            series: vec![GroupMetrics {
+                labels: vec![("group", String::from("g")), topic()],
+                records: 9,
+                age_ms: Some(1),
+                net_rate: Some(3.0),
+                share: Some(Default::default()),
+                ..GroupMetrics::default()
+            }],
+            offsets: vec![CommittedOffset {
+                tenant: TenantId(1),
+                series: 0,
+                partition: 2,
+                offset: Offset(21),
+                lag: 9,
+            }],
+            ..GroupLags::default()
+        },
         partition_sums: PartitionCounts {
             partitions: 5,
             leaderless: 1,
@@ -162,6 +196,11 @@ fn counters_gauges_and_labels_are_exposed() {
         "corelog_disk_level{level=\"full\"} 0",
         "corelog_connections{core=\"0\",protocol=\"http\"} 2",
         "corelog_partition_high_watermark{topic=\"a\\\"b\",partition=\"0\"} 30",
+        "corelog_partition_published_records_total{topic=\"a\\\"b\",partition=\"0\"} 20",
+        "corelog_partition_published_bytes_total{topic=\"a\\\"b\",partition=\"0\"} 3000",
+        "corelog_partition_follower_lag_records{topic=\"a\\\"b\",partition=\"0\"} 8",
+        "corelog_group_committed_offset{group=\"g\",topic=\"a\\\"b\",partition=\"2\"} 21",
+        "corelog_metrics_omitted{kind=\"partition\"} 11",
         "corelog_group_lag_records{group=\"g\",topic=\"a\\\"b\"} 9",
         "# TYPE corelog_publish_duration_seconds histogram",
         "corelog_publish_duration_seconds_sum{core=\"0\"} 0.0007",
@@ -179,6 +218,17 @@ fn counters_gauges_and_labels_are_exposed() {
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");
     }
+}
+
+#[test]
+fn partitions_that_need_attention_precede_busy_and_idle_ones() {
+    let idle = snapshot().logs.partitions[0].1;
+    let [mut busy, mut lagging, mut blocked] = [idle; 3];
+    busy.activity.load = u64::MAX;
+    lagging.activity.follower_lag = 5_000;
+    blocked.log.last_stable_offset = Some(Offset(29));
+    assert!(idle.priority() < busy.priority());
+    assert!(busy.priority() < lagging.priority().min(blocked.priority()));
 }
 
 #[test]

@@ -49,6 +49,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "put_object" => (Nothing, json!(PAYLOAD)),
         "get_object" => (Nothing, Null),
         "read_message" => (Acls(&[("topic", "read")]), Null),
+        "read_messages" => (Acls(&[("topic", "read")]), json!({ "positions": offsets })),
         "init_producer" => (Acls(&[("topic", "write")]), json!({})),
         "run_transaction" => (
             Acls(&[
@@ -116,6 +117,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "pause_redrive" | "resume_redrive" | "cancel_redrive" => (consumer, Null),
         "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
+        "list_partitions" => (Operator, Null),
         "list_stored_topics" | "check_store" => (Operator, Null),
         "restore_topic" => (Operator, target.restore.clone()),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),

@@ -102,6 +102,21 @@ fn send_with_topic_id<R: Request<Response: std::fmt::Debug> + 'static>(
     }
 }
 
+/// Like [`send`], for a request that `orders` rejects after its authorization, because it is not a mirror.
+fn send_to_mirror<R: Request<Response: std::fmt::Debug> + 'static>(
+    needs: Needs,
+    request: R,
+) -> Case {
+    let call: KafkaCall = Box::new(move |connection| {
+        Ok(format!("{:?}", connection.request(&request, 0)?).replace("(42)", "(0)"))
+    });
+    Case {
+        name: R::API.name(),
+        needs,
+        call: Call::Kafka(R::API, call),
+    }
+}
+
 /// The match is exhaustive, so a new API does not compile without a case.
 pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
     let (member_id, generation) = (target.member_id.as_str(), target.generation);
@@ -145,6 +160,27 @@ pub(super) fn cases(api: ApiKey, target: &Target) -> Vec<Case> {
             message!(LocateObjectRequest {
                 topic: "large",
                 object: target.object.clone()
+            }),
+        ),
+        ApiKey::DescribeMirror => send(
+            Acls(&[("topic", "describe"), ("topic", "describe_configs")]),
+            0,
+            message!(DescribeMirrorRequest {
+                topics: [WireString::from("orders")]
+            }),
+        ),
+        ApiKey::GrowMirror => send_to_mirror(
+            Acls(&[("topic", "alter")]),
+            message!(GrowMirrorRequest { topic: "orders" }),
+        ),
+        ApiKey::AppendMirror => send_to_mirror(
+            Acls(&[("topic", "write"), ("topic", "alter")]),
+            message!(AppendMirrorRequest {
+                timeout_ms: 30_000,
+                partitions: [message!(AppendMirrorPartition {
+                    topic: "orders",
+                    records: batch(1, 1)
+                })]
             }),
         ),
         ApiKey::Produce => {

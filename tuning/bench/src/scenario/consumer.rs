@@ -84,7 +84,9 @@ async fn poll_loop(
             committed_at = Instant::now();
             match consumer.commit().await {
                 // The group has rebalanced. The member rejoins and commits at the next interval.
-                Err(ClientError::Group(GroupError::StaleGeneration { .. })) => {}
+                Err(ClientError::Group(GroupError::StaleGeneration { .. })) => {
+                    load.borrow_mut().stale_commits += 1;
+                }
                 result => result?,
             }
         }

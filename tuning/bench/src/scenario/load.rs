@@ -39,6 +39,12 @@ pub struct Load {
     completed: u64,
     /// Consumers that have received records.
     pub active_consumers: u32,
+    /// Offset commits that failed because the group had rebalanced.
+    pub stale_commits: u64,
+    /// The errors that the exited producers received, including retried ones, by the name of the code.
+    pub produce_errors: BTreeMap<&'static str, u64>,
+    /// The batches of the exited producers that got no response.
+    pub lost_responses: u64,
     /// When set, producers send the records that are due and exit.
     pub stop_producers: bool,
     /// When set, consumers exit.
@@ -124,6 +130,9 @@ impl Load {
             rate_limits: vec![None; groups],
             completed: 0,
             active_consumers: 0,
+            stale_commits: 0,
+            produce_errors: BTreeMap::new(),
+            lost_responses: 0,
             stop_producers: false,
             stop_consumers: false,
         }

@@ -4,6 +4,7 @@
 //! runner then executes the phases. Finally, the records that each group consumed are verified
 //! and all resources are removed.
 
+pub mod faults;
 mod runner;
 mod load;
 mod process_usage;
@@ -95,14 +96,8 @@ async fn measure(
     let durability = durability(&mut client, &topic).await;
     let load = Rc::new(RefCell::new(Load::new(scenario)));
     let local = LocalSet::new();
-    let mut producers = Vec::new();
-    let settings = producer::producer_settings(scenario);
-    for index in 0..scenario.load.producers as usize {
-        let client = connect(&bootstrap, &options.client).await?;
-        let load = Rc::clone(&load);
-        let task = producer::publish(client, settings, index, topic.clone(), load);
-        producers.push(local.spawn_local(task));
-    }
+    let producers =
+        start_producers(scenario, &bootstrap, &options.client, &topic, &load, &local).await?;
     let consumers = start_consumers(scenario, &bootstrap, &options.client, &topic, &load, &local);
     let mut runner = Runner {
         scenario,
@@ -185,6 +180,24 @@ fn new_topic(name: &str, scenario: &Scenario) -> NewTopic {
         configs: scenario.topic.settings.clone().into_iter().collect(),
         ..NewTopic::new(name, partitions)
     }
+}
+
+async fn start_producers(
+    scenario: &Scenario,
+    bootstrap: &str,
+    client: &ClientSettings,
+    topic: &str,
+    load: &SharedLoad,
+    local: &LocalSet,
+) -> Result<Vec<tokio::task::JoinHandle<Result<(), Error>>>, Error> {
+    let mut producers = Vec::new();
+    let settings = producer::producer_settings(scenario);
+    for index in 0..scenario.load.producers as usize {
+        let client = connect(bootstrap, client).await?;
+        let task = producer::publish(client, settings, index, topic.to_owned(), Rc::clone(load));
+        producers.push(local.spawn_local(task));
+    }
+    Ok(producers)
 }
 
 fn start_consumers(

@@ -93,6 +93,11 @@ pub async fn publish(
         })
         .await;
         if load.borrow().stop_producers && publisher.pending.is_empty() {
+            let mut load = load.borrow_mut();
+            for (code, count) in publisher.producer.error_counts() {
+                *load.produce_errors.entry(code.name()).or_default() += count;
+            }
+            load.lost_responses += publisher.producer.lost_responses();
             return Ok(());
         }
         if records == BURST_RECORDS {

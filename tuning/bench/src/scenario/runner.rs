@@ -86,7 +86,7 @@ impl Runner<'_> {
     }
 
     /// Warms up the producers and consumers, and measures the steady rate if none is given.
-    async fn warm_up(&mut self, steady: Option<f64>) -> Result<f64, Error> {
+    pub async fn warm_up(&mut self, steady: Option<f64>) -> Result<f64, Error> {
         let producers = self.scenario.load.producers;
         self.load.borrow_mut().begin_phase(steady, producers);
         let started_at = Instant::now();
@@ -229,7 +229,7 @@ impl Runner<'_> {
             let mut description = format!("broker {id}: {}", event.action);
             match event.action {
                 BrokerAction::Kill => cluster.brokers.kill(id)?,
-                BrokerAction::Restart => cluster.brokers.restart(id)?,
+                BrokerAction::Restart => cluster.brokers.restart(id, &[])?,
                 BrokerAction::SlowDisk => {
                     let running = cluster.running();
                     let broker = running.iter().find(|broker| broker.id == id);
@@ -299,7 +299,7 @@ impl Runner<'_> {
     }
 
     /// Waits for the producers to complete all due records and for the groups to consume them.
-    async fn drain(&mut self) -> Result<(), Error> {
+    pub async fn drain(&mut self) -> Result<(), Error> {
         let producers = self.scenario.load.producers;
         {
             let mut load = self.load.borrow_mut();

@@ -266,6 +266,21 @@ fn sequences_count_records_and_survive_retries() {
 }
 
 #[test]
+fn retried_errors_and_lost_responses_are_counted() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    publish_to(&mut producer, 0, 0);
+    let unsent = producer.next_request(&metadata, 0).unwrap();
+    producer.on_send_failed(unsent.id, false, 0);
+    let lost = producer.next_request(&metadata, 100).unwrap();
+    producer.on_send_failed(lost.id, true, 100);
+    let rejected = producer.next_request(&metadata, 200).unwrap();
+    let code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+    producer.on_response(rejected.id, &response_to(&rejected, |_| code), 200);
+    assert_eq!(producer.lost_responses(), 1);
+    assert_eq!(*producer.error_counts(), [(code, 1)].into());
+}
+
+#[test]
 fn new_batch_does_not_overtake_retry() {
     let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);

@@ -1,0 +1,120 @@
+// One group: its lag and members, and the tabs for dead letters and resets.
+
+import { get, path, request } from "../api.js";
+import { Chart } from "../chart.js";
+import {
+  Badge,
+  Card,
+  ConfirmButton,
+  Loaded,
+  Name,
+  Notice,
+  Page,
+  Stats,
+  Table,
+  Tabs,
+  TopicLink,
+  html,
+} from "../components.js";
+import * as format from "../format.js";
+import { link, usePoll } from "../state.js";
+import { DeadLetters } from "./dead_letters.js";
+import { catchUp, shareTotal } from "./groups.js";
+import { Reset } from "./reset.js";
+
+const SHARE_COLUMNS = [
+  ["Leased", ({ share }) => format.count(share?.leased), "number"],
+  ["Retrying", ({ share }) => format.count(share?.retrying), "number"],
+  ["Paused keys", ({ share }) => format.count(share?.paused_keys), "number"],
+  ["Stall", ({ share }) => (share?.stall ? html`<${Badge} tone="warning">${share.stall}<//>` : "–")],
+];
+
+function Lag({ group, time }) {
+  const isShare = group.type === "share";
+  const expired = format.sum(group.partitions, (partition) => partition.expired_records);
+  const unknown = group.partitions.filter((partition) => partition.lag_records == null).length;
+  const stats = [
+    ["Lag", format.count(group.lag_records)],
+    ["Estimated size", format.bytes(group.lag_bytes)],
+    ["Oldest message", format.duration(group.lag_ms)],
+    ["Catch-up time", catchUp(group), group.lag_records > 0 && group.net_records_per_s < 0 && "warning"],
+    isShare ? ["Paused keys", format.count(shareTotal(group, "paused_keys"))] : ["State", group.state],
+  ];
+  const columns = [
+    ["Topic", (it) => html`<${TopicLink} topic=${it.topic} />`],
+    ["Partition", (it) => it.partition, "number"],
+    [isShare ? "Oldest unfinished" : "Committed", (it) => format.offset(it.committed_offset), "number"],
+    ["High watermark", (it) => format.offset(it.high_watermark), "number"],
+    ["Lag", (it) => format.count(it.lag_records), "number"],
+    ["Oldest message", (it) => format.duration(it.lag_ms), "number"],
+    ...(isShare ? SHARE_COLUMNS : []),
+  ];
+  const rows = group.partitions.toSorted((a, b) => Number(b.lag_records ?? 0) - Number(a.lag_records ?? 0));
+  return html`
+    ${
+      expired > 0 &&
+      html`<${Notice} tone="bad">Retention deleted ${format.plural(expired, "message")} before the group read them.<//>`
+    }
+    ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
+    <${Stats} items=${stats} />
+    <${Card} title="Lag over time">
+      <${Chart} id="group/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[group.lag_records]}
+        format=${format.count} />
+    <//>
+    <${Card} title="Partitions" note="The largest lag first">
+      <${Table} columns=${columns} rows=${rows} empty="The group has no assigned partitions and no offsets." />
+    <//>
+  `;
+}
+
+function Members({ group }) {
+  const assignment = (member) =>
+    member.assignment?.map(({ topic, partitions }) => `${topic}: ${partitions.join(", ")}`);
+  const columns = [
+    ["Member", (member) => html`<${Name} value=${member.member_id} />`, "code"],
+    ["Instance", (member) => html`<${Name} value=${member.instance_id ?? "–"} />`],
+    ["Client", (member) => html`<${Name} value=${member.client_id} />`],
+    ["Host", (member) => member.client_host],
+    ["Assignment", (member) => html`<${Name} value=${assignment(member)?.join("; ") || "–"} length=${300} />`],
+  ];
+  return html`
+    <${Card} title="Members" note="${group.state}, generation ${group.generation}">
+      <${Table} columns=${columns} rows=${group.members}
+        empty="The group has no members. HTTP clients that fetch without joining are not listed." />
+    <//>
+  `;
+}
+
+const TABS = [
+  ["lag", "Lag", Lag],
+  ["members", "Members", Members],
+  ["dead-letters", "Dead letters", DeadLetters],
+  ["reset", "Reset offsets", Reset],
+];
+
+export function Group({ parameters }) {
+  const name = parameters.group;
+  const poll = usePoll((signal) => get(path`v1/groups/${name}`, { signal }), [name]);
+  const [tab, , Content] = TABS.find(([id]) => id === parameters.tab) ?? TABS[0];
+  async function remove() {
+    await request("DELETE", path`v1/groups/${name}`);
+    location.hash = link("groups");
+  }
+  const actions = html`
+    <${Badge}>${poll.data?.type} group<//>
+    <${ConfirmButton} title="Delete this group?" verb="Delete group" perform=${remove}>
+      <p>
+        This deletes the offsets, delivery state and settings of <strong><${Name} value=${name} /></strong>. Its dead
+        letters can then no longer be listed or redriven.
+      </p>
+    <//>
+  `;
+  return html`
+    <${Page} title=${name} parent=${{ view: "groups", label: "Groups" }} actions=${poll.data && actions}>
+      <${Tabs} tabs=${TABS} current=${tab} href=${(tab) => link("group", { group: name, tab })} />
+      <${Loaded} poll=${poll}>
+        ${(group) => html`<${Content} group=${group} time=${poll.loadedAt} onChange=${poll.reload} />`}
+      <//>
+    <//>
+  `;
+}

@@ -1,0 +1,109 @@
+// The presentation of one message, whose fields can be binary, very large or absent.
+
+import { useState } from "../../vendor/hooks.js";
+import { get, path } from "../api.js";
+import { Badge, Dialog, ErrorNotice, Name, Notice, Properties, Table, html } from "../components.js";
+import * as format from "../format.js";
+import { useAction } from "../state.js";
+
+const TEXT_LENGTH_MAX = 65_536;
+/** 6 KiB of binary data. */
+const BASE64_LENGTH_MAX = 8_192;
+const DOWNLOAD_TIMEOUT_MS = 600_000;
+
+const base64Bytes = (text) => (text.length / 4) * 3 - (text.endsWith("==") ? 2 : text.endsWith("=") ? 1 : 0);
+
+/** A field that the API returns as `text` or as `base64`. */
+function Value({ text, base64, length }) {
+  if (base64 != null) return html`<${Badge}>base64<//> <code>${format.clip(base64, length)}</code>`;
+  if (text == null || text === "") return html`<span class="muted">${text === "" ? "empty" : "none"}</span>`;
+  return html`<code><${Name} value=${text} length=${length} /></code>`;
+}
+
+export const Key = ({ message, length = 48 }) =>
+  html`<${Value} text=${message.message_key} base64=${message.message_key_base64} length=${length} />`;
+
+function PayloadPreview({ message }) {
+  const { payload, payload_base64, payload_ref } = message;
+  if (payload_ref) return html`<${Badge}>large payload, ${format.bytes(payload_ref.size)}<//>`;
+  if (payload_base64 != null) return html`<${Badge}>binary, ${format.bytes(base64Bytes(payload_base64))}<//>`;
+  if (message.content_omitted) return html`<${Badge}>content omitted<//>`;
+  return payload == null ? html`<${Badge}>tombstone<//>` : html`<${Value} text=${payload} length=${200} />`;
+}
+
+/** The bytes of the payload. A large one comes from the broker, because its own URL may have another origin. */
+async function payloadBlob({ topic, partition, offset, payload, payload_base64, payload_ref }) {
+  if (payload_ref) {
+    const url = path`v1/topics/${topic}/partitions/${partition}/messages/${offset}`;
+    return get(url, { format: "blob", timeoutMs: DOWNLOAD_TIMEOUT_MS });
+  }
+  const bytes = payload ?? Uint8Array.from(atob(payload_base64), (character) => character.charCodeAt(0));
+  return new Blob([bytes], { type: "application/octet-stream" });
+}
+
+function Payload({ message }) {
+  const { payload, payload_base64, payload_ref } = message;
+  const download = useAction(async () => {
+    const href = URL.createObjectURL(await payloadBlob(message));
+    const name = `${message.topic}-${message.partition}-${message.offset}.bin`;
+    Object.assign(document.createElement("a"), { href, download: name }).click();
+    setTimeout(() => URL.revokeObjectURL(href), 60_000);
+  });
+  if (payload == null && payload_base64 == null && !payload_ref)
+    return html`<p><${PayloadPreview} message=${message} /></p>`;
+  const isTruncated = payload?.length > TEXT_LENGTH_MAX || payload_base64?.length > BASE64_LENGTH_MAX;
+  const text = payload_ref
+    ? `${format.count(payload_ref.size)} bytes in the object store\nSHA-256 ${payload_ref.sha256}`
+    : payload_base64 != null
+      ? format.hexDump(payload_base64.slice(0, BASE64_LENGTH_MAX))
+      : format.visible(format.indentJson(payload.slice(0, TEXT_LENGTH_MAX)));
+  return html`
+    <pre tabindex="0">${text}</pre>
+    ${isTruncated && html`<${Notice}>Only the beginning is shown. Download the payload to see all of it.<//>`}
+    <${ErrorNotice} error=${download.error} />
+    <div><button disabled=${download.isRunning} onClick=${download.run}>Download payload</button></div>
+  `;
+}
+
+export function MessageDialog({ message, onClose, children }) {
+  const properties = [
+    ["Timestamp", format.time(message.timestamp_ms)],
+    ["Key", html`<${Key} message=${message} length=${2000} />`],
+    ["Message id", html`<${Value} text=${message.message_id} length=${400} />`],
+  ];
+  const columns = [
+    ["Header", (header) => html`<${Value} text=${header.name} base64=${header.name_base64} length=${200} />`],
+    ["Value", (header) => html`<${Value} text=${header.value} base64=${header.value_base64} length=${2000} />`],
+  ];
+  return html`
+    <${Dialog} title="Partition ${message.partition}, offset ${format.offset(message.offset)}" onClose=${onClose} isWide>
+      <${Properties} items=${properties} />
+      ${children}
+      ${message.headers.length > 0 && html`<${Table} columns=${columns} rows=${message.headers} pageSize=${10} />`}
+      <h3>Payload</h3>
+      <${Payload} message=${message} />
+    <//>
+  `;
+}
+
+/** The button that opens the details of a message. */
+export const OffsetButton = ({ message, onOpen }) => html`
+  <button class="link" aria-label="Open offset ${format.offset(message.offset)} of partition ${message.partition}"
+    onClick=${() => onOpen(message)}>${format.offset(message.offset)}</button>
+`;
+
+export function MessageTable({ messages, empty }) {
+  const [opened, open] = useState(null);
+  const columns = [
+    ["Partition", (message) => message.partition, "number"],
+    ["Offset", (message) => html`<${OffsetButton} message=${message} onOpen=${open} />`, "number"],
+    ["Timestamp", (message) => format.time(message.timestamp_ms), "nowrap"],
+    ["Key", (message) => html`<${Key} message=${message} />`, "nowrap"],
+    ["Payload", (message) => html`<${PayloadPreview} message=${message} />`, "preview"],
+  ];
+  return html`
+    <${Table} columns=${columns} rows=${messages} empty=${empty} pageSize=${100}
+      rowKey=${(message) => `${message.partition}/${message.offset}`} />
+    ${opened && html`<${MessageDialog} message=${opened} onClose=${() => open(null)} />`}
+  `;
+}

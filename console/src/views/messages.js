@@ -1,0 +1,205 @@
+// The message browser and the live tail. Both read without a group, so they change no offsets.
+
+import { useEffect, useRef, useState } from "../../vendor/hooks.js";
+import { get, path, post } from "../api.js";
+import { Badge, Card, ErrorNotice, Field, Loaded, Notice, html } from "../components.js";
+import * as format from "../format.js";
+import { isDenied, link, useForm, usePoll } from "../state.js";
+import { MessageTable } from "./message.js";
+
+const PAGE_MESSAGES = 50;
+const PAGE_BYTES = 4 << 20;
+/** The newest messages of a topic take one request for each of at most this many partitions. */
+const SAMPLED_PARTITIONS_MAX = 16;
+const TAIL_MESSAGES = 100;
+const TAIL_CHARACTERS_MAX = 16 << 20;
+/** A tail that is further behind continues at the end of the topic. */
+const TAIL_BACKLOG_MAX = 500;
+const TAIL_INTERVAL_MS = 500;
+
+const read = (topic, body, signal) => post(path`v1/topics/${topic}/messages:read`, body, { signal });
+const newestFirst = (a, b) => Number(b.timestamp_ms) - Number(a.timestamp_ms) || format.distance(a.offset, b.offset);
+const describeError = ({ partition, error }) => `Partition ${partition}: ${error.detail ?? error.title}`;
+
+/** Reads up to `count` messages of a partition from `offset`, or else its last ones. */
+async function readPage(topic, state, offset, count, signal) {
+  if (state.error) throw new Error(describeError(state));
+  const [first, end] = [BigInt(state.log_start_offset), BigInt(state.high_watermark)];
+  const requested = offset ? BigInt(offset) : end - BigInt(count);
+  const start = requested < first ? first : requested > end ? end : requested;
+  const positions = [{ partition: state.partition, offset: start }];
+  const max_bytes = Math.ceil((PAGE_BYTES * count) / PAGE_MESSAGES);
+  const { messages, next_offsets, errors } = await read(topic, { positions, max_messages: count, max_bytes }, signal);
+  return { messages, warnings: errors.map(describeError), first, end, start, next: BigInt(next_offsets[0].offset) };
+}
+
+async function readNewest(topic, states, signal) {
+  const filled = states.filter((state) => state.high_watermark > state.log_start_offset);
+  const sampled = filled.slice(0, SAMPLED_PARTITIONS_MAX);
+  const count = Math.ceil(PAGE_MESSAGES / sampled.length);
+  const pages = await Promise.all(sampled.map((state) => readPage(topic, state, null, count, signal)));
+  const warnings = [...pages.flatMap((page) => page.warnings), ...states.filter((it) => it.error).map(describeError)];
+  if (filled.length > sampled.length) {
+    warnings.unshift(
+      `Only ${sampled.length} of the ${format.count(filled.length)} partitions with messages are shown.`,
+    );
+  }
+  return { messages: pages.flatMap((page) => page.messages).sort(newestFirst), warnings };
+}
+
+const Warnings = ({ items }) =>
+  items.length > 0 &&
+  html`<${Notice} tone="warning">
+    <ul>
+      ${items.slice(0, 3).map((text) => html`<li>${text}</li>`)}
+      ${items.length > 3 && html`<li>${format.count(items.length - 3)} more</li>`}
+    </ul>
+  <//>`;
+
+function Position({ topic, partition, offset, onSubmit }) {
+  const [form, bind] = useForm({ partition, offset });
+  const submit = (event) => {
+    event.preventDefault();
+    onSubmit(form.partition, form.partition && form.offset);
+  };
+  return html`
+    <form class="fields" onSubmit=${submit}>
+      <${Field} label="Partition">
+        <input type="number" min="0" max=${topic.partitions - 1} placeholder="all" ...${bind("partition")} />
+      <//>
+      <${Field} label="From offset">
+        <input inputmode="numeric" pattern="[0-9]+" placeholder="newest" disabled=${!form.partition} ...${bind("offset")} />
+      <//>
+      <button class="primary">Show</button>
+    </form>
+  `;
+}
+
+export function Browser({ topic, parameters }) {
+  const [partition, offset] = [parameters.partition, parameters.offset].map((it) => (/^\d+$/.test(it) ? it : ""));
+  const load = async (signal) => {
+    const states = (await get(path`v1/topics/${topic.name}`, { signal })).partition_states;
+    if (!partition) return readNewest(topic.name, states, signal);
+    if (!states[Number(partition)]) throw new Error(`The topic has no partition ${partition}`);
+    return readPage(topic.name, states[Number(partition)], offset, PAGE_MESSAGES, signal);
+  };
+  const poll = usePoll(load, [partition, offset], null);
+  function show(newPartition, newOffset) {
+    if (newPartition === partition && String(newOffset) === offset) poll.reload();
+    else
+      location.hash = link("topic", { topic: topic.name, tab: "messages", partition: newPartition, offset: newOffset });
+  }
+  function pager({ first, end, start, next }) {
+    const older = start - BigInt(PAGE_MESSAGES);
+    return html`
+      <div class="pager">
+        <span class="muted">Log start ${format.offset(first)}, high watermark ${format.offset(end)}</span>
+        <button disabled=${start <= first} onClick=${() => show(partition, first)}>Oldest</button>
+        <button disabled=${start <= first} onClick=${() => show(partition, older < first ? first : older)}>Older</button>
+        <button disabled=${next >= end} onClick=${() => show(partition, next)}>Newer</button>
+        <button onClick=${() => show(partition, "")}>Newest</button>
+      </div>
+    `;
+  }
+  const content = (page) => html`
+    <${Warnings} items=${page.warnings} />
+    ${partition && pager(page)}
+    <${MessageTable} messages=${page.messages} empty="There are no messages here." />
+  `;
+  const note = partition ? `Partition ${partition}, in offset order` : "The newest messages of each partition";
+  return html`
+    <${Card} title="Messages" note=${note}>
+      <${Position} key="${partition}/${offset}" topic=${topic} partition=${partition} offset=${offset} onSubmit=${show} />
+      <${Loaded} poll=${poll}>${content}<//>
+    <//>
+  `;
+}
+
+/** Keeps the first messages within the limits of the tail. */
+function bounded(messages) {
+  let characters = 0;
+  return messages.slice(0, TAIL_MESSAGES).filter((message) => {
+    const fits = characters < TAIL_CHARACTERS_MAX;
+    characters += message.characters;
+    return fits;
+  });
+}
+
+/** Reads once from `positions`, a map from partition to offset, and advances them. */
+async function advance(topic, positions, signal) {
+  const warnings = [];
+  for (const state of topic.partition_states) {
+    if (state.error && !positions.has(state.partition)) warnings.push(describeError(state));
+    // Retention can pass a paused tail.
+    else if (!state.error && !(positions.get(state.partition) >= state.log_start_offset)) {
+      positions.set(state.partition, state.high_watermark);
+    }
+  }
+  if (positions.size === 0) return { messages: [], skipped: 0, warnings };
+  const requested = [...positions].map(([partition, offset]) => ({ partition, offset }));
+  const body = { positions: requested, max_messages: TAIL_MESSAGES, max_wait_ms: 5_000 };
+  const { messages, next_offsets, errors } = await read(topic.name, body, signal);
+  signal.throwIfAborted();
+  const backlog = format.sum(next_offsets, (it) => format.distance(it.offset, it.high_watermark ?? it.offset));
+  const skips = backlog > TAIL_BACKLOG_MAX;
+  for (const it of next_offsets) positions.set(it.partition, skips ? (it.high_watermark ?? it.offset) : it.offset);
+  for (const message of messages) {
+    const fields = [message, ...message.headers].flatMap(Object.values);
+    message.characters = format.sum(fields, (field) => field?.length);
+  }
+  return { messages, skipped: skips ? backlog : 0, warnings: [...warnings, ...errors.map(describeError)] };
+}
+
+export function Tail({ topic }) {
+  const [isRunning, setRunning] = useState(true);
+  const [tail, setTail] = useState({ messages: [], skipped: 0, warnings: [] });
+  const positions = useRef(new Map());
+  const latest = useRef();
+  latest.current = topic;
+
+  useEffect(() => {
+    if (!isRunning) return;
+    const controller = new AbortController();
+    let timer;
+    async function step() {
+      try {
+        const { messages, skipped, warnings } = await advance(latest.current, positions.current, controller.signal);
+        messages.sort(newestFirst);
+        setTail((old) => ({
+          messages: bounded([...messages, ...old.messages]),
+          skipped: old.skipped + skipped,
+          warnings,
+        }));
+        schedule(TAIL_INTERVAL_MS);
+      } catch (error) {
+        if (controller.signal.aborted) return;
+        setTail((old) => ({ ...old, error }));
+        if (isDenied(error)) setRunning(false);
+        else schedule(4 * TAIL_INTERVAL_MS);
+      }
+    }
+    function schedule(delayMs) {
+      timer = setTimeout(() => (document.hidden ? schedule(delayMs) : step()), delayMs);
+    }
+    step();
+    return () => {
+      controller.abort();
+      clearTimeout(timer);
+    };
+  }, [isRunning]);
+
+  const [tone, status] = !isRunning ? ["", "Paused"] : tail.error ? ["warning", "Retrying"] : ["good", "Live"];
+  const actions = html`
+    <${Badge} tone=${tone}>${status}<//>
+    <button onClick=${() => setRunning(!isRunning)}>${isRunning ? "Pause" : "Resume"}</button>
+    <button onClick=${() => setTail({ ...tail, messages: [], skipped: 0 })}>Clear</button>
+  `;
+  const skipped = tail.skipped > 0 ? `. ${format.plural(tail.skipped, "message")} skipped to keep up` : "";
+  return html`
+    <${Card} title="Live tail" note="The last ${TAIL_MESSAGES} messages, newest first${skipped}" actions=${actions}>
+      <${ErrorNotice} error=${tail.error} />
+      <${Warnings} items=${tail.warnings} />
+      <${MessageTable} messages=${tail.messages} empty=${isRunning ? "Waiting for new messages…" : "The tail is paused."} />
+    <//>
+  `;
+}

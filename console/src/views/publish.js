@@ -1,0 +1,65 @@
+// The form that publishes one message.
+
+import { path, post } from "../api.js";
+import { Card, ErrorNotice, Field, Notice, html } from "../components.js";
+import * as format from "../format.js";
+import { link, useAction, useForm } from "../state.js";
+import { parsePairs } from "./topics.js";
+
+function toMessage(form) {
+  return {
+    message_key: form.key || undefined,
+    partition: form.partition ? Number(form.partition) : undefined,
+    delay_ms: form.delay ? Math.round(form.delay * 1000) : undefined,
+    headers: parsePairs(form.headers, ":").map(([name, value]) => ({ name, value })),
+    ...(form.encoding === "base64"
+      ? { payload_base64: form.payload.replace(/\s/g, "") }
+      : { payload: form.encoding === "tombstone" ? null : form.payload }),
+  };
+}
+
+export function Publish({ topic }) {
+  const [form, bind] = useForm({ key: "", partition: "", delay: "", encoding: "text", payload: "", headers: "" });
+  const publish = useAction(async () => {
+    const response = await post(path`v1/topics/${topic.name}/messages:publish`, { messages: [toMessage(form)] });
+    return response.messages[0];
+  });
+  const stored = ({ partition, offset }) => html`
+    <${Notice} tone="good">
+      Stored at <a href=${link("topic", { topic: topic.name, tab: "messages", partition, offset })}>
+        partition ${partition}, offset ${format.offset(offset)}
+      </a>.
+    <//>
+  `;
+  return html`
+    <${Card} title="Publish a message">
+      <form class="stack" onSubmit=${publish.run}>
+        <div class="fields">
+          <${Field} label="Key"><input placeholder="none" ...${bind("key")} /><//>
+          <${Field} label="Partition">
+            <input type="number" min="0" max=${topic.partitions - 1} placeholder="by key" ...${bind("partition")} />
+          <//>
+          <${Field} label="Delay for share groups, in seconds">
+            <input type="number" min="0" step="any" placeholder="none" ...${bind("delay")} />
+          <//>
+          <${Field} label="Format">
+            <select ...${bind("encoding")}>
+              <option value="text">Text</option>
+              <option value="base64">Binary, as base64</option>
+              <option value="tombstone">Tombstone</option>
+            </select>
+          <//>
+        </div>
+        <${Field} label="Payload">
+          <textarea rows="8" spellcheck=${false} disabled=${form.encoding === "tombstone"} ...${bind("payload")}></textarea>
+        <//>
+        <${Field} label="Headers, one per line">
+          <textarea rows="2" placeholder="source: console" ...${bind("headers")}></textarea>
+        <//>
+        <${ErrorNotice} error=${publish.error} isChange />
+        ${publish.result && stored(publish.result)}
+        <div><button class="primary" disabled=${publish.isRunning}>Publish</button></div>
+      </form>
+    <//>
+  `;
+}

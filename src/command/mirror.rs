@@ -1,0 +1,360 @@
+//! `mirror run|status|switchover|promote|failback`.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::Bootstrap;
+use crate::failure::Failure;
+use crate::mirror::promotion::{self, Promotion};
+use crate::mirror::{Cluster, Mirror, Scope, Selection, status};
+use crate::output::Output;
+use crate::profile::Profile;
+use crate::signals::{runtime, stop_on_signal};
+use crate::table::{Table, cell, optional_cell};
+use crate::units::parse_duration;
+
+/// Subcommands of `mirror`.
+#[derive(Debug, Subcommand)]
+pub enum MirrorCommand {
+    /// Copy topics, their settings and their groups' offsets to another cluster, until interrupted.
+    Run(RunArguments),
+    /// Show the records that the target would lack if the source were lost now.
+    Status(StatusArguments),
+    /// Make the target the primary and the source its mirror, without losing a record.
+    Switchover(SwitchoverArguments),
+    /// Make mirrors writable without their source, and report the offsets from which records may be missing.
+    Promote(PromoteArguments),
+    /// Make a former primary (the target) a mirror of the promoted cluster (the source), unless it has diverged.
+    Failback(FailbackArguments),
+}
+
+/// The target cluster and the topics.
+#[derive(Args, Debug)]
+pub struct Target {
+    /// Topics, or prefixes that end in *.
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Omit this topic, or this prefix if it ends in * (repeatable).
+    #[arg(long, value_name = "TOPIC")]
+    exclude: Vec<String>,
+    /// The cluster with the mirrors: a profile file, or bootstrap brokers as HOST:PORT,...
+    #[arg(long, value_name = "CLUSTER")]
+    target: String,
+}
+
+/// Both clusters and the topics.
+#[derive(Args, Debug)]
+pub struct Link {
+    /// The cluster with the primary topics: a profile file, or bootstrap brokers as HOST:PORT,...
+    #[arg(long, value_name = "CLUSTER")]
+    source: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// The groups and settings that are not copied.
+#[derive(Args, Debug, Default)]
+pub struct Exclusions {
+    /// Do not copy the offsets of this group, or of this prefix if it ends in * (repeatable).
+    #[arg(long, value_name = "GROUP")]
+    exclude_group: Vec<String>,
+    /// Do not copy this topic setting, or this prefix if it ends in * (repeatable).
+    #[arg(long, value_name = "NAME")]
+    exclude_setting: Vec<String>,
+}
+
+/// The time limit of a change of roles.
+#[derive(Args, Debug)]
+pub struct Timeout {
+    /// How long a step may wait for a leader, an open transaction or the mirror.
+    #[arg(long, default_value = "1m", value_parser = parse_duration, value_name = "DURATION")]
+    timeout: Duration,
+}
+
+/// Arguments of `run`.
+#[derive(Args, Debug)]
+pub struct RunArguments {
+    #[command(flatten)]
+    link: Link,
+    #[command(flatten)]
+    exclusions: Exclusions,
+    /// Time between the comparisons of topics, leaders and group offsets. Records are copied continuously.
+    #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "DURATION")]
+    interval: Duration,
+    /// Serve /metrics on this address.
+    #[arg(long, value_name = "ADDRESS")]
+    metrics_listen: Option<SocketAddr>,
+}
+
+/// Arguments of `status`.
+#[derive(Args, Debug)]
+pub struct StatusArguments {
+    #[command(flatten)]
+    link: Link,
+    /// Show a row for each partition.
+    #[arg(long)]
+    partitions: bool,
+}
+
+/// Arguments of `switchover`.
+#[derive(Args, Debug)]
+pub struct SwitchoverArguments {
+    #[command(flatten)]
+    link: Link,
+    #[command(flatten)]
+    exclusions: Exclusions,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+/// Arguments of `promote`.
+#[derive(Args, Debug)]
+pub struct PromoteArguments {
+    #[command(flatten)]
+    target: Target,
+    /// Confirm that the records that were not copied yet are given up.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+/// Arguments of `failback`.
+#[derive(Args, Debug)]
+pub struct FailbackArguments {
+    #[command(flatten)]
+    link: Link,
+    /// Delete the topics of the target that have diverged, so that `mirror run` copies them again.
+    #[arg(long)]
+    delete_diverged: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+/// Connects with a profile or to addresses. The environment is ignored, because it cannot name two clusters.
+async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
+    let is_profile = cluster.ends_with(".toml") || Path::new(cluster).is_file();
+    let profile = match is_profile {
+        true => Profile::read(Path::new(cluster))?.load_secrets()?,
+        false => Profile {
+            bootstrap: Some(cluster.into()),
+            ..Profile::default()
+        },
+    };
+    let bootstrap = Bootstrap {
+        bootstrap: None,
+        flags: Profile::default(),
+        resolved: Box::new(profile).into(),
+    };
+    let client = bootstrap.connect().await.map_err(|mut failure| {
+        failure.message = format!("{flag}: {}", failure.message);
+        failure
+    })?;
+    Ok(Cluster::new(client))
+}
+
+impl Target {
+    fn selection(&self) -> Selection {
+        Selection {
+            included: self.topics.clone(),
+            excluded: self.exclude.clone(),
+        }
+    }
+}
+
+impl Link {
+    async fn connect(&self, exclusions: &Exclusions, output: &Output) -> Result<Mirror, Failure> {
+        let all_except = |excluded: &[String]| Selection {
+            included: Vec::new(),
+            excluded: excluded.into(),
+        };
+        let scope = Scope {
+            topics: self.target.selection(),
+            groups: all_except(&exclusions.exclude_group),
+            settings: all_except(&exclusions.exclude_setting),
+        };
+        let source = connect("--source", &self.source).await?;
+        let target = connect("--target", &self.target.target).await?;
+        Mirror::new(source, target, scope, *output)
+    }
+}
+
+/// Runs the command.
+pub fn run(command: &MirrorCommand, output: &Output) -> Result<(), Failure> {
+    let runtime = runtime()?;
+    match command {
+        MirrorCommand::Run(arguments) => {
+            let stop = stop_on_signal()?;
+            runtime.block_on(async {
+                tokio::select! {
+                    result = copy(arguments, output) => result,
+                    () = stop.until_requested() => Ok(()),
+                }
+            })
+        }
+        MirrorCommand::Status(arguments) => runtime.block_on(show_status(arguments, output)),
+        MirrorCommand::Switchover(arguments) => runtime.block_on(switchover(arguments, output)),
+        MirrorCommand::Promote(arguments) => runtime.block_on(promote(arguments, output)),
+        MirrorCommand::Failback(arguments) => runtime.block_on(failback(arguments, output)),
+    }
+}
+
+async fn copy(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
+    let link = &arguments.link;
+    let mirror = link.connect(&arguments.exclusions, output).await?;
+    if let Some(address) = arguments.metrics_listen {
+        output.note(&corelog_bench::exporter::start(address, mirror.registry().into()).await?);
+    }
+    output.note(&format!(
+        "mirroring {} to {}",
+        link.source, link.target.target
+    ));
+    mirror.run(arguments.interval).await;
+    Ok(())
+}
+
+async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(), Failure> {
+    let mirror = arguments
+        .link
+        .connect(&Exclusions::default(), output)
+        .await?;
+    let topics = status::describe(&mirror).await?;
+    let seconds = |it: Option<f64>| optional_cell(it.map(|it| format!("{it:.1}")));
+    output.list(&topics, |topics| {
+        if !arguments.partitions {
+            let rows = topics.iter().map(|it| {
+                let (records, bytes) = (optional_cell(it.records), optional_cell(it.bytes));
+                [
+                    cell(&it.topic),
+                    cell(it.state),
+                    records,
+                    bytes,
+                    seconds(it.seconds),
+                ]
+            });
+            return Table::new(
+                ["TOPIC", "STATE", "RECORDS AT RISK", "BYTES", "SECONDS"],
+                rows,
+            );
+        }
+        let rows = topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|it| {
+                [
+                    cell(&topic.topic),
+                    cell(it.partition),
+                    optional_cell(it.source_offset),
+                    optional_cell(it.target_offset),
+                    optional_cell(it.records),
+                    optional_cell(it.bytes),
+                    seconds(it.seconds),
+                ]
+            })
+        });
+        let header = [
+            "TOPIC",
+            "PARTITION",
+            "SOURCE END",
+            "TARGET END",
+            "RECORDS AT RISK",
+            "BYTES",
+            "SECONDS",
+        ];
+        Table::new(header, rows)
+    })?;
+    for topic in topics.iter().filter(|_| !output.is_json()) {
+        if let Some(detail) = &topic.detail {
+            output.note(&format!("topic {}: {detail}", topic.topic));
+        }
+    }
+    Ok(())
+}
+
+/// Prints the first offset of each partition that belongs to the new primary alone.
+fn print_offsets(promotions: &[Promotion], field: &str, output: &Output) -> Result<(), Failure> {
+    let rows = promotions.iter().flat_map(|it| {
+        let offsets = it.offsets.iter().enumerate();
+        offsets.map(|(partition, offset)| json!({ "topic": it.topic, "partition": partition, field: offset }))
+    });
+    output.list(&Vec::from_iter(rows), |rows| {
+        Table::of_fields(["topic", "partition", field], rows)
+    })
+}
+
+async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<(), Failure> {
+    let link = &arguments.link;
+    let mirror = link.connect(&arguments.exclusions, output).await?;
+    let promotions = promotion::switchover(&mirror, arguments.timeout.timeout).await?;
+    print_offsets(&promotions, "end_offset", output)?;
+    output.note(&format!(
+        "{target} is the primary and has every record; move the clients, and run `corelog mirror run --source {target} --target {}`",
+        link.source,
+        target = link.target.target
+    ));
+    Ok(())
+}
+
+async fn promote(arguments: &PromoteArguments, output: &Output) -> Result<(), Failure> {
+    if !arguments.force {
+        return Err(Failure::usage(
+            "a promotion gives up the records that were not copied yet; confirm it with --force, or use `corelog mirror switchover` if the source is available",
+        ));
+    }
+    let cluster = connect("--target", &arguments.target.target).await?;
+    let (selection, mut promotions) = (arguments.target.selection(), Vec::new());
+    let promoted = promotion::promote(
+        &cluster,
+        &selection,
+        arguments.timeout.timeout,
+        &mut promotions,
+    )
+    .await;
+    if !promotions.is_empty() {
+        print_offsets(&promotions, "may_be_missing_from", output)?;
+        output.note("these topics accept publishes; when the former primary returns, stop its clients and run `corelog mirror failback`");
+    }
+    promoted
+}
+
+async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), Failure> {
+    let mirror = arguments
+        .link
+        .connect(&Exclusions::default(), output)
+        .await?;
+    let topics = promotion::failback(
+        &mirror,
+        arguments.delete_diverged,
+        arguments.timeout.timeout,
+    )
+    .await?;
+    output.list(&topics, |topics| {
+        let rows = topics.iter().flat_map(|topic| {
+            let ranges = topic.divergence.iter().map(Some);
+            ranges
+                .chain(topic.divergence.is_empty().then_some(None))
+                .map(|range| {
+                    [
+                        cell(&topic.topic),
+                        cell(topic.state),
+                        optional_cell(range.map(|it| it.partition)),
+                        optional_cell(range.map(|it| it.from_offset)),
+                        optional_cell(range.map(|it| it.to_offset - it.from_offset)),
+                    ]
+                })
+        });
+        Table::new(
+            ["TOPIC", "STATE", "PARTITION", "DIVERGED FROM", "OFFSETS"],
+            rows,
+        )
+    })?;
+    if topics.iter().any(|it| it.state == "diverged") {
+        return Err(Failure::new(
+            "the target has records that the source lacks, so these topics stay frozen; save the records with `corelog consume`, then repeat the failback with --delete-diverged",
+        ));
+    }
+    output.note("start `corelog mirror run` with the same --source and --target");
+    Ok(())
+}

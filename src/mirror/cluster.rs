@@ -1,0 +1,372 @@
+//! The connections to one cluster, and the description of its topics.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_batch::payload::parse_hex;
+use corelog_client::core::Metadata;
+use corelog_client::tokio::{BrokerConnection, Client, Payloads};
+use corelog_client::transport::{ClientError, ClientSettings};
+use corelog_client::wire::{
+    DescribeMirrorRequest, DescribedMirrorPartition, DescribedMirrorTopic, ErrorCode,
+    FetchPartition, FetchPartitionData, FetchRequest, FetchTopic, Request, Uuid, WireString,
+};
+use futures_util::future::try_join_all;
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::PartitionKey;
+use super::promotion::PROMOTIONS_TOPIC;
+use crate::failure::Failure;
+
+/// The topic setting that makes a topic a mirror.
+pub const SOURCE_SETTING: &str = "corelog.mirror.source";
+/// The timeout of requests other than fetches, in milliseconds.
+const TIMEOUT_MS: u64 = 20_000;
+/// The size limit of a fetch response, in bytes. One response per source broker is in flight on the link.
+const FETCH_BYTES_MAX: i32 = 32 << 20;
+/// Long enough for a full response at 2 Mbit/s, in milliseconds.
+const FETCH_TIMEOUT_MS: u64 = 150_000;
+const FETCH_WAIT_MS: i32 = 500;
+/// The size limit for a partition of which only the first batch is needed, in bytes.
+pub const SAMPLE_BYTES: i32 = 64 << 10;
+/// Maximum number of pipelined requests.
+const PIPELINE_MAX: usize = 32;
+
+/// Names, each of which may end in `*` to match a prefix.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// Empty for all names.
+    pub included: Vec<String>,
+    /// Takes precedence.
+    pub excluded: Vec<String>,
+}
+
+impl Selection {
+    /// Whether the name is selected.
+    pub fn contains(&self, name: &str) -> bool {
+        let matches = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == pattern,
+        };
+        (self.included.is_empty() || self.included.iter().any(matches))
+            && !self.excluded.iter().any(matches)
+    }
+}
+
+/// The meaning of [`SOURCE_SETTING`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Accepts publishes.
+    Primary,
+    /// Accepts no records.
+    Frozen,
+    /// Accepts only the records of this topic.
+    Mirror(Uuid),
+}
+
+/// A topic of one cluster.
+#[derive(Clone, Debug)]
+pub struct Topic {
+    pub id: Uuid,
+    pub role: Role,
+    /// The effective value of each setting, and whether it is the default.
+    pub settings: BTreeMap<String, (String, bool)>,
+    pub slot_version: i64,
+    pub slot_map: Bytes,
+    /// `None` for a partition whose leader has not responded.
+    pub partitions: Vec<Option<Partition>>,
+}
+
+/// A partition with a leader.
+#[derive(Clone, Debug)]
+pub struct Partition {
+    /// The address of the leader.
+    pub leader: String,
+    pub log: DescribedMirrorPartition,
+}
+
+/// Topics by name. A topic that the user may not describe has an error.
+pub type Topics = BTreeMap<String, Result<Topic, Failure>>;
+
+impl Topic {
+    fn new(described: DescribedMirrorTopic, metadata: &Metadata) -> Result<Self, Failure> {
+        let name = described.name.as_str();
+        check(
+            || format!("describing topic {name}"),
+            described.error_code,
+            &described.error_message,
+        )?;
+        let settings = described.settings.iter();
+        let settings = BTreeMap::from_iter(
+            settings.map(|it| (it.name.to_string(), (it.value.to_string(), it.is_default))),
+        );
+        let source = settings.get(SOURCE_SETTING).and_then(|it| parse_hex(&it.0));
+        let partitions = (0..).zip(described.partitions).map(|(index, log)| {
+            let leader = metadata.broker(metadata.leader(name, index)?)?.host_port();
+            log.error_code
+                .is_none()
+                .then_some(Partition { leader, log })
+        });
+        Ok(Self {
+            id: described.topic_id,
+            role: match source.map(Uuid) {
+                None => Role::Primary,
+                Some(Uuid::ZERO) => Role::Frozen,
+                Some(id) => Role::Mirror(id),
+            },
+            settings,
+            slot_version: described.slot_version,
+            slot_map: Bytes::copy_from_slice(&described.slot_map),
+            partitions: partitions.collect(),
+        })
+    }
+
+    /// The partition, if it exists and has a leader.
+    pub fn partition(&self, index: i32) -> Option<&Partition> {
+        self.partitions.get(usize::try_from(index).ok()?)?.as_ref()
+    }
+
+    /// The log end offsets, once no leader accepts publishes and all records are committed.
+    pub fn settled_ends(&self) -> Option<Vec<i64>> {
+        let end = |partition: &Option<Partition>| {
+            let log = &partition.as_ref()?.log;
+            log.is_settled.then_some(log.log_end_offset)
+        };
+        self.partitions.iter().map(end).collect()
+    }
+}
+
+/// One partition of a fetch.
+#[derive(Clone, Debug)]
+pub struct Read {
+    pub key: PartitionKey,
+    pub topic_id: Uuid,
+    pub leader: String,
+    pub offset: i64,
+    pub bytes_max: i32,
+}
+
+/// A cluster. Concurrent requests to one broker use separate connections.
+pub struct Cluster {
+    id: String,
+    client: Mutex<Client>,
+    settings: ClientSettings,
+    idle: RefCell<BTreeMap<String, Vec<BrokerConnection>>>,
+}
+
+impl Cluster {
+    /// Wraps a connected client.
+    pub fn new(client: Client) -> Self {
+        Self {
+            id: client.metadata().cluster_id().unwrap_or_default().into(),
+            settings: client.settings().clone(),
+            client: Mutex::new(client),
+            idle: RefCell::default(),
+        }
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The client for requests that any broker serves.
+    pub(super) async fn client(&self) -> MutexGuard<'_, Client> {
+        self.client.lock().await
+    }
+
+    /// A handle with its own connection for payload URLs.
+    pub(super) async fn payloads(&self) -> Payloads {
+        self.client().await.payloads()
+    }
+
+    /// The brokers and all topics.
+    pub(super) async fn metadata(&self) -> Result<Metadata, Failure> {
+        let request = Metadata::request(None, false);
+        let mut metadata = Metadata::default();
+        metadata.apply(&self.client().await.call(&request).await?);
+        Ok(metadata)
+    }
+
+    /// Describes the selected topics, except the mirror's own.
+    pub(super) async fn describe(&self, selection: &Selection) -> Result<Topics, Failure> {
+        self.describe_where(|name| selection.contains(name) && name != PROMOTIONS_TOPIC)
+            .await
+    }
+
+    pub(super) async fn describe_where(
+        &self,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<Topics, Failure> {
+        let metadata = self.metadata().await?;
+        // An operator also sees the topics of other tenants, as TENANT/TOPIC.
+        let topics = (metadata.topics().iter())
+            .filter(|(name, topic)| !topic.is_internal && !name.contains('/') && is_selected(name));
+        let request = DescribeMirrorRequest {
+            topics: topics.map(|(name, _)| name.as_str().into()).collect(),
+        };
+        let response = self.client().await.call(&request).await?;
+        let topics = response.topics.into_iter();
+        let topics = topics.filter(|it| it.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        Ok(topics
+            .map(|it| (it.name.to_string(), Topic::new(it, &metadata)))
+            .collect())
+    }
+
+    /// Sets the role of a topic.
+    pub(super) async fn set_role(&self, topic: &str, role: Role) -> Result<(), Failure> {
+        let value = match role {
+            Role::Primary => None,
+            Role::Frozen => Some(Uuid::ZERO.to_string()),
+            Role::Mirror(id) => Some(id.to_string()),
+        };
+        let change = [(SOURCE_SETTING, value.as_deref())];
+        let mut client = self.client().await;
+        Ok(client.alter_topic_settings(topic, &change).await?)
+    }
+
+    /// Runs `action` on a connection, which is kept unless it fails.
+    async fn with_connection<T>(
+        &self,
+        address: &str,
+        action: impl AsyncFnOnce(&mut BrokerConnection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let idle = self.idle.borrow_mut().get_mut(address).and_then(Vec::pop);
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => BrokerConnection::open_with(address, self.settings.clone()).await?,
+        };
+        let result = action(&mut connection).await;
+        let mut idle = self.idle.borrow_mut();
+        match result {
+            Ok(_) => idle.entry(address.into()).or_default().push(connection),
+            // The other connections to the broker have probably failed too.
+            Err(_) => drop(idle.remove(address)),
+        }
+        result
+    }
+
+    /// Sends a request to one broker.
+    pub(super) async fn call<Q: Request>(
+        &self,
+        address: &str,
+        request: &Q,
+    ) -> Result<Q::Response, Failure> {
+        self.with_connection(address, async |it| Ok(it.call(request, TIMEOUT_MS).await?))
+            .await
+    }
+
+    /// Sends requests to one broker without waiting for each response.
+    pub(super) async fn call_all<Q: Request>(
+        &self,
+        address: &str,
+        requests: &[Q],
+    ) -> Result<Vec<Q::Response>, Failure> {
+        self.with_connection(address, async |connection| {
+            let mut responses = Vec::new();
+            for requests in requests.chunks(PIPELINE_MAX) {
+                for request in requests {
+                    connection.send(request)?;
+                }
+                for _ in requests {
+                    let timeout = Duration::from_millis(TIMEOUT_MS);
+                    let frame = tokio::time::timeout(timeout, connection.receive()).await;
+                    let frame = frame.map_err(|_| ClientError::Timeout {
+                        address: address.into(),
+                        operation: Q::API.name(),
+                        timeout_ms: TIMEOUT_MS,
+                    })??;
+                    responses.push(connection.decode::<Q>(frame)?);
+                }
+            }
+            Ok(responses)
+        })
+        .await
+    }
+
+    /// Fetches committed records, with one request for each leader. The earlier reads have priority.
+    pub(super) async fn fetch(
+        &self,
+        reads: &[Read],
+    ) -> Result<BTreeMap<PartitionKey, FetchPartitionData>, Failure> {
+        let mut requests = BTreeMap::<&str, Vec<FetchTopic>>::new();
+        let mut names = BTreeMap::new();
+        for read in reads {
+            names.insert(read.topic_id, &read.key.0);
+            let topics = requests.entry(&read.leader).or_default();
+            if topics.last().is_none_or(|it| it.topic_id != read.topic_id) {
+                topics.push(FetchTopic {
+                    topic_id: read.topic_id,
+                    ..FetchTopic::default()
+                });
+            }
+            if let Some(topic) = topics.last_mut() {
+                topic.partitions.push(FetchPartition {
+                    partition: read.key.1,
+                    fetch_offset: read.offset,
+                    partition_max_bytes: read.bytes_max,
+                    ..FetchPartition::default()
+                });
+            }
+        }
+        let calls = requests.into_iter().map(async |(leader, topics)| {
+            let request = FetchRequest {
+                max_wait_ms: FETCH_WAIT_MS,
+                min_bytes: 1,
+                max_bytes: FETCH_BYTES_MAX,
+                isolation_level: 1,
+                topics,
+                ..FetchRequest::default()
+            };
+            let call =
+                async |it: &mut BrokerConnection| Ok(it.call(&request, FETCH_TIMEOUT_MS).await?);
+            let response = self.with_connection(leader, call).await?;
+            check(|| "fetching".into(), response.error_code, &None)?;
+            Ok::<_, Failure>(response.responses)
+        });
+        let mut fetched = BTreeMap::new();
+        for topic in try_join_all(calls).await?.into_iter().flatten() {
+            if let Some(&name) = names.get(&topic.topic_id) {
+                let partitions = topic.partitions.into_iter();
+                fetched.extend(partitions.map(|it| ((name.clone(), it.partition_index), it)));
+            }
+        }
+        Ok(fetched)
+    }
+
+    /// Like [`Self::fetch`], but repeats the reads for which a response had no room, and reduces each result with `summarize`.
+    /// Omits the partitions that fail or have no readable records.
+    pub(super) async fn sample<T>(
+        &self,
+        mut reads: Vec<Read>,
+        summarize: impl Fn(&Read, &FetchPartitionData) -> T,
+    ) -> Result<BTreeMap<PartitionKey, T>, Failure> {
+        let mut samples = BTreeMap::new();
+        loop {
+            let (fetched, count) = (self.fetch(&reads).await?, reads.len());
+            reads.retain(|read| match fetched.get(&read.key) {
+                Some(data) if !data.records.is_empty() => {
+                    samples.insert(read.key.clone(), summarize(read, data));
+                    false
+                }
+                data => data.is_some_and(|it| it.error_code.is_none()),
+            });
+            if reads.len() == count {
+                return Ok(samples);
+            }
+        }
+    }
+}
+
+/// Converts the error fields of a response.
+pub(super) fn check(
+    operation: impl FnOnce() -> String,
+    code: ErrorCode,
+    message: &Option<WireString>,
+) -> Result<(), Failure> {
+    Ok(ClientError::check_outcome(
+        operation,
+        Some((code, message)),
+    )?)
+}

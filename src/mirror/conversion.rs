@@ -1,0 +1,327 @@
+//! Converts fetched batches into batches for a mirror.
+//!
+//! Invariants:
+//! 1. The output covers every offset once, in order. Markers, aborted records and removed records become placeholders.
+//! 2. The output has no producer ids, which are valid only in the source.
+//! 3. A record without a message id gets the one that the source derives from its topic id, partition and offset.
+//! 4. A record with a large payload refers to the copy in the target.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corelog_batch::compaction::{empty_batch, placeholder, without_producer};
+use corelog_batch::headers::{MESSAGE_ID, OBJECT, derived_message_id};
+use corelog_batch::payload::{ObjectId, PayloadRef};
+use corelog_batch::transaction::Visibility;
+use corelog_batch::{
+    BatchBuilder, BatchHeader, BatchOptions, HeaderRef, NO_LEADER_EPOCH, NO_TIMESTAMP, RecordRef,
+    record_refs,
+};
+use corelog_client::wire::FetchPartitionData;
+
+use crate::failure::Failure;
+
+/// The limit of a broker for a decompressed batch, in bytes.
+const BODY_BYTES_MAX: usize = 64 << 20;
+/// A batch that is encoded again ends after this many bytes, before compression.
+const ENCODED_BYTES_MAX: usize = 1 << 20;
+/// The most offsets that one batch covers.
+const SPAN_MAX: i64 = 1 << 30;
+
+/// The copies in the target, by the id of the source's object.
+pub type Copies = BTreeMap<ObjectId, PayloadRef>;
+
+/// The batches of a fetch response.
+#[derive(Debug, Default)]
+pub struct Fetched {
+    /// The verified batches that a `read_committed` consumer sees.
+    pub visible: Vec<(BatchHeader, Bytes)>,
+    /// The offset after the last batch, or 0.
+    pub end: i64,
+}
+
+impl Fetched {
+    /// # Errors
+    /// If a batch is corrupt.
+    pub fn new(data: &FetchPartitionData) -> Result<Self, Failure> {
+        let aborted = data.aborted_transactions.iter().flatten();
+        let mut visibility = Visibility::new(aborted.map(|it| (it.producer_id, it.first_offset)));
+        let mut fetched = Self::default();
+        for batch in corelog_batch::batches(data.records.to_bytes()) {
+            let (_, batch) = batch.map_err(invalid)?;
+            let header = corelog_batch::verify_stored_batch(&batch).map_err(invalid)?;
+            fetched.end = header.next_offset();
+            if visibility.is_visible(&header, &batch) && header.record_count > 0 {
+                fetched.visible.push((header, batch));
+            }
+        }
+        Ok(fetched)
+    }
+
+    /// Calls `visit` for the records from `offset`, until it returns false.
+    ///
+    /// # Errors
+    /// If a batch cannot be decoded.
+    pub fn visit(
+        &self,
+        offset: i64,
+        mut visit: impl FnMut(&BatchHeader, &RecordRef<'_>) -> bool,
+    ) -> Result<(), Failure> {
+        for (header, batch) in self.visible.iter().filter(|it| it.0.next_offset() > offset) {
+            let body = corelog_batch::decompress(batch, BODY_BYTES_MAX).map_err(invalid)?;
+            for record in record_refs(header, &body) {
+                let record = record.map_err(invalid)?;
+                if record.offset(header) >= offset && !visit(header, &record) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The parts of a record that are the same in both clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    pub offset: i64,
+    pub timestamp_ms: i64,
+    digest: u64,
+}
+
+impl Fingerprint {
+    pub fn new(header: &BatchHeader, record: &RecordRef<'_>) -> Self {
+        use std::hash::{DefaultHasher, Hash, Hasher};
+        let mut hasher = DefaultHasher::new();
+        let payload = PayloadRef::from_headers(record.headers.clone());
+        let value = payload.as_ref().map(|it| &it.sha256[..]).or(record.value);
+        (record.key, value).hash(&mut hasher);
+        Self {
+            offset: record.offset(header),
+            timestamp_ms: record.timestamp_ms(header).max(NO_TIMESTAMP),
+            digest: hasher.finish(),
+        }
+    }
+}
+
+/// The converted batches of one partition.
+#[derive(Debug)]
+pub struct Converter {
+    source_id: [u8; 16],
+    partition: u32,
+    /// The offset after the last batch.
+    pub end: i64,
+    pub batches: Vec<Bytes>,
+    pub records: u64,
+    pub bytes: usize,
+}
+
+impl Converter {
+    /// Starts at `offset`.
+    pub fn new(source_id: [u8; 16], partition: i32, offset: i64) -> Self {
+        Self {
+            source_id,
+            partition: partition.unsigned_abs(),
+            end: offset,
+            batches: Vec::new(),
+            records: 0,
+            bytes: 0,
+        }
+    }
+
+    /// Covers the offsets up to `offset` with placeholders.
+    pub fn skip_to(&mut self, offset: i64) {
+        while self.end < offset {
+            let span = (offset - self.end).min(SPAN_MAX);
+            let header = placeholder(self.end, (span - 1) as i32, NO_LEADER_EPOCH);
+            self.emit(empty_batch(&header), self.end + span, 0);
+        }
+    }
+
+    fn emit(&mut self, batch: Bytes, end: i64, records: i32) {
+        self.end = end;
+        self.records += u64::from(records.unsigned_abs());
+        self.bytes += batch.len();
+        self.batches.push(batch);
+    }
+
+    /// Converts the part of a batch that follows the earlier ones. Stops before the first record whose payload is not
+    /// in `copies`, and returns whether the batch is complete.
+    ///
+    /// # Errors
+    /// If the batch cannot be decoded or encoded.
+    pub fn push(
+        &mut self,
+        header: &BatchHeader,
+        batch: &Bytes,
+        copies: &Copies,
+    ) -> Result<bool, Failure> {
+        if header.next_offset() <= self.end {
+            return Ok(true);
+        }
+        let body = corelog_batch::decompress(batch, BODY_BYTES_MAX).map_err(invalid)?;
+        let records: Result<Vec<_>, _> = record_refs(header, &body).collect();
+        let records = records.map_err(invalid)?;
+        let is_portable = |it: &RecordRef<'_>| {
+            has_id(it) && PayloadRef::from_headers(it.headers.clone()).is_none()
+        };
+        if header.base_offset >= self.end && records.iter().all(is_portable) {
+            self.skip_to(header.base_offset);
+            let batch = without_producer(*header, batch);
+            self.emit(batch, header.next_offset(), header.record_count);
+            return Ok(true);
+        }
+        let options = BatchOptions {
+            codec: header.codec().map_err(invalid)?,
+            batch_bytes_max: BODY_BYTES_MAX,
+            ..BatchOptions::default()
+        };
+        let (start, mut open) = (self.end, None::<(i64, BatchBuilder)>);
+        for record in records.iter().filter(|it| it.offset(header) >= start) {
+            let offset = record.offset(header);
+            let copy = match PayloadRef::from_headers(record.headers.clone()) {
+                None => None,
+                Some(payload) => match copies.get(&payload.id) {
+                    Some(copy) => Some((copy.to_json(), copy.upload_id())),
+                    None => return self.finish(header, open).map(|()| false),
+                },
+            };
+            let is_full = |(base, builder): &mut (i64, BatchBuilder)| {
+                builder.bytes() + record.content_bytes() > ENCODED_BYTES_MAX
+                    || !builder.skip_to((offset - *base).unsigned_abs())
+            };
+            let full = open.take_if(is_full);
+            self.finish(header, full)?;
+            let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
+            let id = (!has_id(record))
+                .then(|| derived_message_id(&self.source_id, self.partition, offset as u64));
+            let object = copy.as_ref().map(|it| it.1.as_bytes());
+            let headers = record.headers.clone().map(|it| HeaderRef {
+                key: it.key,
+                value: object.filter(|_| it.key == OBJECT.as_bytes()).or(it.value),
+            });
+            let id = id.as_ref().map(|id| HeaderRef {
+                key: MESSAGE_ID.as_bytes(),
+                value: Some(id.as_bytes()),
+            });
+            let value = copy.as_ref().map(|it| it.0.as_bytes()).or(record.value);
+            let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
+            let appended = builder.append_with(timestamp_ms, record.key, value, headers.chain(id));
+            appended.map_err(invalid)?;
+        }
+        self.finish(header, open).map(|()| true)
+    }
+
+    /// Encodes records of the batch with the header `source`.
+    fn finish(
+        &mut self,
+        source: &BatchHeader,
+        open: Option<(i64, BatchBuilder)>,
+    ) -> Result<(), Failure> {
+        let Some((base, builder)) = open else {
+            return Ok(());
+        };
+        let mut batch = builder.build().map_err(invalid)?;
+        corelog_batch::stamp(&mut batch, base, NO_LEADER_EPOCH);
+        if source.attributes.is_log_append_time() {
+            corelog_batch::stamp_log_append_time(&mut batch, source.max_timestamp_ms);
+        }
+        let header = BatchHeader::parse(&batch).map_err(invalid)?;
+        self.skip_to(base);
+        self.emit(batch.freeze(), header.next_offset(), header.record_count);
+        Ok(())
+    }
+}
+
+fn has_id(record: &RecordRef<'_>) -> bool {
+    let mut ids = record
+        .headers
+        .clone()
+        .filter(|it| it.key == MESSAGE_ID.as_bytes());
+    ids.any(|it| it.value.is_some_and(|id| str::from_utf8(id).is_ok()))
+}
+
+fn invalid(error: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("failed to convert a batch: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use corelog_batch::Codec;
+
+    use super::*;
+
+    /// A compacted, compressed batch of a producer, with records at the offsets 10, 12 and 15. The last has a payload.
+    fn source() -> (BatchHeader, Bytes) {
+        let mut builder = BatchBuilder::new(BatchOptions {
+            codec: Codec::Lz4,
+            producer_id: 7,
+            producer_epoch: 0,
+            base_sequence: 0,
+            transactional: true,
+            ..BatchOptions::default()
+        });
+        let object = PayloadRef::default().upload_id();
+        for (delta, name, value) in [(0, "a", ""), (2, MESSAGE_ID, "own"), (5, OBJECT, &object)] {
+            let header = HeaderRef {
+                key: name.as_bytes(),
+                value: Some(value.as_bytes()),
+            };
+            builder.skip_to(delta);
+            builder
+                .append(9, Some(b"k"), Some(b"v"), &[header])
+                .unwrap();
+        }
+        let mut batch = builder.build().unwrap();
+        corelog_batch::stamp(&mut batch, 10, 3);
+        (BatchHeader::parse(&batch).unwrap(), batch.freeze())
+    }
+
+    /// The offset, the message id and the object of each record. Checks invariants 1 and 2.
+    fn decode(converter: &Converter, start: i64) -> Vec<(i64, String, Option<ObjectId>)> {
+        let (mut end, mut found) = (start, Vec::new());
+        for batch in &converter.batches {
+            let header = corelog_batch::verify_stored_batch(batch).unwrap();
+            assert_eq!((header.base_offset, header.producer_id), (end, -1));
+            end = header.next_offset();
+            let body = corelog_batch::decompress(batch, 1 << 20).unwrap();
+            found.extend(record_refs(&header, &body).map(Result::unwrap).map(|it| {
+                let id = corelog_batch::headers::last(it.headers.clone(), MESSAGE_ID).unwrap();
+                let object = PayloadRef::from_headers(it.headers.clone()).map(|it| it.id);
+                (
+                    it.offset(&header),
+                    String::from_utf8(id.into()).unwrap(),
+                    object,
+                )
+            }));
+        }
+        assert_eq!(end, converter.end);
+        found
+    }
+
+    #[test]
+    fn conversion_resumes_at_any_offset_and_waits_for_payloads() {
+        let (header, batch) = source();
+        let copy = PayloadRef {
+            id: ObjectId([5; 16]),
+            ..PayloadRef::default()
+        };
+        let copies = Copies::from([(ObjectId::default(), copy.clone())]);
+        let id = |offset| derived_message_id(&[1; 16], 4, offset);
+        let all = [
+            (10, id(10), None),
+            (12, "own".into(), None),
+            (15, id(15), Some(copy.id)),
+        ];
+        for start in 0..=15 {
+            let mut converter = Converter::new([1; 16], 4, start);
+            assert!(!converter.push(&header, &batch, &Copies::new()).unwrap());
+            assert!(converter.end <= 15);
+            assert!(converter.push(&header, &batch, &copies).unwrap());
+            converter.skip_to(5 * SPAN_MAX);
+            let expected = Vec::from_iter(all.iter().filter(|it| it.0 >= start).cloned());
+            assert_eq!(decode(&converter, start), expected);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The metrics of a running mirror (`docs/mirror.md`).
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Instant;
+
+use corelog_client::transport::wall_ms;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::conversion::{Converter, Copies};
+use super::{Plan, status};
+
+/// Maximum number of topics with a series of their own. The others share the empty label.
+const TOPICS_MAX: usize = 1_000;
+/// Maximum number of remembered high watermarks per partition.
+const OBSERVATIONS_MAX: usize = 64;
+
+type Labels = [(&'static str, String); 1];
+/// High watermarks of one partition, and when they were first seen.
+type Observations = VecDeque<(i64, Instant)>;
+
+#[derive(Debug, Default)]
+pub struct Metrics {
+    records: Family<Labels, Counter>,
+    bytes: Family<Labels, Counter>,
+    payload_bytes: Family<Labels, Counter>,
+    skipped: Family<Labels, Counter>,
+    lag_records: Family<Labels, Gauge>,
+    lag_bytes: Family<Labels, Gauge>,
+    lag_seconds: Family<Labels, Gauge>,
+    compared_at: Gauge,
+    groups_copied_at: Gauge,
+    pub problems: Gauge,
+    /// For each labeled topic and each partition, the source's high watermarks that the mirror has not reached, and when they were first seen.
+    observations: RefCell<BTreeMap<String, Vec<Observations>>>,
+}
+
+impl Metrics {
+    pub fn registry(&self) -> Registry {
+        let mut registry = Registry::with_prefix("corelog_mirror");
+        for (name, help, counter) in [
+            (
+                "records",
+                "Records that the target has committed",
+                &self.records,
+            ),
+            (
+                "bytes",
+                "Bytes of batches that the target has committed",
+                &self.bytes,
+            ),
+            (
+                "payload_bytes",
+                "Bytes of large payloads that were copied",
+                &self.payload_bytes,
+            ),
+            (
+                "skipped_records",
+                "Offsets that the source deleted before they were copied",
+                &self.skipped,
+            ),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+        for (name, help, gauge) in [
+            (
+                "lag_records",
+                "Offsets that the mirror lacks",
+                &self.lag_records,
+            ),
+            (
+                "lag_bytes",
+                "Estimated bytes that the mirror lacks",
+                &self.lag_bytes,
+            ),
+            (
+                "lag_seconds",
+                "Time since the oldest of those offsets was first seen",
+                &self.lag_seconds,
+            ),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        for (name, help, gauge) in [
+            (
+                "compared_timestamp_seconds",
+                "When both clusters last responded",
+                &self.compared_at,
+            ),
+            (
+                "groups_timestamp_seconds",
+                "When all groups were last copied",
+                &self.groups_copied_at,
+            ),
+            (
+                "problems",
+                "Topics, partitions and tasks whose last attempt failed",
+                &self.problems,
+            ),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+        registry
+    }
+
+    fn labels(&self, topic: &str) -> Labels {
+        let observations = self.observations.borrow();
+        let is_labeled = observations.keys().take(TOPICS_MAX).any(|it| it == topic);
+        [(
+            "topic",
+            if is_labeled {
+                topic.into()
+            } else {
+                String::new()
+            },
+        )]
+    }
+
+    pub fn count(&self, topic: &str, converted: &Converter) {
+        let labels = self.labels(topic);
+        self.records
+            .get_or_create(&labels)
+            .inc_by(converted.records);
+        self.bytes
+            .get_or_create(&labels)
+            .inc_by(converted.bytes as u64);
+    }
+
+    pub fn count_payloads(&self, topic: &str, copies: &Copies) {
+        let bytes = copies.values().map(|it| it.size).sum();
+        self.payload_bytes
+            .get_or_create(&self.labels(topic))
+            .inc_by(bytes);
+    }
+
+    pub fn count_skipped(&self, topic: &str, offsets: i64) {
+        self.skipped
+            .get_or_create(&self.labels(topic))
+            .inc_by(offsets.unsigned_abs());
+    }
+
+    pub fn on_groups_copied(&self) {
+        self.groups_copied_at.set(wall_ms() / 1_000);
+    }
+
+    /// Updates the lag.
+    pub fn observe(&self, plan: &Plan) {
+        let (mut earlier, now) = (self.observations.take(), Instant::now());
+        let mut lags = BTreeMap::<&str, [i64; 3]>::new();
+        for (index, (name, pair)) in plan.pairs.iter().enumerate() {
+            let mut partitions = earlier.remove(name).unwrap_or_default();
+            partitions.resize_with(pair.source.partitions.len(), VecDeque::new);
+            let lag = lags
+                .entry(if index < TOPICS_MAX { name } else { "" })
+                .or_default();
+            for (index, seen) in (0..).zip(&mut partitions) {
+                let status = status::compare(&pair.source, Some(&pair.target), index);
+                let last = seen.back().map(|it| it.0);
+                if let Some(offset) = status.source_offset.filter(|it| Some(*it) > last) {
+                    // Keeping the earlier time overestimates the lag.
+                    let replaced = (seen.len() == OBSERVATIONS_MAX)
+                        .then(|| seen.pop_back())
+                        .flatten();
+                    seen.push_back((offset, replaced.map_or(now, |it| it.1)));
+                }
+                seen.retain(|it| Some(it.0) > status.target_offset);
+                lag[0] += status.records.unwrap_or(0);
+                lag[1] += status.bytes.unwrap_or(0);
+                lag[2] = lag[2].max(seen.front().map_or(0, |it| (now - it.1).as_secs() as i64));
+            }
+            self.observations
+                .borrow_mut()
+                .insert(name.clone(), partitions);
+        }
+        for name in earlier.into_keys() {
+            let labels = [("topic", name)];
+            for counter in [
+                &self.records,
+                &self.bytes,
+                &self.payload_bytes,
+                &self.skipped,
+            ] {
+                counter.remove(&labels);
+            }
+            for gauge in [&self.lag_records, &self.lag_bytes, &self.lag_seconds] {
+                gauge.remove(&labels);
+            }
+        }
+        for (name, lag) in lags {
+            let labels = [("topic", name.to_owned())];
+            for (gauge, value) in [&self.lag_records, &self.lag_bytes, &self.lag_seconds]
+                .into_iter()
+                .zip(lag)
+            {
+                gauge.get_or_create(&labels).set(value);
+            }
+            // An alert on an increase needs the initial zero.
+            self.skipped.get_or_create(&labels).inc_by(0);
+        }
+        self.compared_at.set(wall_ms() / 1_000);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn reference_lists_every_metric() {
+        let (metrics, mut text) = (super::Metrics::default(), String::new());
+        metrics.count("t", &super::Converter::new([0; 16], 0, 0));
+        assert!(prometheus_client::encoding::text::encode(&mut text, &metrics.registry()).is_ok());
+        let names = Vec::from_iter(
+            text.lines()
+                .filter_map(|it| it.strip_prefix("# TYPE ")?.split(' ').next()),
+        );
+        let reference = include_str!("../../docs/mirror.md");
+        assert!(
+            !names.is_empty() && names.iter().all(|it| reference.contains(it)),
+            "{names:?}"
+        );
+    }
+}

@@ -1,0 +1,132 @@
+//! Gives a mirror the settings, the partitions and the log start offsets of its source.
+
+use std::collections::BTreeMap;
+
+use corelog_client::transport::NewTopic;
+use corelog_client::wire::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic, GrowMirrorRequest,
+};
+
+use super::cluster::{Role, SOURCE_SETTING, Topic, check};
+use super::{Mirror, Pair};
+use crate::failure::Failure;
+
+/// Settings that describe the cluster and not the topic.
+const LOCAL_SETTINGS: [&str; 2] = [SOURCE_SETTING, "corelog.durability"];
+const DELETE_TIMEOUT_MS: i32 = 15_000;
+
+fn copied_settings<'a>(
+    mirror: &Mirror,
+    source: &'a Topic,
+) -> impl Iterator<Item = (&'a String, &'a (String, bool))> {
+    let is_copied =
+        move |name: &str| mirror.scope.settings.contains(name) && !LOCAL_SETTINGS.contains(&name);
+    source
+        .settings
+        .iter()
+        .filter(move |it| is_copied(it.0.as_str()))
+}
+
+/// Creates the mirror of a topic, with the target's default replication factor.
+pub async fn create(mirror: &Mirror, name: &str, source: &Topic) -> Result<(), Failure> {
+    // The primary may have been deleted on purpose.
+    if source.role != Role::Primary {
+        return Err(Failure::new(
+            "the source topic is read-only, so it is not mirrored; promote it first",
+        ));
+    }
+    let explicit = copied_settings(mirror, source).filter(|(_, (_, is_default))| !is_default);
+    let mut topic = NewTopic::new(name, source.partitions.len() as i32);
+    topic.configs =
+        Vec::from_iter(explicit.map(|(name, (value, _))| (name.clone(), value.clone())));
+    let source_id = (SOURCE_SETTING.into(), source.id.to_string());
+    topic.configs.push(source_id);
+    mirror.target.client().await.create_topic(&topic).await?;
+    mirror
+        .output
+        .note(&format!("topic {name}: created the mirror"));
+    Ok(())
+}
+
+/// Applies all differences. A failure of one kind does not prevent the others.
+pub async fn sync(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+    let settings = sync_settings(mirror, name, pair).await;
+    let partitions = sync_partitions(mirror, name, pair).await;
+    let starts = sync_log_starts(mirror, name, pair).await;
+    settings.and(partitions).and(starts)
+}
+
+async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+    // Effective values are compared, because the clusters may have different defaults.
+    let changes = copied_settings(mirror, &pair.source)
+        .filter(|(name, (value, _))| {
+            pair.target
+                .settings
+                .get(*name)
+                .is_some_and(|it| it.0 != *value)
+        })
+        .map(|(name, (value, _))| (name.as_str(), Some(value.as_str())));
+    let changes = Vec::from_iter(changes);
+    if !changes.is_empty() {
+        let mut client = mirror.target.client().await;
+        client.alter_topic_settings(name, &changes).await?;
+    }
+    Ok(())
+}
+
+/// Whether the mirror maps keys to partitions as its source does.
+pub fn has_same_partitions(Pair { source, target }: &Pair) -> bool {
+    (source.partitions.len(), source.slot_version) == (target.partitions.len(), target.slot_version)
+}
+
+async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+    let source = &pair.source;
+    let is_cutover_paused = source.slot_version >= 0 && source.slot_map.is_empty();
+    if has_same_partitions(pair) || is_cutover_paused {
+        return Ok(());
+    }
+    let request = GrowMirrorRequest {
+        topic: name.into(),
+        source_id: source.id,
+        partitions: source.partitions.len() as i32,
+        slot_map: source.slot_map.clone(),
+    };
+    let response = mirror.target.client().await.call(&request).await?;
+    let operation = || "adding partitions".into();
+    check(operation, response.error_code, &response.error_message)
+}
+
+/// Deletes what the source has deleted, unless the mirror has a retention of its own.
+async fn sync_log_starts(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
+    let follows = ["retention.ms", "retention.bytes"].map(|it| mirror.scope.settings.contains(it));
+    let policy = pair.target.settings.get("cleanup.policy");
+    if follows.contains(&false) || policy.is_some_and(|it| it.0 == "compact") {
+        return Ok(());
+    }
+    let mut leaders = BTreeMap::<&str, Vec<_>>::new();
+    for partition_index in 0..pair.target.partitions.len() as i32 {
+        if let Some(source) = pair.source.partition(partition_index)
+            && let Some(target) = pair.target.partition(partition_index)
+            && let offset = source.log.log_start_offset.min(target.log.high_watermark)
+            && offset > target.log.log_start_offset
+        {
+            let partitions = leaders.entry(&target.leader).or_default();
+            partitions.push(DeleteRecordsPartition {
+                partition_index,
+                offset,
+            });
+        }
+    }
+    for (leader, partitions) in leaders {
+        let name = name.into();
+        let request = DeleteRecordsRequest {
+            topics: vec![DeleteRecordsTopic { name, partitions }],
+            timeout_ms: DELETE_TIMEOUT_MS,
+        };
+        let response = mirror.target.call(leader, &request).await?;
+        for result in response.topics.iter().flat_map(|it| &it.partitions) {
+            check(|| "deleting records".into(), result.error_code, &None)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+// Opens the console in headless Chromium. tests/system/console.rs starts the brokers and runs the other files here.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { createRequire } from "node:module";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const { chromium } = createRequire(`${process.env.CORELOG_NODE_MODULES}/`)("playwright-core");
+
+/** The time after which a test counts as hung. */
+const TIMEOUT_MS = Number(process.env.CORELOG_CONSOLE_TIMEOUT_MS ?? 120_000);
+
+/** The argument of the test: the `url` of a broker, and whatever else the scenario needs. */
+export const input = JSON.parse(process.argv[2]);
+
+export async function until(description, condition) {
+  const deadline = Date.now() + TIMEOUT_MS;
+  while (!(await condition())) {
+    assert(Date.now() < deadline, `timed out waiting for ${description}`);
+    await sleep(100);
+  }
+}
+
+/** Returns the functions with which a scenario drives `page` and calls the API directly. */
+function driver(page, context) {
+  const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });
+  const headers = input.password ? { authorization: `Basic ${btoa(`admin:${input.password}`)}` } : {};
+  async function send(method, path, data, extraHeaders) {
+    const options = { method, data, headers: { ...headers, ...extraHeaders }, timeout: TIMEOUT_MS };
+    return context.request.fetch(`${input.url}/v1/${path}`, options);
+  }
+  return {
+    page,
+    context,
+    button,
+    send,
+    dialog: page.getByRole("dialog"),
+    card: (name) => page.getByRole("region", { name, exact: true }),
+    see: (text, scope = page) => scope.getByText(text).first().waitFor(),
+    click: (name, scope) => button(name, scope).first().click(),
+    fill: (label, value) => page.getByLabel(label, { exact: true }).fill(value),
+    follow: (name) => page.getByRole("link", { name, exact: true }).first().click(),
+    open: (view, parameters = {}) => page.goto(`${input.url}/#/${view}?${new URLSearchParams(parameters)}`),
+    async api(method, path, data, extraHeaders) {
+      const response = await send(method, path, data, extraHeaders);
+      assert(response.ok(), `${method} ${path}: ${await response.text()}`);
+      return response.status() === 204 ? null : response.json();
+    },
+  };
+}
+
+/** Runs `scenario`. Also fails on a script error, a policy violation, an alert or a request to another origin. */
+export async function run(scenario) {
+  const executablePath =
+    process.env.CORELOG_CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+  const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
+  const context = await browser.newContext({ ignoreHTTPSErrors: true, locale: "en-US" });
+  context.setDefaultTimeout(TIMEOUT_MS);
+  const page = await context.newPage();
+  const problems = [];
+  page.on("pageerror", (error) => problems.push(error.stack));
+  page.on("dialog", (dialog) => problems.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
+  page.on("request", (request) => {
+    if (new URL(request.url()).origin !== input.url) problems.push(`request to ${request.url()}`);
+  });
+  page.on("console", (message) => {
+    // The browser logs every failed API request, and scenarios provoke those.
+    const isApiError = /^Failed to load resource/.test(message.text()) && !message.location().url.includes("/console/");
+    if (message.type() === "error" && !isApiError) problems.push(message.text());
+  });
+  try {
+    await scenario(driver(page, context));
+    assert.deepEqual(problems, []);
+  } catch (error) {
+    const text = await page.evaluate(() => document.body.innerText).catch(String);
+    console.error(problems, `\nThe page ${page.url()} shows:\n${text.slice(0, 3000)}`);
+    throw error;
+  } finally {
+    await browser.close();
+  }
+}

@@ -1,0 +1,206 @@
+//! The web console: its files, the API routes that it relies on, and the browser scenarios in `tests/console/`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use corelog_tests::broker::{Broker, Options, free_ports};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::zones::{TestCluster, get_json};
+use serde_json::{Value, json};
+
+use crate::security::cli::SecureDev;
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+}
+
+fn run_scenario(name: &str, input: &Value) {
+    assert!(
+        std::env::var_os("CORELOG_NODE_MODULES").is_some(),
+        "set CORELOG_NODE_MODULES to the packages of console/package-lock.json, as ./test does"
+    );
+    let script = repository().join(format!("tests/console/{name}.mjs"));
+    run(Command::new("node").arg(script).arg(input.to_string()));
+}
+
+fn url(broker: &Broker) -> String {
+    format!("http://{}", broker.http_address())
+}
+
+fn run_on_new_broker(scenario: &str) {
+    let broker = Broker::start(Options::default()).unwrap();
+    run_scenario(scenario, &json!({ "url": url(&broker) }));
+}
+
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths
+        .flat_map(|path| match path.is_dir() {
+            true => files_in(&path),
+            false => vec![path],
+        })
+        .collect()
+}
+
+#[test]
+fn every_file_is_served_with_a_strict_policy() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let mut http = broker.http().unwrap();
+    // A link from another site may open the console, but that site may not use the API.
+    let cross_site = "sec-fetch-site: cross-site\r\n";
+    let index = http.request_with("GET", "/", cross_site, b"").unwrap();
+    assert_eq!(index.status, 200);
+    assert_eq!(index.header("x-content-type-options"), Some("nosniff"));
+    let policy = index.header("content-security-policy").unwrap();
+    assert!(policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'"));
+    assert!(!policy.contains("unsafe"), "{policy}");
+
+    let console = repository().join("console");
+    for file in [
+        files_in(&console.join("src")),
+        files_in(&console.join("vendor")),
+    ]
+    .concat()
+    {
+        let path = format!("/{}", file.strip_prefix(repository()).unwrap().display());
+        let response = http.request("GET", &path, b"").unwrap();
+        assert_eq!(response.status, 200, "add {path} to src/console.rs");
+        assert!(response.body == fs::read(&file).unwrap(), "{path}");
+    }
+
+    let cached = format!("if-none-match: {}\r\n", index.header("etag").unwrap());
+    for (method, path, headers, status) in [
+        ("GET", "/", cached.as_str(), 304),
+        ("GET", "/console/style.css", cached.as_str(), 200),
+        ("GET", "/console/../Cargo.toml", "", 404),
+        ("POST", "/", "", 404),
+        ("GET", "/v1/topics", cross_site, 403),
+    ] {
+        let mut http = broker.http().unwrap();
+        let response = http.request_with(method, path, headers, b"").unwrap();
+        assert_eq!(response.status, status, "{method} {path}");
+    }
+}
+
+#[test]
+fn scripts_get_no_basic_challenge() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let headers = "authorization: Basic YTpi\r\nx-requested-with: test\r\n";
+    let mut http = broker.http().unwrap();
+    let response = http
+        .request_with("GET", "/v1/whoami", headers, b"")
+        .unwrap();
+    assert_eq!(response.status, 401);
+    let challenge = response.header("www-authenticate").unwrap();
+    assert!(challenge.starts_with("Bearer"), "{challenge}");
+}
+
+#[test]
+fn read_returns_only_the_given_partitions_and_placement_is_paginated() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let mut http = broker.http().unwrap();
+    let topic = json!({ "name": "orders", "partitions": 2 });
+    http.post("/v1/topics", &topic).unwrap();
+    let messages = [0, 1, 1, 1].map(|partition| json!({ "partition": partition, "payload": "x" }));
+    let publish = json!({ "messages": messages });
+    http.post("/v1/topics/orders/messages:publish", &publish)
+        .unwrap();
+
+    let path = "/v1/topics/orders/messages:read";
+    let body = json!({ "positions": [{ "partition": 1, "offset": 1 }], "max_messages": 1 });
+    let read = http.post(path, &body).unwrap();
+    assert_eq!(read["messages"][0]["offset"], 1);
+    let next = json!([{ "topic": "orders", "partition": 1, "offset": 2, "high_watermark": 3 }]);
+    assert_eq!(read["next_offsets"], next);
+    for (positions, status) in [
+        (json!([]), 400),
+        (
+            json!([{ "topic": "other", "partition": 0, "offset": 0 }]),
+            400,
+        ),
+        (json!([{ "partition": 2, "offset": 0 }]), 404),
+        (json!([{ "partition": 0, "offset": 9 }]), 416),
+    ] {
+        let body = json!({ "positions": positions }).to_string();
+        let response = http.request("POST", path, body.as_bytes()).unwrap();
+        assert_eq!(response.status, status, "{body}");
+    }
+
+    let all = get_json(&broker, "/v1/cluster/partitions").unwrap();
+    let topics = all["topics"].as_array().unwrap();
+    let described = get_json(&broker, "/v1/topics/orders").unwrap();
+    let core = &described["partition_states"][1]["replicas"][0]["core"];
+    let expected =
+        json!({ "leader": 1, "replicas": [{ "broker": 1, "core": core, "in_sync": true }] });
+    assert_eq!(topics.last().unwrap()["partitions"][1], expected);
+    let mut token = json!("");
+    for topic in topics {
+        let after = token.as_str().unwrap();
+        let path = format!("/v1/cluster/partitions?page_size=1&page_token={after}");
+        let page = get_json(&broker, &path).unwrap();
+        assert_eq!(page["topics"][0]["name"], topic["name"]);
+        token = page["next_page_token"].clone();
+    }
+    assert_eq!(token, Value::Null);
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn vendored_libraries_match_the_lock_file() {
+    run(Command::new(repository().join("console/update-vendor")).arg("--check"));
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_shows_empty_states_and_confirms_every_destructive_action() {
+    run_on_new_broker("workflows");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_shows_hostile_names_and_payloads_as_text() {
+    run_on_new_broker("hostile");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_handles_ten_thousand_partitions() {
+    run_on_new_broker("scale");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_reports_dead_brokers() {
+    let cluster = TestCluster::start().unwrap();
+    cluster.create_topic("orders", 6).unwrap();
+    let pids: Vec<_> = cluster.brokers.iter().map(Broker::process_id).collect();
+    let input = json!({ "url": url(&cluster.brokers[0]), "pids": pids });
+    run_scenario("outage", &input);
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_shows_the_secure_demo_within_the_rights_of_each_user() {
+    let scratch = Scratch::new("console").unwrap();
+    let [port] = free_ports().unwrap();
+    let flags = format!("--demo --kafka-port 0 --http-port {port}");
+    let _dev = SecureDev::start(scratch.path(), &flags);
+    let password = fs::read_to_string(scratch.path().join("secure/admin.password")).unwrap();
+    let url = format!("https://127.0.0.1:{port}");
+    run_scenario(
+        "secure_demo",
+        &json!({ "url": url, "password": password.trim() }),
+    );
+}

@@ -1,0 +1,173 @@
+//! A rolling upgrade under load.
+//!
+//! `CORELOG_PREVIOUS_BIN` is the build to upgrade from, and defaults to the current one. `./test --long` builds it from
+//! the Git history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use corelog_tests::broker::binary;
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use corelog_tests::zones::load::Load;
+use corelog_tests::zones::{TestCluster, get_json};
+use serde_json::json;
+
+use super::{PARTITIONS, TOPIC, print_longest_gap};
+
+const KEYS: usize = 50;
+
+/// A consumer process that writes the numbers of its records to a file. It is killed on drop.
+struct Consumer {
+    process: Child,
+    output: PathBuf,
+}
+
+impl Consumer {
+    fn start(mut command: Command, output: &Path) -> Self {
+        let process = command.stdout(File::create(output).unwrap()).spawn();
+        Self {
+            process: process.unwrap(),
+            output: output.to_owned(),
+        }
+    }
+
+    /// Returns the numbers in the order of their first delivery.
+    fn first_deliveries(&mut self) -> Vec<usize> {
+        let status = self.process.try_wait().unwrap();
+        assert!(status.is_none(), "{:?}: {status:?}", self.output);
+        let mut seen = BTreeSet::new();
+        let mut numbers = parse_numbers(&fs::read_to_string(&self.output).unwrap());
+        numbers.retain(|number| seen.insert(*number));
+        numbers
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Each line has a key, a tab and a number. Ignores a last line that is still being written.
+fn parse_numbers(text: &str) -> Vec<usize> {
+    let lines = text.split_inclusive('\n');
+    let lines = lines.filter_map(|line| line.strip_suffix('\n'));
+    let numbers = lines.map(|line| line.split_once('\t').unwrap().1);
+    numbers.map(|number| number.parse().unwrap()).collect()
+}
+
+/// Asserts that each number below `count` appears once, in the order of its key.
+#[track_caller]
+fn assert_key_order(numbers: &[usize], count: usize) {
+    let mut next = BTreeMap::new();
+    for number in numbers {
+        let expected = next.entry(number % KEYS).or_insert(number % KEYS);
+        assert_eq!(number, expected);
+        *expected += KEYS;
+    }
+    assert_eq!(numbers.len(), count);
+}
+
+/// Follows "Upgrade" in docs/operations.md. The clients are those of the previous build, and never restart.
+#[test]
+fn rolling_upgrade_is_transparent_to_clients() {
+    let previous = std::env::var_os("CORELOG_PREVIOUS_BIN").map(PathBuf::from);
+    let mut zones = TestCluster::start_with_program(previous.clone()).unwrap();
+    let previous = previous.unwrap_or_else(|| binary().unwrap());
+    zones.create_topic(TOPIC, PARTITIONS).unwrap();
+    zones.create_topic("offsets", 3).unwrap();
+    let bootstrap = zones.addresses().join(",");
+    let corelog = |program: &Path, arguments: &str| {
+        let mut command = Command::new(program);
+        command.args(arguments.split(' '));
+        command.env("CORELOG_BOOTSTRAP", &bootstrap);
+        command
+    };
+
+    // This load checks the offset of every acknowledged record.
+    let load = Load::start(&zones.addresses(), "offsets", 3);
+    let mut publisher = corelog(&previous, "publish orders --key-field 1");
+    let mut publisher = publisher.stdin(Stdio::piped()).spawn().unwrap();
+    let mut input = publisher.stdin.take().unwrap();
+    let should_stop = Arc::new(AtomicBool::new(false));
+    let stop_flag = Arc::clone(&should_stop);
+    let writer = std::thread::spawn(move || {
+        let mut count = 0;
+        while !stop_flag.load(Ordering::Relaxed) {
+            writeln!(input, "key {}\t{count}", count % KEYS).unwrap();
+            count += 1;
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        count
+    });
+    let scratch = Scratch::new("upgrade").unwrap();
+    let mut consumers = ["billing", "workers --share --lease 5s"].map(|group| {
+        let arguments = format!("consume orders --from earliest --group {group}");
+        Consumer::start(corelog(&previous, &arguments), &scratch.path().join(group))
+    });
+    let mut wait_for_progress = || {
+        load.wait_for_progress();
+        for consumer in &mut consumers {
+            let before = consumer.first_deliveries().len();
+            wait::until("the group advances", || {
+                consumer.first_deliveries().len() > before
+            });
+        }
+    };
+
+    wait_for_progress();
+    let level = |zones: &TestCluster| {
+        wait::for_value("a broker responds", || {
+            zones.status()?["feature_level"].as_u64()
+        })
+    };
+    let initial_level = level(&zones);
+    for index in 0..zones.brokers.len() {
+        assert_eq!(level(&zones), initial_level, "an old broker is running");
+        assert!(zones.brokers[index].stop().unwrap().success());
+        wait_for_progress();
+        zones.brokers[index].upgrade_to(binary().unwrap());
+        zones.brokers[index].restart().unwrap();
+        zones.wait_converged(TOPIC).unwrap();
+        wait_for_progress();
+    }
+    zones
+        .wait("the feature level rises", |status| {
+            let mut brokers = status["brokers"].as_array().unwrap().iter();
+            brokers.all(|broker| broker["feature_level_max"] == status["feature_level"])
+        })
+        .unwrap();
+    println!("feature level {initial_level} became {}", level(&zones));
+    let mut http = zones.brokers[0].http().unwrap();
+    http.post("/v1/tenants", &json!({ "name": "shop" }))
+        .unwrap();
+    wait_for_progress();
+
+    should_stop.store(true, Ordering::Relaxed);
+    let count = writer.join().unwrap();
+    assert!(publisher.wait().unwrap().success());
+    print_longest_gap(&load.check());
+    let arguments = "consume orders --from earliest --exit-at-end";
+    let output = corelog(&binary().unwrap(), arguments).output().unwrap();
+    let stored = parse_numbers(&String::from_utf8(output.stdout).unwrap());
+    assert_key_order(&stored, count);
+    for (consumer, group) in consumers.iter_mut().zip(["billing", "workers"]) {
+        wait::until("the group has received every record", || {
+            consumer.first_deliveries().len() == count
+        });
+        wait::for_state(
+            || get_json(&zones.brokers[0], &format!("/v1/groups/{group}")),
+            |described| described.as_ref().is_some_and(|it| it["lag_records"] == 0),
+        );
+    }
+    // The default contract of a share group does not order keys.
+    assert_key_order(&consumers[0].first_deliveries(), count);
+}

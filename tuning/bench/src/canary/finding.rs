@@ -1,0 +1,44 @@
+//! The conclusions that the canary draws about messages. `docs/canary.md` defines them.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Finding {
+    Verified,
+    UnknownStored,
+    UnknownNotStored,
+    Expired,
+    Evicted,
+    Missing,
+    Deleted,
+    Skipped,
+    ResultLost,
+    CommitLost,
+    StoredTwice,
+    StoredAfterFailure,
+    Redelivered,
+    Reordered,
+}
+
+impl Finding {
+    /// The kinds that [`Finding::violation`] returns.
+    pub const VIOLATIONS: [&str; 3] = ["loss", "duplicate", "order"];
+
+    /// The kind of guarantee that the finding violates, and a description of the affected messages.
+    pub fn violation(self) -> Option<(&'static str, &'static str)> {
+        Some(match self {
+            Self::Missing => ("loss", "missing from the log"),
+            Self::Deleted => ("loss", "deleted before the retention time"),
+            Self::Skipped => ("loss", "skipped by the group"),
+            Self::ResultLost => ("loss", "committed, but the result is gone"),
+            Self::CommitLost => ("loss", "the group lost a committed offset"),
+            Self::StoredTwice => ("duplicate", "stored twice"),
+            Self::StoredAfterFailure => ("duplicate", "stored although the publish failed"),
+            Self::Reordered => ("order", "stored out of order"),
+            Self::Verified
+            | Self::UnknownStored
+            | Self::UnknownNotStored
+            | Self::Expired
+            | Self::Evicted
+            | Self::Redelivered => return None,
+        })
+    }
+}

@@ -1,0 +1,445 @@
+//! One run of a row: the workload, the fault, the recovery and the collection of the observations.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use corelog_client::core::{ConsumerSettings, StartAt};
+use corelog_client::tokio::{Client, Consumer};
+use corelog_tuning::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
+use indicatif::ProgressBar;
+use serde_json::json;
+use tokio::task::{LocalSet, spawn_local};
+
+use super::api::{Api, wait_until};
+use super::checks::{Attribution, Observations, Rule};
+use super::cluster::{BROKERS, Cluster};
+use super::groups::{FencedGroup, Jobs, LONG_MS, Member};
+use super::rows::{Fault, Row, Target};
+use super::soak::Features;
+use super::{RowResult, TENANTS};
+use crate::scenario::load::{Load, SharedLoad};
+use crate::scenario::runner::Runner;
+use crate::scenario::{new_topic, start_consumers, start_producers};
+use crate::{Error, StopRequest, connect};
+
+/// The steady rate of the background load.
+pub const RECORDS_PER_S: f64 = 400.0;
+const PRODUCERS: u32 = 2;
+pub const PARTITIONS: u32 = 2;
+/// The readers of the background load, as groups of its delivery tracker.
+const GROUP: usize = 0;
+const AUDIT: usize = 1;
+/// The partitions of `__consumer_offsets`.
+const OFFSET_PARTITIONS: u32 = 16;
+/// How long the metrics may take to agree with the clients. Share groups report them asynchronously.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(15);
+const REBALANCES: &str = "corelog_group_rebalances_started_total";
+pub const DUPLICATES: &str = "corelog_duplicate_publishes_total";
+
+/// The clients of a row, and the brokers that they use.
+pub struct Round<'a> {
+    pub cluster: &'a Cluster,
+    /// The broker that suffers the fault.
+    pub victim: u32,
+    /// The broker that serves the HTTP clients, so that its counters are complete.
+    pub observer: u32,
+    pub api: Api,
+    /// The topic of the background load.
+    pub topic: String,
+    pub load: SharedLoad,
+    pub jobs: Jobs,
+    pub fenced: FencedGroup,
+    /// The member that owns the partitions of `fenced`.
+    pub owner: Member,
+    pub observations: RefCell<Observations>,
+    /// Events that only this row causes. Their `counted` is filled in at the end.
+    events: RefCell<Vec<Attribution>>,
+    pub features: Option<&'a Features>,
+}
+
+/// Runs a row on a healthy cluster. `number` makes the names of its topics and groups unique.
+pub async fn run(
+    cluster: &Cluster,
+    row: &'static Row,
+    (number, victim): (usize, u32),
+    features: Option<&Features>,
+) -> RowResult {
+    let started_at = Instant::now();
+    let local = LocalSet::new();
+    let outcome = Box::pin(execute(cluster, row, (number, victim), features, &local));
+    let outcome = local.run_until(outcome).await;
+    let mut result = RowResult {
+        row: row.name,
+        injection: row.injection,
+        broker: (row.target != Target::Clients).then_some(victim),
+        seconds: started_at.elapsed().as_secs_f64(),
+        ..RowResult::default()
+    };
+    match outcome {
+        Ok((evidence, observations)) => {
+            result.evidence = Some(evidence);
+            result.acknowledged = observations.acknowledged;
+            result.verdicts = observations.judge();
+            result.attributions = observations.attributions;
+        }
+        Err(Error::Failed(mut message) | Error::Usage(mut message)) => {
+            for errors in [&cluster.user_errors, &cluster.operator_errors] {
+                if let Some(last) = &errors.borrow().last {
+                    message += &format!("; last failed request: {last}");
+                }
+            }
+            result.error = Some(message);
+        }
+    }
+    result
+}
+
+fn scenario(row: &Row, groups: &[&str]) -> Scenario {
+    let groups = groups.iter().map(|name| GroupSpec {
+        name: (*name).to_owned(),
+        consumers: 1,
+    });
+    Scenario {
+        description: row.name.to_owned(),
+        brokers: BROKERS.len() as u16,
+        topic: TopicSpec {
+            partitions: PARTITIONS,
+            settings: BTreeMap::new(),
+        },
+        load: LoadSpec {
+            records_per_s: Some(RECORDS_PER_S),
+            producers: PRODUCERS,
+            keys: 100,
+            hot_key_share: if row.fault == Fault::HotKey { 0.9 } else { 0.0 },
+            record_bytes: 1_000,
+            batch_bytes: 64 << 10,
+            linger_ms: 25,
+        },
+        groups: groups.collect(),
+        phases: Vec::new(),
+        events: Vec::new(),
+    }
+}
+
+async fn execute(
+    cluster: &Cluster,
+    row: &Row,
+    (number, victim): (usize, u32),
+    features: Option<&Features>,
+    local: &LocalSet,
+) -> Result<(String, Observations), Error> {
+    cluster.reset_counters().await?;
+    let observer = victim % BROKERS.len() as u32 + 1;
+    let api = cluster.user(0, observer);
+    let (bootstrap, settings) = (cluster.bootstrap(), &cluster.security.users[0].client);
+    let topic = format!("orders-{number}");
+    let load = Load::new(&scenario(row, &["billing", "audit"]));
+    let (load, scenario) = (Rc::new(RefCell::new(load)), scenario(row, &["billing"]));
+    let mut client = connect(&bootstrap, settings).await?;
+    client.create_topic(&new_topic(&topic, &scenario)).await?;
+
+    // The first job of each key stays leased during the fault, so its successors must wait.
+    let jobs = Jobs::create(api.clone(), format!("jobs-{number}")).await?;
+    jobs.publish(0, &["a", "b"], 2).await?;
+    jobs.publish(1, &["c", "d"], 2).await?;
+    let leased = jobs.lease(4, LONG_MS).await?;
+    let fenced = FencedGroup::new(api.clone(), &jobs.topic);
+    let owner = fenced.change_owner().await?;
+    let tasks = match features {
+        Some(_) => Some(Features::prepare(cluster.user(1, observer), number).await?),
+        None => None,
+    };
+
+    let producers = start_producers(&scenario, &bootstrap, settings, &topic, &load, local).await?;
+    let consumers = start_consumers(&scenario, &bootstrap, settings, &topic, &load, local);
+    let mut runner = Runner {
+        scenario: &scenario,
+        load: Rc::clone(&load),
+        client,
+        topic: &topic,
+        retention_overdue: 0,
+        brokers: None,
+        broker_pids: Vec::new(),
+        producers,
+        stop: StopRequest::default(),
+        bar: ProgressBar::hidden(),
+        broker_usage: Default::default(),
+        slow_disks: BTreeMap::new(),
+        events: Vec::new(),
+    };
+    runner.warm_up(Some(RECORDS_PER_S)).await?;
+    let round = Round {
+        cluster,
+        victim,
+        observer,
+        api,
+        topic: topic.clone(),
+        load: Rc::clone(&load),
+        jobs,
+        fenced,
+        owner,
+        observations: RefCell::default(),
+        events: RefCell::default(),
+        features,
+    };
+    // The joins so far must not explain a redelivery.
+    cluster.scrape(&BROKERS).await?;
+    let joins = cluster.metrics().increase(REBALANCES);
+    round.set_rate(RECORDS_PER_S);
+    if matches!(row.target, Target::KilledLeader | Target::Leader) {
+        round.make_victim_lead().await?;
+    }
+    round.wait_for_progress().await?;
+
+    let is_recovered = Cell::new(false);
+    let fault = async {
+        let evidence = Box::pin(round.inject(row.fault)).await?;
+        round.fenced.probe(&round.observations).await?;
+        cluster.restore().await?;
+        is_recovered.set(true);
+        Ok::<_, Error>(evidence)
+    };
+    let traffic = async {
+        match features.zip(tasks.as_ref()) {
+            Some((features, tasks)) => Box::pin(features.run(&round, tasks, &is_recovered)).await,
+            None => Ok(()),
+        }
+    };
+    let (evidence, ()) = tokio::try_join!(fault, traffic)?;
+
+    round.fenced.probe(&round.observations).await?;
+    // Only a job that overtakes a leased one can be delivered now.
+    let early = round.jobs.fetch(LONG_MS).await?;
+    round.jobs.complete(&leased).await?;
+    round.jobs.complete(&early).await?;
+    round.jobs.drain(LONG_MS, &round.observations).await;
+    round.wait_for_progress().await?;
+    runner.drain().await?;
+    for consumer in consumers {
+        // A consumer's progress is already recorded, even if its task failed.
+        let _ = consumer.await;
+    }
+    round.audit(connect(&bootstrap, settings).await?).await?;
+
+    let started_at = Instant::now();
+    let attributions = loop {
+        cluster.scrape(&BROKERS).await?;
+        let attributions = round.attribute(row, joins, tasks.as_ref());
+        if attributions.iter().all(Attribution::holds) || started_at.elapsed() > METRICS_TIMEOUT {
+            break attributions;
+        }
+        tokio::time::sleep(METRICS_TIMEOUT / 50).await;
+    };
+    round.delete().await;
+    if let Some(tasks) = tasks {
+        tasks.delete().await;
+    }
+    let load = load.borrow();
+    let observations = Observations {
+        acknowledged: load.delivery.acknowledged(),
+        log: load.group_result(AUDIT),
+        group: load.group_result(GROUP),
+        attributions,
+        ..round.observations.take()
+    };
+    Ok((evidence, observations))
+}
+
+impl Round<'_> {
+    pub fn set_rate(&self, records_per_s: f64) {
+        let mut load = self.load.borrow_mut();
+        load.begin_phase(Some(records_per_s), PRODUCERS);
+    }
+
+    pub fn acknowledged(&self) -> u64 {
+        self.load.borrow().delivery.acknowledged()
+    }
+
+    /// Waits until as many records are acknowledged as were sent so far, and a hundred more.
+    pub async fn wait_for_progress(&self) -> Result<(), Error> {
+        let target = self.acknowledged() + self.load.borrow().pending_records() + 100;
+        let condition = async || Ok(self.acknowledged() >= target);
+        wait_until("publishes to be acknowledged", condition).await
+    }
+
+    /// Transfers the leadership of the background load's partitions.
+    pub async fn move_leaders(&self, to: u32) -> Result<(), Error> {
+        let topic = format!("{}/{}", TENANTS[0], self.topic);
+        for partition in 0..PARTITIONS {
+            let change =
+                json!({"change": "move_leader", "topic": topic, "partition": partition, "to": to});
+            let operator = self.cluster.operator(self.observer);
+            operator.post("/v1/cluster/changes", change).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the victim the leader of the background load, of the jobs and of all groups.
+    async fn make_victim_lead(&self) -> Result<(), Error> {
+        let operator = self.cluster.operator(self.observer);
+        // The controller would otherwise spread the leaders again.
+        for broker in BROKERS.into_iter().filter(|id| *id != self.victim) {
+            let change = json!({"change": "cordon", "broker": broker});
+            operator.post("/v1/cluster/changes", change).await?;
+        }
+        let jobs = format!("{}/{}", TENANTS[0], self.jobs.topic);
+        let mut moves = Vec::new();
+        for (topic, partitions) in [
+            ("__consumer_offsets", OFFSET_PARTITIONS),
+            (jobs.as_str(), 2),
+        ] {
+            for partition in 0..partitions {
+                let change = json!({
+                    "change": "move_leader", "topic": topic, "partition": partition, "to": self.victim,
+                });
+                let operator = operator.clone();
+                moves.push(spawn_local(async move {
+                    operator.send("POST", "/v1/cluster/changes", &change).await
+                }));
+            }
+        }
+        for request in moves {
+            // The controller declines a broker that recently failed to commit to the partition.
+            let _ = request.await;
+        }
+        wait_until("the victim to lead the partitions", async || {
+            self.move_leaders(self.victim).await?;
+            let partitions = self.partitions(self.victim).await;
+            Ok(partitions.is_some_and(|it| it.leaders == [self.victim; PARTITIONS as usize]))
+        })
+        .await
+    }
+
+    /// Reads the whole log of the background load.
+    async fn audit(&self, client: Client) -> Result<(), Error> {
+        let mut consumer = Consumer::new(client, ConsumerSettings::default());
+        consumer
+            .assign_topic(&self.topic, StartAt::Earliest)
+            .await?;
+        wait_until("the end of the log", async || {
+            while let Some(batch) = consumer.next(100).await? {
+                let mut load = self.load.borrow_mut();
+                load.record_consumed(AUDIT, &batch, Instant::now());
+            }
+            Ok(consumer.is_at_end())
+        })
+        .await
+    }
+
+    /// Declares something that only the clients of this row see, and its counter.
+    pub fn record_event(&self, event: &str, seen: u64, metric: &str, rule: Rule) {
+        self.events.borrow_mut().push(Attribution {
+            event: event.to_owned(),
+            seen,
+            metric: Some(metric.to_owned()),
+            counted: 0,
+            rule,
+        });
+    }
+
+    /// Matches what the clients saw with the latest scrapes.
+    fn attribute(&self, row: &Row, joins: u64, tasks: Option<&Jobs>) -> Vec<Attribution> {
+        let (metrics, load) = (self.cluster.metrics(), self.load.borrow());
+        let mut all = self.events.borrow().clone();
+        for event in &mut all {
+            event.counted = event.metric.as_ref().map_or(0, |it| metrics.increase(it));
+        }
+        let mut add = |event: &str, seen, metric: Option<&str>, counted, rule| {
+            all.push(Attribution {
+                event: event.to_owned(),
+                seen,
+                metric: metric.map(str::to_owned),
+                counted,
+                rule,
+            });
+        };
+
+        // An error that only the brokers counted must be explained too.
+        let users = self.cluster.user_errors.borrow();
+        let operator = self.cluster.operator_errors.borrow();
+        let mut types = metrics.label_values("corelog_http_errors_total", "type");
+        types.extend(users.by_type.keys().cloned());
+        for name in types {
+            let count = |errors: &BTreeMap<String, u64>| errors.get(&name).copied().unwrap_or(0);
+            let metric = format!("corelog_http_errors_total{{type=\"{name}\"}}");
+            let (seen, counted) = (count(&users.by_type), metrics.increase(&metric));
+            let unseen_max = count(&operator.by_type) + operator.unanswered + users.unanswered;
+            let rule = Rule::Equal { unseen_max };
+            add("HTTP error", seen, Some(&metric), counted, rule);
+        }
+        let mut codes = metrics.label_values("corelog_produce_errors_total", "code");
+        codes.extend(load.produce_errors.keys().map(|it| (*it).to_owned()));
+        let rule = match row.target {
+            Target::KilledLeader => Rule::Client,
+            _ => Rule::Equal {
+                unseen_max: load.lost_responses,
+            },
+        };
+        for code in codes {
+            let metric = format!("corelog_produce_errors_total{{code=\"{code}\"}}");
+            let seen = load.produce_errors.get(code.as_str()).copied().unwrap_or(0);
+            let counted = metrics.increase(&metric);
+            add("Produce error", seen, Some(&metric), counted, rule);
+        }
+        let resent = load.lost_responses + load.produce_errors.values().sum::<u64>();
+        // Brokers also repeat the publishes of HTTP transactions.
+        let rule = self.features.map_or(Rule::AtMost, |_| Rule::Client);
+        let counted = metrics.increase(DUPLICATES);
+        add("batch sent again", resent, Some(DUPLICATES), counted, rule);
+
+        let rebalances = metrics.increase(REBALANCES).saturating_sub(joins);
+        let mut add_rebalance = |event: &str, seen| {
+            add(event, seen, Some(REBALANCES), rebalances, Rule::Cause);
+        };
+        add_rebalance(
+            "record consumed again",
+            load.group_result(GROUP).redelivered,
+        );
+        add_rebalance("stale commit of the consumer", load.stale_commits);
+        let errors = || load.phases.iter().flat_map(|phase| &phase.errors);
+        // An error without records made the consumer rejoin its group.
+        for (message, _) in errors().filter(|(_, records)| **records == 0) {
+            add_rebalance(message, 1);
+        }
+        for (message, records) in errors().filter(|(_, records)| **records > 0) {
+            add(message, *records, None, 0, Rule::Cause);
+        }
+
+        for jobs in [Some(&self.jobs), tasks].into_iter().flatten() {
+            for (event, seen, label) in [
+                (
+                    "job delivered again",
+                    jobs.ledger.borrow().redeliveries,
+                    "redelivered",
+                ),
+                (
+                    "job dead-lettered",
+                    jobs.dead_letters.get(),
+                    "dead_lettered",
+                ),
+                ("job given up", jobs.skipped.get(), "skipped"),
+                ("job expired", 0, "expired"),
+            ] {
+                let selector =
+                    |group: &str| format!("corelog_share_events_total{{{group}event=\"{label}\"}}");
+                let counted = metrics.maximum(&selector(&format!("group=\"{}\",", jobs.group)));
+                let rule = Rule::Equal { unseen_max: 0 };
+                add(event, seen, Some(&selector("")), counted, rule);
+            }
+        }
+        all.retain(|it| it.seen > 0 || !it.holds());
+        all
+    }
+
+    async fn delete(&self) {
+        self.fenced.leave(&self.owner).await;
+        let billing = format!("{}-billing", self.topic);
+        self.api
+            .delete("groups", &[&self.fenced.name, &billing])
+            .await;
+        self.api.delete("topics", &[&self.topic]).await;
+        self.jobs.delete().await;
+    }
+}
