@@ -357,11 +357,11 @@ fn place_new_partitions(
     defaults: &TopicDefaults,
     random_id: RandomId<'_>,
 ) -> Result<Vec<PartitionAssignment>, DetailedRejection> {
-    let added = total - topic.partition_count();
+    let (added, factor) = (total - topic.partition_count(), replication_factor(topic));
     let placement = if assignments.is_empty() {
         Placement::Counts {
             partitions: added,
-            replicas: replication_factor(topic),
+            replicas: factor,
         }
     } else {
         if assignments.len() != added as usize {
@@ -379,7 +379,6 @@ fn place_new_partitions(
             .map(|(index, brokers)| (index as i32, brokers.clone()))
             .collect();
         let assigned = check_brokers(image, &topic.tenant, &numbered)?;
-        let factor = replication_factor(topic);
         if let Some(count) = assigned.iter().map(Vec::len).find(|count| *count < factor) {
             let detail = format!(
                 "topic {} has replication factor {factor}, but the assignment lists only {count}",

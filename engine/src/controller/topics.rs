@@ -408,6 +408,16 @@ impl Placement {
                 partitions,
                 replicas,
             } => {
+                let zones = loads.zone_count();
+                if zones < *replicas {
+                    let detail = format!(
+                        "replication factor {replicas} exceeds the number of zones with a broker \
+                         that is not being decommissioned ({zones}); add a broker or cancel the \
+                         decommission"
+                    );
+                    let rejection = Rejection::InvalidReplicationFactor;
+                    return Err(DetailedRejection::new(rejection, detail));
+                }
                 placed.reserve_exact(*partitions as usize);
                 for _ in 0..*partitions {
                     let brokers = loads.choose_brokers(*replicas);

@@ -512,6 +512,22 @@ fn added_partitions_match_kafka_routing_and_require_relaxed_key_order() {
 }
 
 #[test]
+fn added_partitions_require_a_zone_for_each_replica() {
+    let mut image = image_with_broker(1);
+    let mut ids = sequential_ids();
+    create(&mut image, &request("orders", 1), &mut ids);
+    let id = image.topics().next().unwrap().id;
+    let decommissioned = MetadataRecord::BrokerCordoned {
+        broker: BROKER,
+        cordoned: true,
+        draining: true,
+    };
+    apply_all(&mut image, &[decommissioned]);
+    let error = add_partitions(&image, id, 2, DiskLevel::Normal, &mut ids).unwrap_err();
+    assert_eq!(error.rejection, Rejection::InvalidReplicationFactor);
+}
+
+#[test]
 fn read_only_setting_cannot_be_changed() {
     let mut image = image_with_broker(1);
     let mut ids = sequential_ids();
