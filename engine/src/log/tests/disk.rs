@@ -254,10 +254,13 @@ impl Disk {
         if let DiskRequest::Read { length_bytes, .. } = request {
             assert!(*length_bytes > 0, "zero-length read: {request:?}");
         }
-        if let DiskRequest::Extend { file, from, .. } = request {
-            let written = self.file(file.file).map_or(0, |file| file.written_bytes) as u64;
+        if let DiskRequest::Extend { file, from, .. } = request
+            && let Some(file) = self.file(file.file)
+        {
+            // A torn write may have left only zeros, which recovery treats as preallocated space.
+            let written = file.bytes.get(from.get() as usize..file.written_bytes);
             assert!(
-                from.get() >= written,
+                written.unwrap_or_default().iter().all(|byte| *byte == 0),
                 "extension overwrites data: {request:?}"
             );
         }
