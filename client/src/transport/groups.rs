@@ -203,7 +203,8 @@ impl<R: Runtime> Client<R> {
     }
 
     /// Returns the topic, the partition and the committed offset of each partition that a group has
-    /// committed. Waits up to the leader timeout for transactions that have pending offsets (KIP-447).
+    /// committed. Waits up to the leader timeout for transactions that have pending offsets for these
+    /// partitions (KIP-447). As in Kafka, a partition whose first offset is still pending is omitted.
     ///
     /// # Errors
     /// [`ClientError::Rejected`], with `UNSTABLE_OFFSET_COMMIT` if a transaction stays open, or a

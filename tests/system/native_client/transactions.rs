@@ -242,6 +242,10 @@ fn offsets_follow_the_outcome_of_their_transaction() {
         let mut transaction = producer.begin().await.unwrap();
         transaction.send_offsets(&offsets).await.unwrap();
         transaction.commit().await.unwrap();
+        // A commit returns before its markers are written, and the group lists no partition until then.
+        while admin.describe_transaction("a").await.unwrap().state != "CompleteCommit" {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
         // The position is past the marker.
         assert_eq!(
             admin.stable_offsets("g").await.unwrap(),
