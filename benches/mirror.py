@@ -5,7 +5,7 @@
     benches/mirror.py --directory /var/tmp/corelog-mirror
 
 Both measurements pass through the same TCP proxy, which has no bandwidth limit. Prints a Markdown table and exits with
-status 1 if the target is missed. Takes about two minutes and needs 5 GB of disk space.
+status 1 if the target is missed. Takes about three minutes and needs 5 GB of disk space.
 """
 
 import argparse
@@ -29,7 +29,7 @@ class Link:
     """A proxy that delays each direction by half of `round_trip_s`."""
 
     def __init__(self):
-        self.port, self.upstream, self.round_trip_s = free_ports(12)[-1], None, 0
+        self.port, self.upstream, self.round_trip_s, self.bytes = free_ports(12)[-1], None, 0, 0
         threading.Thread(target=asyncio.run, args=[self.serve()], daemon=True).start()
 
     async def serve(self):
@@ -52,6 +52,7 @@ class Link:
         delivery, chunk = asyncio.create_task(deliver()), b" "
         while chunk:
             chunk = await reader.read(1 << 22)
+            self.bytes += len(chunk)
             queue.put_nowait((loop.time() + self.round_trip_s / 2, chunk))
         await delivery
 
@@ -82,20 +83,24 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("--directory", type=pathlib.Path, required=True, help="directory on the disk under test")
 parser.add_argument("--corelog", type=pathlib.Path, default=ROOT / "target/release/corelog", help="the binary to measure")
 parser.add_argument("--rounds", type=int, default=3)
+parser.add_argument("--seconds", type=int, default=6, help="duration of the publishes that fill each topic, at up to 100 MB/s")
 ARGUMENTS = parser.parse_args()
 for name in ("source", "target"):
     (ARGUMENTS.directory / name).mkdir(parents=True, exist_ok=True)
 
 LINK = Link()
-header("1 KB records per second", "no delay", "80 ms", "ratio")
+header("1 KB records per second", "no delay", "80 ms", "link bytes per record", "ratio")
 with Corelog(ARGUMENTS.corelog, ARGUMENTS.directory / "source", f"--advertised-port={LINK.port}") as source:
     LINK.upstream = source.bootstrap
     for partitions in (128, 12, 1):
         topic, LINK.round_trip_s, rates = f"load-{partitions}", 0, {0: [], ROUND_TRIP_S: []}
         run(ARGUMENTS.corelog, "bench", "publish", f"--bootstrap={source.bootstrap}", f"--topic={topic}", f"--partitions={partitions}",
-            "--batch-bytes=100000", "--rate=100000", "--seconds=6", "--warm-up-seconds=0")
+            "--batch-bytes=100000", "--rate=100000", f"--seconds={ARGUMENTS.seconds}", "--warm-up-seconds=0")
+        total, LINK.bytes = records(source, topic), 0
         for LINK.round_trip_s in [*rates] * ARGUMENTS.rounds:
-            rates[LINK.round_trip_s].append(catch_up(LINK, topic, records(source, topic)))
+            rates[LINK.round_trip_s].append(catch_up(LINK, topic, total))
         direct, delayed = map(statistics.median, rates.values())
-        row(f"{partitions} partitions", f"{direct:,.0f}", f"{delayed:,.0f}", f"{delayed / direct:.2f}", target="0.7", is_met=delayed >= 0.7 * direct)
+        link_bytes = LINK.bytes / (total * len(rates) * ARGUMENTS.rounds)
+        row(f"{partitions} partitions", f"{direct:,.0f}", f"{delayed:,.0f}", f"{link_bytes:,.0f}", f"{delayed / direct:.2f}",
+            target="0.7", is_met=delayed >= 0.7 * direct)
 sys.exit(1 if missed else 0)

@@ -23,7 +23,7 @@ use corelog_engine::ids::{BrokerId, CoreIndex, TenantId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
-use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
+use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse, MirrorFence};
 use corelog_runtime::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
 };
@@ -49,6 +49,8 @@ pub type Owner = (BrokerId, CoreIndex);
 pub enum Origin<'a> {
     /// A client.
     Client(&'a Principal),
+    /// A client that writes on behalf of a mirror.
+    Mirror(&'a Principal, &'a MirrorFence),
     /// The broker itself, for a retry log of this tenant.
     Broker(TenantId),
 }
@@ -153,6 +155,10 @@ impl Forwarder {
         let request = Box::new(request);
         let (tenant, message) = match origin {
             Origin::Broker(tenant) => (tenant, ForwardedRequest::Internal(id, request)),
+            Origin::Mirror(it, fence) => (
+                it.tenant_id,
+                ForwardedRequest::Fenced(id, request, it.clone(), fence.clone()),
+            ),
             Origin::Client(it) if it.version.is_none() => {
                 (it.tenant_id, ForwardedRequest::Request(id, request))
             }
@@ -290,6 +296,10 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
                 request,
                 Some(Service::new(shard, principal, Routing::Broker)),
             ),
+            Ok(ForwardedRequest::Fenced(id, request, principal, fence)) => {
+                let service = Service::new(shard, principal, Routing::Broker);
+                (id, request, Some(service.with_fence(fence)))
+            }
             Err(error) => break io::Error::other(error),
         };
         let (local_id, pending) = match service {

@@ -1,13 +1,16 @@
 //! `mirror run|status|switchover|promote|failback`.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use corelog_client::tokio::Client;
+use corelog_client::transport::ClientError;
 use serde_json::json;
 
-use super::Bootstrap;
+use super::{Bootstrap, explain_connect_error};
 use crate::failure::Failure;
 use crate::mirror::promotion::{self, Promotion};
 use crate::mirror::{Cluster, Mirror, Scope, Selection, status};
@@ -16,6 +19,9 @@ use crate::profile::Profile;
 use crate::signals::{runtime, stop_on_signal};
 use crate::table::{Table, cell, optional_cell};
 use crate::units::parse_duration;
+
+/// The default topic of `corelog canary`. Each cluster has its own, so no prefix selects it.
+const CANARY_TOPIC: &str = "corelog-canary";
 
 /// Subcommands of `mirror`.
 #[derive(Debug, Subcommand)]
@@ -35,7 +41,7 @@ pub enum MirrorCommand {
 /// The target cluster and the topics.
 #[derive(Args, Debug)]
 pub struct Target {
-    /// Topics, or prefixes that end in *.
+    /// Topics, or prefixes that end in *. No prefix selects corelog-canary.
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
     /// Omit this topic, or this prefix if it ends in * (repeatable).
@@ -107,6 +113,9 @@ pub struct SwitchoverArguments {
     link: Link,
     #[command(flatten)]
     exclusions: Exclusions,
+    /// Give up the records that the target has deleted and the source still retains.
+    #[arg(long)]
+    accept_deleted: bool,
     #[command(flatten)]
     timeout: Timeout,
 }
@@ -139,7 +148,12 @@ pub struct FailbackArguments {
 async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
     let is_profile = cluster.ends_with(".toml") || Path::new(cluster).is_file();
     let profile = match is_profile {
-        true => Profile::read(Path::new(cluster))?.load_secrets()?,
+        true => {
+            std::fs::File::open(cluster).map_err(|error| {
+                Failure::usage(format!("{flag}: failed to read profile {cluster}: {error}"))
+            })?;
+            Profile::read(Path::new(cluster))?.load_secrets()?
+        }
         false => Profile {
             bootstrap: Some(cluster.into()),
             ..Profile::default()
@@ -150,7 +164,22 @@ async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
         flags: Profile::default(),
         resolved: Box::new(profile).into(),
     };
-    let client = bootstrap.connect().await.map_err(|mut failure| {
+    let client = async {
+        let profile = bootstrap.profile()?;
+        let connected =
+            Client::connect(&bootstrap.addresses()?, bootstrap.client_settings()?).await;
+        connected.map_err(|error| match &error {
+            ClientError::Connect { address, error }
+                if !matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) =>
+            {
+                Failure::new(format!(
+                    "failed to connect to {address}: {error}; check the address, or if the primary's region is lost, run `corelog mirror promote` on its mirror"
+                ))
+            }
+            _ => explain_connect_error(profile, &error),
+        })
+    };
+    let client = client.await.map_err(|mut failure| {
         failure.message = format!("{flag}: {}", failure.message);
         failure
     })?;
@@ -159,9 +188,13 @@ async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
 
 impl Target {
     fn selection(&self) -> Selection {
+        let mut excluded = self.exclude.clone();
+        if !self.topics.iter().any(|it| it == CANARY_TOPIC) {
+            excluded.push(CANARY_TOPIC.into());
+        }
         Selection {
             included: self.topics.clone(),
-            excluded: self.exclude.clone(),
+            excluded,
         }
     }
 }
@@ -223,6 +256,11 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
         .connect(&Exclusions::default(), output)
         .await?;
     let topics = status::describe(&mirror).await?;
+    if topics.is_empty() {
+        return Err(Failure::new(
+            "neither cluster has a selected topic; check the topic names",
+        ));
+    }
     let seconds = |it: Option<f64>| optional_cell(it.map(|it| format!("{it:.1}")));
     output.list(&topics, |topics| {
         if !arguments.partitions {
@@ -270,7 +308,13 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
             output.note(&format!("topic {}: {detail}", topic.topic));
         }
     }
-    Ok(())
+    match topics.iter().filter(|it| !it.is_mirrored()).count() {
+        0 => Ok(()),
+        count => Err(Failure::new(format!(
+            "{count} of {} selected topics are not being mirrored",
+            topics.len()
+        ))),
+    }
 }
 
 /// Prints the first offset of each partition that belongs to the new primary alone.
@@ -287,10 +331,15 @@ fn print_offsets(promotions: &[Promotion], field: &str, output: &Output) -> Resu
 async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<(), Failure> {
     let link = &arguments.link;
     let mirror = link.connect(&arguments.exclusions, output).await?;
-    let promotions = promotion::switchover(&mirror, arguments.timeout.timeout).await?;
+    let promotions =
+        promotion::switchover(&mirror, arguments.accept_deleted, arguments.timeout.timeout).await?;
     print_offsets(&promotions, "end_offset", output)?;
+    let records = match arguments.accept_deleted {
+        true => "every record that it has not deleted",
+        false => "every record",
+    };
     output.note(&format!(
-        "{target} is the primary and has every record; move the clients, and run `corelog mirror run --source {target} --target {}`",
+        "{target} is the primary and has {records}; move the clients, and run `corelog mirror run --source {target} --target {}`",
         link.source,
         target = link.target.target
     ));
@@ -350,10 +399,22 @@ async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), 
             rows,
         )
     })?;
-    if topics.iter().any(|it| it.state == "diverged") {
-        return Err(Failure::new(
-            "the target has records that the source lacks, so these topics stay frozen; save the records with `corelog consume`, then repeat the failback with --delete-diverged",
-        ));
+    let problems = [
+        (
+            "diverged",
+            "the diverged topics have records that the source lacks, so they stay frozen; save the records with `corelog consume`, then repeat the failback with --delete-diverged",
+        ),
+        (
+            "unpromoted",
+            "no topic of --source has replaced the unpromoted topics, so they are unchanged and may accept publishes; check that --source is the promoted cluster, then mirror them and switch over, or exclude them",
+        ),
+    ];
+    let problems = problems
+        .iter()
+        .filter(|(state, _)| topics.iter().any(|it| it.state == *state));
+    let problems = Vec::from_iter(problems.map(|it| it.1));
+    if !problems.is_empty() {
+        return Err(Failure::new(problems.join("\n")));
     }
     output.note("start `corelog mirror run` with the same --source and --target");
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::payload::parse_hex;
@@ -24,11 +24,14 @@ use crate::failure::Failure;
 pub const SOURCE_SETTING: &str = "corelog.mirror.source";
 /// The timeout of requests other than fetches, in milliseconds.
 const TIMEOUT_MS: u64 = 20_000;
-/// The size limit of a fetch response, in bytes. One response per source broker is in flight on the link.
+/// The size limit of a fetch response, in bytes.
 const FETCH_BYTES_MAX: i32 = 32 << 20;
-/// Long enough for a full response at 2 Mbit/s, in milliseconds.
-const FETCH_TIMEOUT_MS: u64 = 150_000;
-const FETCH_WAIT_MS: i32 = 500;
+/// Long enough for all concurrent responses of a broker at 3 Mbit/s, in milliseconds.
+const FETCH_TIMEOUT_MS: u64 = 300_000;
+/// How long a fetch waits for records, in milliseconds.
+pub const FETCH_WAIT_MS: i32 = 500;
+/// A connection is not reused after this long, because the broker or a firewall may have closed it.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The size limit for a partition of which only the first batch is needed, in bytes.
 pub const SAMPLE_BYTES: i32 = 64 << 10;
 /// Maximum number of pipelined requests.
@@ -148,12 +151,22 @@ pub struct Read {
     pub bytes_max: i32,
 }
 
+/// The records that a fetch returns, with Kafka's isolation levels as values.
+#[derive(Clone, Copy, Debug)]
+pub enum Isolation {
+    Uncommitted = 0,
+    Committed = 1,
+}
+
+/// The results of a fetch. A throttled one has none.
+pub type Responses = BTreeMap<PartitionKey, FetchPartitionData>;
+
 /// A cluster. Concurrent requests to one broker use separate connections.
 pub struct Cluster {
     id: String,
     client: Mutex<Client>,
     settings: ClientSettings,
-    idle: RefCell<BTreeMap<String, Vec<BrokerConnection>>>,
+    idle: RefCell<BTreeMap<String, Vec<(BrokerConnection, Instant)>>>,
 }
 
 impl Cluster {
@@ -181,9 +194,9 @@ impl Cluster {
         self.client().await.payloads()
     }
 
-    /// The brokers and all topics.
-    pub(super) async fn metadata(&self) -> Result<Metadata, Failure> {
-        let request = Metadata::request(None, false);
+    /// The brokers and these topics, or all of them.
+    pub(super) async fn metadata(&self, topics: Option<&[&str]>) -> Result<Metadata, Failure> {
+        let request = Metadata::request(topics, false);
         let mut metadata = Metadata::default();
         metadata.apply(&self.client().await.call(&request).await?);
         Ok(metadata)
@@ -191,26 +204,30 @@ impl Cluster {
 
     /// Describes the selected topics, except the mirror's own.
     pub(super) async fn describe(&self, selection: &Selection) -> Result<Topics, Failure> {
-        self.describe_where(|name| selection.contains(name) && name != PROMOTIONS_TOPIC)
-            .await
+        let metadata = self.metadata(None).await?;
+        let topics = metadata.topics().iter().filter(|it| !it.1.is_internal);
+        // An operator also sees the topics of other tenants, as TENANT/TOPIC.
+        let names = (topics.map(|it| it.0.as_str()))
+            .filter(|it| selection.contains(it) && !it.contains('/') && *it != PROMOTIONS_TOPIC);
+        self.describe_named(&Vec::from_iter(names), &metadata).await
     }
 
-    pub(super) async fn describe_where(
-        &self,
-        is_selected: impl Fn(&str) -> bool,
-    ) -> Result<Topics, Failure> {
-        let metadata = self.metadata().await?;
-        // An operator also sees the topics of other tenants, as TENANT/TOPIC.
-        let topics = (metadata.topics().iter())
-            .filter(|(name, topic)| !topic.is_internal && !name.contains('/') && is_selected(name));
+    /// Describes one topic, if it exists.
+    pub(super) async fn find(&self, name: &str) -> Result<Option<Topic>, Failure> {
+        let metadata = self.metadata(Some(&[name])).await?;
+        let mut topics = self.describe_named(&[name], &metadata).await?;
+        topics.remove(name).transpose()
+    }
+
+    async fn describe_named(&self, names: &[&str], metadata: &Metadata) -> Result<Topics, Failure> {
         let request = DescribeMirrorRequest {
-            topics: topics.map(|(name, _)| name.as_str().into()).collect(),
+            topics: names.iter().map(|it| (*it).into()).collect(),
         };
         let response = self.client().await.call(&request).await?;
         let topics = response.topics.into_iter();
         let topics = topics.filter(|it| it.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         Ok(topics
-            .map(|it| (it.name.to_string(), Topic::new(it, &metadata)))
+            .map(|it| (it.name.to_string(), Topic::new(it, metadata)))
             .collect())
     }
 
@@ -232,15 +249,21 @@ impl Cluster {
         address: &str,
         action: impl AsyncFnOnce(&mut BrokerConnection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let idle = self.idle.borrow_mut().get_mut(address).and_then(Vec::pop);
+        let idle = self.idle.borrow_mut().get_mut(address).and_then(|idle| {
+            idle.retain(|it| it.1.elapsed() < IDLE_TIME_MAX);
+            idle.pop()
+        });
         let mut connection = match idle {
-            Some(connection) => connection,
+            Some((connection, _)) => connection,
             None => BrokerConnection::open_with(address, self.settings.clone()).await?,
         };
         let result = action(&mut connection).await;
         let mut idle = self.idle.borrow_mut();
         match result {
-            Ok(_) => idle.entry(address.into()).or_default().push(connection),
+            Ok(_) => idle
+                .entry(address.into())
+                .or_default()
+                .push((connection, Instant::now())),
             // The other connections to the broker have probably failed too.
             Err(_) => drop(idle.remove(address)),
         }
@@ -289,7 +312,18 @@ impl Cluster {
     pub(super) async fn fetch(
         &self,
         reads: &[Read],
-    ) -> Result<BTreeMap<PartitionKey, FetchPartitionData>, Failure> {
+        max_wait_ms: i32,
+    ) -> Result<Responses, Failure> {
+        self.fetch_with(reads, max_wait_ms, Isolation::Committed)
+            .await
+    }
+
+    async fn fetch_with(
+        &self,
+        reads: &[Read],
+        max_wait_ms: i32,
+        isolation: Isolation,
+    ) -> Result<Responses, Failure> {
         let mut requests = BTreeMap::<&str, Vec<FetchTopic>>::new();
         let mut names = BTreeMap::new();
         for read in reads {
@@ -312,10 +346,10 @@ impl Cluster {
         }
         let calls = requests.into_iter().map(async |(leader, topics)| {
             let request = FetchRequest {
-                max_wait_ms: FETCH_WAIT_MS,
+                max_wait_ms,
                 min_bytes: 1,
                 max_bytes: FETCH_BYTES_MAX,
-                isolation_level: 1,
+                isolation_level: isolation as i8,
                 topics,
                 ..FetchRequest::default()
             };
@@ -340,11 +374,13 @@ impl Cluster {
     pub(super) async fn sample<T>(
         &self,
         mut reads: Vec<Read>,
+        isolation: Isolation,
         summarize: impl Fn(&Read, &FetchPartitionData) -> T,
     ) -> Result<BTreeMap<PartitionKey, T>, Failure> {
         let mut samples = BTreeMap::new();
         loop {
-            let (fetched, count) = (self.fetch(&reads).await?, reads.len());
+            let fetched = self.fetch_with(&reads, FETCH_WAIT_MS, isolation).await?;
+            let count = reads.len();
             reads.retain(|read| match fetched.get(&read.key) {
                 Some(data) if !data.records.is_empty() => {
                     samples.insert(read.key.clone(), summarize(read, data));

@@ -36,6 +36,8 @@ pub type Copies = BTreeMap<ObjectId, PayloadRef>;
 pub struct Fetched {
     /// The verified batches that a `read_committed` consumer sees.
     pub visible: Vec<(BatchHeader, Bytes)>,
+    /// The base offset of the first batch.
+    pub start: Option<i64>,
     /// The offset after the last batch, or 0.
     pub end: i64,
 }
@@ -50,6 +52,7 @@ impl Fetched {
         for batch in corelog_batch::batches(data.records.to_bytes()) {
             let (_, batch) = batch.map_err(invalid)?;
             let header = corelog_batch::verify_stored_batch(&batch).map_err(invalid)?;
+            fetched.start.get_or_insert(header.base_offset);
             fetched.end = header.next_offset();
             if visibility.is_visible(&header, &batch) && header.record_count > 0 {
                 fetched.visible.push((header, batch));
@@ -135,6 +138,14 @@ impl Converter {
             let header = placeholder(self.end, (span - 1) as i32, NO_LEADER_EPOCH);
             self.emit(empty_batch(&header), self.end + span, 0);
         }
+    }
+
+    /// Adds the batches that follow these.
+    pub fn extend(&mut self, next: Self) {
+        self.end = next.end;
+        self.records += next.records;
+        self.bytes += next.bytes;
+        self.batches.extend(next.batches);
     }
 
     fn emit(&mut self, batch: Bytes, end: i64, records: i32) {

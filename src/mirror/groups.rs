@@ -1,17 +1,20 @@
 //! Copies the offsets and the settings of groups.
+//!
+//! Each write of offsets names the role that its topic had in the target, and the broker rejects it once the role has changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use corelog_client::wire::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeShareGroupOffsetsRequest,
-    DescribeShareOffsetsGroup, ErrorCode, FindCoordinatorRequest, ListGroupsRequest,
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetFetchRequest, Uuid,
+    AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
+    DescribeShareGroupOffsetsRequest, DescribeShareOffsetsGroup, ErrorCode, FindCoordinatorRequest,
+    ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetFetchRequest, OffsetFetchRequestTopic, Uuid, WireString,
 };
 
-use super::cluster::{Cluster, Role, Topics, check};
-use super::{Mirror, Plan};
+use super::Mirror;
+use super::cluster::{Cluster, Role, Topic, Topics, check};
 use crate::failure::Failure;
 
 /// Kafka's config resource type for groups, and its config source for defaults.
@@ -19,16 +22,25 @@ const RESOURCE_GROUP: i8 = 32;
 const SOURCE_DEFAULT: i8 = 5;
 /// Unchanged consumer offsets are committed again after this long, because the target expires idle groups.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Maximum number of groups whose requests for all partitions are in memory at once.
+const STABLE_GROUPS_MAX: usize = 32;
 
 /// An offset and its metadata, by partition.
 type Offsets = BTreeMap<i32, (i64, String)>;
+
+/// The value of each setting, if it is explicit.
+type Settings = Vec<(String, Option<String>)>;
+
+/// The source topics whose offsets are copied, each with the role that its copy must have.
+type Sources<'a> = BTreeMap<&'a str, (&'a Topic, Role)>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Group {
     is_share: bool,
     has_pending_dead_letters: bool,
-    /// The explicit value of each setting.
-    settings: Vec<(String, Option<String>)>,
+    /// The topics that have deleted a message which the group still has to deliver.
+    incomplete_topics: BTreeSet<String>,
+    settings: Settings,
     /// By the name and the id of the topic. The id is zero in the source.
     offsets: BTreeMap<(String, Uuid), Offsets>,
 }
@@ -37,21 +49,83 @@ struct Group {
 #[derive(Debug, Default)]
 pub struct Copied(BTreeMap<String, (Group, Instant)>);
 
-/// Copies the groups that read a topic of the current plan.
+/// Copies the groups that read a topic of the current plan, and the settings of the groups that have no offsets.
 ///
 /// # Errors
 /// The first error. The other groups are still copied.
 pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), Failure> {
-    let (mut groups, mut outcome) = (BTreeMap::new(), Ok(()));
-    for broker in mirror.source.metadata().await?.brokers().values() {
-        let read = read_broker(mirror, &broker.host_port(), &mut groups).await;
-        outcome = outcome.and(read);
-    }
-    // Described last, so that a topic that has just been promoted is left alone.
+    let (groups, outcome) = read(mirror, &[]).await?;
+    // Described last, so that few offsets have to be lowered.
     let targets = mirror.target.describe(&mirror.scope.topics).await?;
-    let (plan, mut earlier) = (mirror.plan(), std::mem::take(&mut copied.0));
+    let plan = mirror.plan();
+    let pairs = plan.pairs.iter();
+    let sources = pairs.map(|(name, it)| (name.as_str(), (&it.source, Role::Mirror(it.source.id))));
+    outcome.and(copy(mirror, groups, &sources.collect(), &targets, copied).await)?;
+    mirror.metrics.on_groups_copied();
+    Ok(())
+}
+
+/// Copies all offsets in those of the named topics that are frozen in the source and not promoted. If a topic is also frozen in the target, no
+/// running mirror can change its offsets afterwards.
+///
+/// # Errors
+/// If an offset may be missing or is part of an open transaction, or a group would lose a message.
+pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), Failure> {
+    let (described, targets) = mirror.describe().await?;
+    let (mut sources, mut partitions) = (Sources::new(), Vec::new());
+    for name in names {
+        let (Some(Ok(source)), Some(Ok(target))) = (described.get(name), targets.get(name)) else {
+            return Err(Failure::new(format!(
+                "failed to describe topic {name} in both clusters"
+            )));
+        };
+        if source.role == Role::Primary {
+            return Err(Failure::new(format!(
+                "another command has changed the role of topic {name}; see `corelog mirror status`"
+            )));
+        }
+        if source.role == Role::Frozen
+            && [Role::Frozen, Role::Mirror(source.id)].contains(&target.role)
+        {
+            sources.insert(name.as_str(), (source, target.role));
+            partitions.push(OffsetFetchRequestTopic {
+                name: name.as_str().into(),
+                partition_indexes: (0..source.partitions.len() as i32).collect(),
+            });
+        }
+    }
+    if sources.is_empty() {
+        return Ok(());
+    }
+    let (groups, outcome) = read(mirror, &partitions).await?;
+    outcome?;
+    for (name, group) in &groups {
+        let mut topics = group.incomplete_topics.iter();
+        if let Some(topic) = topics.find(|it| sources.contains_key(it.as_str())) {
+            return Err(Failure::new(format!(
+                "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with --exclude-group {name}"
+            )));
+        }
+    }
+    copy(mirror, groups, &sources, &targets, &mut Copied::default()).await
+}
+
+/// Writes the changes of the groups to the target, and returns the first error.
+async fn copy(
+    mirror: &Mirror,
+    groups: BTreeMap<String, Group>,
+    sources: &Sources<'_>,
+    targets: &Topics,
+    copied: &mut Copied,
+) -> Result<(), Failure> {
+    let has_copy = sources.iter().any(
+        |(name, (_, role))| matches!(targets.get(*name), Some(Ok(target)) if target.role == *role),
+    );
+    let (mut earlier, mut outcome) = (std::mem::take(&mut copied.0), Ok(()));
     for (name, group) in groups {
-        let group = match restrict(group, &plan, &targets) {
+        // A group that has not started yet may read any topic.
+        let is_new = group.offsets.is_empty();
+        let group = match restrict(group, sources, targets) {
             Ok(group) => group,
             Err(cause) => {
                 outcome = outcome.and(Err(Failure::new(format!(
@@ -63,25 +137,103 @@ pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), Failure> {
         let earlier = earlier.remove(&name);
         let earlier = earlier.filter(|it| it.1.elapsed() < REFRESH_INTERVAL);
         let (previous, since) = earlier.unwrap_or_else(|| (Group::default(), Instant::now()));
-        if group.offsets.is_empty() {
+        if group.offsets.is_empty() && !(is_new && has_copy) {
             continue;
         }
-        let written = write(&mirror.target, &name, &group, &previous).await;
+        let written = write(&mirror.target, &name, &group, &previous, sources).await;
         if written.is_ok() {
             copied.0.insert(name, (group, since));
         }
         outcome = outcome.and(written);
     }
-    if outcome.is_ok() {
-        mirror.metrics.on_groups_copied();
-    }
     outcome
+}
+
+/// Reads the selected groups of the source, and returns them with an error if some may be missing. A group with an open
+/// transaction on one of the `stable` partitions is missing.
+async fn read(
+    mirror: &Mirror,
+    stable: &[OffsetFetchRequestTopic],
+) -> Result<(BTreeMap<String, Group>, Result<(), Failure>), Failure> {
+    let source = &mirror.source;
+    // The listings of the brokers omit a coordinator that has no leader, or that moves between them, without an error.
+    let request = ListGroupsRequest {
+        is_cluster_wide: true,
+        ..ListGroupsRequest::default()
+    };
+    let expected = source.client().await.call(&request).await?;
+    let mut outcome = check(|| "listing groups".into(), expected.error_code, &None);
+    let mut groups = BTreeMap::new();
+    for broker in source.metadata(Some(&[])).await?.brokers().values() {
+        let read = read_broker(mirror, &broker.host_port(), stable, &mut groups).await;
+        outcome = outcome.and(read);
+    }
+    let unread = expected.groups.into_iter().filter(|it| {
+        mirror.scope.groups.contains(&it.group_id) && !groups.contains_key(it.group_id.as_str())
+    });
+    let (configured, missing): (Vec<_>, Vec<_>) = unread.partition(|it| it.group_type.is_empty());
+    if let Some(group) = missing.first() {
+        outcome = outcome.and(Err(Failure::new(format!(
+            "group {} was deleted or has moved to another broker while it was read",
+            group.group_id
+        ))));
+    }
+    if outcome.is_ok() {
+        let names = Vec::from_iter(configured.into_iter().map(|it| it.group_id));
+        outcome = read_configured(source, &names, &mut groups).await;
+    }
+    Ok((groups, outcome))
+}
+
+/// Adds groups that exist only as settings.
+async fn read_configured(
+    source: &Cluster,
+    names: &[WireString],
+    groups: &mut BTreeMap<String, Group>,
+) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let request = settings_request(names.iter());
+    let response = source.client().await.call(&request).await?;
+    for (name, config) in names.iter().zip(response.results) {
+        check(
+            || format!("reading group {}", name.as_str()),
+            config.error_code,
+            &None,
+        )?;
+        groups.entry(name.to_string()).or_default().settings = explicit_settings(&config);
+    }
+    Ok(())
+}
+
+fn settings_request<'a>(groups: impl Iterator<Item = &'a WireString>) -> DescribeConfigsRequest {
+    let resources = groups.map(|it| DescribeConfigsResource {
+        resource_type: RESOURCE_GROUP,
+        resource_name: it.clone(),
+        configuration_keys: None,
+    });
+    DescribeConfigsRequest {
+        resources: resources.collect(),
+        ..DescribeConfigsRequest::default()
+    }
+}
+
+fn explicit_settings(config: &DescribeConfigsResult) -> Settings {
+    Vec::from_iter(config.configs.iter().map(|it| {
+        let value = it
+            .value
+            .as_ref()
+            .filter(|_| it.config_source != SOURCE_DEFAULT);
+        (it.name.to_string(), value.map(ToString::to_string))
+    }))
 }
 
 /// Adds the groups that a source broker coordinates. A group is added only with all its offsets.
 async fn read_broker(
     mirror: &Mirror,
     address: &str,
+    stable: &[OffsetFetchRequestTopic],
     groups: &mut BTreeMap<String, Group>,
 ) -> Result<(), Failure> {
     let source = &mirror.source;
@@ -93,19 +245,43 @@ async fn read_broker(
     if listed.groups.is_empty() {
         return outcome;
     }
-    let resources = listed.groups.iter().map(|it| DescribeConfigsResource {
-        resource_type: RESOURCE_GROUP,
-        resource_name: it.group_id.clone(),
-        configuration_keys: None,
-    });
-    let request = DescribeConfigsRequest {
-        resources: resources.collect(),
-        ..DescribeConfigsRequest::default()
-    };
+    let request = settings_request(listed.groups.iter().map(|it| &it.group_id));
     let configs = source.call(address, &request).await?.results.into_iter();
     let (share, consumer): (Vec<_>, Vec<_>) = (listed.groups.into_iter().zip(configs))
         .partition(|it| it.0.group_type.eq_ignore_ascii_case("share"));
 
+    // The partitions are named, because a request for all of them omits one whose first offset is still pending.
+    let checked = if stable.is_empty() {
+        &[]
+    } else {
+        consumer.as_slice()
+    };
+    for checked in checked.chunks(STABLE_GROUPS_MAX) {
+        let requests = Vec::from_iter(checked.iter().map(|it| OffsetFetchRequest {
+            group_id: it.0.group_id.clone(),
+            topics: Some(stable.to_vec()),
+            require_stable: true,
+            ..OffsetFetchRequest::default()
+        }));
+        for (request, response) in requests
+            .iter()
+            .zip(source.call_all(address, &requests).await?)
+        {
+            let name = request.group_id.as_str();
+            let partitions = response.topics.iter().flat_map(|it| &it.partitions);
+            for code in partitions
+                .map(|it| it.error_code)
+                .chain([response.error_code])
+            {
+                if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
+                    return Err(Failure::new(format!(
+                        "group {name} has offsets in an open transaction; see `corelog transaction list`"
+                    )));
+                }
+                check(|| format!("reading group {name}"), code, &None)?;
+            }
+        }
+    }
     let requests = Vec::from_iter(consumer.iter().map(|it| OffsetFetchRequest {
         group_id: it.0.group_id.clone(),
         topics: None,
@@ -143,6 +319,9 @@ async fn read_broker(
             for it in topic.partitions.into_iter().filter(|it| !it.is_shadow) {
                 codes.push(it.error_code);
                 group.has_pending_dead_letters |= it.has_pending_dead_letters;
+                if it.has_deleted_messages {
+                    group.incomplete_topics.insert(topic.topic_name.to_string());
+                }
                 offsets.insert(it.partition_index, (it.start_offset, String::new()));
             }
         }
@@ -157,27 +336,22 @@ async fn read_broker(
             outcome = outcome.and(check(|| format!("reading group {name}"), code, &None));
             continue;
         }
-        group.settings = Vec::from_iter(config.configs.iter().map(|it| {
-            let value = it
-                .value
-                .as_ref()
-                .filter(|_| it.config_source != SOURCE_DEFAULT);
-            (it.name.to_string(), value.map(ToString::to_string))
-        }));
+        group.settings = explicit_settings(&config);
         groups.insert(name, group);
     }
     outcome
 }
 
 /// Keeps the offsets of mirrored topics, and lowers them to the mirrored records.
-fn restrict(mut group: Group, plan: &Plan, targets: &Topics) -> Result<Group, String> {
+fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result<Group, String> {
     for ((name, _), mut offsets) in std::mem::take(&mut group.offsets) {
-        let (Some(pair), Some(target)) = (plan.pairs.get(&name), targets.get(&name)) else {
+        let (Some((source, role)), Some(target)) = (sources.get(name.as_str()), targets.get(&name))
+        else {
             continue;
         };
         let target = target.as_ref().map_err(|it| it.message.clone())?;
         offsets.retain(|index, it| it.0 >= 0 && (*index as usize) < target.partitions.len());
-        if target.role != Role::Mirror(pair.source.id) || offsets.is_empty() {
+        if target.role != *role || offsets.is_empty() {
             continue;
         }
         // The offset has passed these messages, which are in no topic yet.
@@ -188,7 +362,7 @@ fn restrict(mut group: Group, plan: &Plan, targets: &Topics) -> Result<Group, St
             );
         }
         for (index, (offset, metadata)) in &mut offsets {
-            let partitions = pair.source.partition(*index).zip(target.partition(*index));
+            let partitions = source.partition(*index).zip(target.partition(*index));
             let (source, target) =
                 partitions.ok_or(format!("partition {index} of topic {name} has no leader"))?;
             if (*offset).max(source.log.log_start_offset) < target.log.log_start_offset {
@@ -211,6 +385,7 @@ async fn write(
     name: &str,
     group: &Group,
     previous: &Group,
+    sources: &Sources<'_>,
 ) -> Result<(), Failure> {
     let mut outcome = Ok(());
     let has_settings = |group: &Group| group.settings.iter().any(|it| it.1.is_some());
@@ -223,7 +398,7 @@ async fn write(
             .alter_group_settings(name, &settings)
             .await;
     }
-    let mut topics = Vec::new();
+    let (mut commits, mut resets) = (Vec::new(), Vec::new());
     for (key, offsets) in &group.offsets {
         let previous = previous.offsets.get(key);
         let is_changed =
@@ -232,14 +407,22 @@ async fn write(
         if changed.is_empty() {
             continue;
         }
+        let mirror_source = match sources.get(key.0.as_str()) {
+            Some((_, Role::Mirror(id))) => id.to_string(),
+            _ => Uuid::ZERO.to_string(),
+        };
         if group.is_share {
-            let offsets = Vec::from_iter(changed.iter().map(|(index, it)| (**index, it.0)));
-            let mut client = target.client().await;
-            outcome = outcome.and(
-                client
-                    .reset_share_group_offsets(name, &key.0, &offsets)
-                    .await,
-            );
+            let partitions = changed
+                .into_iter()
+                .map(|(index, it)| AlterShareOffsetsPartition {
+                    partition_index: *index,
+                    start_offset: it.0,
+                });
+            resets.push(AlterShareOffsetsTopic {
+                topic_name: key.0.as_str().into(),
+                partitions: partitions.collect(),
+                mirror_source: mirror_source.as_str().into(),
+            });
             continue;
         }
         let partitions = changed
@@ -250,45 +433,58 @@ async fn write(
                 committed_metadata: Some(it.1.as_str().into()),
                 ..OffsetCommitRequestPartition::default()
             });
-        topics.push(OffsetCommitRequestTopic {
+        commits.push(OffsetCommitRequestTopic {
             name: key.0.as_str().into(),
             partitions: partitions.collect(),
+            mirror_source: mirror_source.as_str().into(),
             ..OffsetCommitRequestTopic::default()
         });
     }
-    if !topics.is_empty() {
-        commit(target, name, topics).await?;
+    let operation = || {
+        format!("copying the offsets of group {name}, which must have no members in the target,")
+    };
+    if !commits.is_empty() {
+        let request = OffsetCommitRequest {
+            group_id: name.into(),
+            topics: commits,
+            ..OffsetCommitRequest::default()
+        };
+        let response = target
+            .call(&coordinator(target, name).await?, &request)
+            .await?;
+        for it in response.topics.iter().flat_map(|it| &it.partitions) {
+            check(operation, it.error_code, &None)?;
+        }
+    }
+    if !resets.is_empty() {
+        let request = AlterShareGroupOffsetsRequest {
+            group_id: name.into(),
+            topics: resets,
+        };
+        let response = target
+            .call(&coordinator(target, name).await?, &request)
+            .await?;
+        check(operation, response.error_code, &response.error_message)?;
+        for it in response.responses.iter().flat_map(|it| &it.partitions) {
+            check(operation, it.error_code, &it.error_message)?;
+        }
     }
     Ok(outcome?)
 }
 
-async fn commit(
-    target: &Cluster,
-    group: &str,
-    topics: Vec<OffsetCommitRequestTopic>,
-) -> Result<(), Failure> {
+/// The address of a group's coordinator.
+async fn coordinator(cluster: &Cluster, group: &str) -> Result<String, Failure> {
     let request = FindCoordinatorRequest {
         key: group.into(),
         ..FindCoordinatorRequest::default()
     };
-    let found = target.client().await.call(&request).await?;
-    let operation = || {
-        format!(
-            "committing the offsets of group {group}, which must have no members in the target,"
-        )
-    };
+    let found = cluster.client().await.call(&request).await?;
+    let operation = || format!("finding the coordinator of group {group}");
     check(operation, found.error_code, &found.error_message)?;
     let address = corelog_client::core::BrokerAddress {
         host: found.host.to_string(),
         port: u16::try_from(found.port).unwrap_or(0),
         rack: None,
     };
-    let request = OffsetCommitRequest {
-        group_id: group.into(),
-        topics,
-        ..OffsetCommitRequest::default()
-    };
-    let response = target.call(&address.host_port(), &request).await?;
-    let mut results = response.topics.iter().flat_map(|it| &it.partitions);
-    results.try_for_each(|it| check(operation, it.error_code, &None))
+    Ok(address.host_port())
 }

@@ -9,10 +9,12 @@
 //! 3. A mirrored group offset is never ahead of the source's offset or of the mirrored records.
 
 mod cluster;
+mod comparison;
 mod conversion;
 mod groups;
 mod metrics;
 pub mod promotion;
+mod readahead;
 mod records;
 pub mod status;
 mod topics;
@@ -105,6 +107,9 @@ impl Mirror {
         let topics = async {
             let mut copiers = BTreeMap::new();
             loop {
+                // Created first, so that the mirrors cannot use up the quota that a promotion needs.
+                let created = promotion::create_history(&mirror.target).await;
+                mirror.track("promotions", created);
                 let refreshed = mirror.refresh().await;
                 mirror.track("topics", refreshed);
                 mirror.start_copiers(&mut copiers);

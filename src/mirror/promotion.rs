@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A mirror accepts publishes only after its log end offsets are stored in [`PROMOTIONS_TOPIC`].
-//! 2. A former primary becomes a mirror only if it has no offset at or above those.
+//! 2. A former primary becomes a mirror only if it has no offset at or above those, and its last record matches.
 //! 3. A topic is frozen for a failback only on behalf of a promotion that is not older than its own.
 //! 4. Every step can be repeated, so an interrupted command is completed by running it again.
 
@@ -16,7 +16,8 @@ use corelog_client::wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::cluster::{Cluster, Read, Role, Selection, Topic, check};
+use super::cluster::{Cluster, FETCH_WAIT_MS, Read, Role, Selection, Topic, check};
+use super::comparison::{Outcome, compare};
 use super::conversion::{Converter, Fetched};
 use super::records::{Append, append};
 use super::{Mirror, Pair, groups, status, topics};
@@ -61,7 +62,7 @@ impl Promotion {
     }
 }
 
-/// The offsets of a former primary that its successor does not have.
+/// The offsets of a former primary whose records its successor may lack.
 #[derive(Clone, Debug, Serialize)]
 pub struct Divergence {
     pub partition: usize,
@@ -83,10 +84,10 @@ async fn retry<T>(
     }
 }
 
-/// Describes one topic, if it exists.
-async fn find(cluster: &Cluster, name: &str) -> Result<Option<Topic>, Failure> {
-    let mut topics = cluster.describe_where(|it| it == name).await?;
-    topics.remove(name).transpose()
+fn changed(name: &str) -> Failure {
+    Failure::new(format!(
+        "another command has promoted or deleted topic {name}"
+    ))
 }
 
 /// Waits until a read-only topic has this role on all leaders, and returns it with its log end offsets.
@@ -97,8 +98,9 @@ async fn settle(
     deadline: Instant,
 ) -> Result<(Topic, Vec<i64>), Failure> {
     retry(deadline, async || {
-        let topic = find(cluster, name).await?.filter(|it| it.role == role);
-        let settled = topic.and_then(|it| it.settled_ends().map(|ends| (it, ends)));
+        let topic = cluster.find(name).await?.filter(|it| it.role == role);
+        let topic = topic.ok_or_else(|| changed(name))?;
+        let settled = topic.settled_ends().map(|ends| (topic, ends));
         settled.ok_or_else(|| {
             Failure::new(format!(
                 "topic {name} still has an open transaction or a partition without a leader; see `corelog transaction list --topic {name}` and `corelog cluster health`"
@@ -117,10 +119,34 @@ async fn set_role(
     retry(deadline, async || cluster.set_role(name, role).await).await
 }
 
-/// The latest promotion of each topic that a cluster knows.
-async fn history(cluster: &Cluster) -> Result<BTreeMap<String, Promotion>, Failure> {
-    let mut promotions = BTreeMap::new();
-    let Some(topic) = find(cluster, PROMOTIONS_TOPIC).await? else {
+/// The latest record of each key in [`PROMOTIONS_TOPIC`]. An invalid record affects only the topic with its key.
+#[derive(Default)]
+struct History(BTreeMap<Vec<u8>, serde_json::Result<Promotion>>);
+
+impl History {
+    fn latest(&self, name: &str) -> Result<Option<&Promotion>, Failure> {
+        let latest = self.0.get(name.as_bytes()).map(Result::as_ref);
+        latest.transpose().map_err(|error| {
+            Failure::new(format!(
+                "topic {PROMOTIONS_TOPIC} has an invalid record with the key {name}: {error}; delete it with `corelog publish {PROMOTIONS_TOPIC} -K : -Z {name}:`"
+            ))
+        })
+    }
+}
+
+/// Creates [`PROMOTIONS_TOPIC`] unless it exists.
+pub(super) async fn create_history(cluster: &Cluster) -> Result<(), Failure> {
+    if cluster.find(PROMOTIONS_TOPIC).await?.is_none() {
+        let mut topic = NewTopic::new(PROMOTIONS_TOPIC, 1);
+        topic.configs = vec![("cleanup.policy".into(), "compact".into())];
+        cluster.client().await.create_topic(&topic).await?;
+    }
+    Ok(())
+}
+
+async fn history(cluster: &Cluster) -> Result<History, Failure> {
+    let mut promotions = History::default();
+    let Some(topic) = cluster.find(PROMOTIONS_TOPIC).await? else {
         return Ok(promotions);
     };
     let unavailable = || Failure::new(format!("topic {PROMOTIONS_TOPIC} is unavailable"));
@@ -134,7 +160,7 @@ async fn history(cluster: &Cluster) -> Result<BTreeMap<String, Promotion>, Failu
     };
     while read.offset < partition.log.high_watermark {
         let data = cluster
-            .fetch(std::slice::from_ref(&read))
+            .fetch(std::slice::from_ref(&read), FETCH_WAIT_MS)
             .await?
             .remove(&read.key);
         let fetched = Fetched::new(
@@ -142,19 +168,16 @@ async fn history(cluster: &Cluster) -> Result<BTreeMap<String, Promotion>, Failu
                 .filter(|it| !it.records.is_empty())
                 .ok_or_else(unavailable)?,
         )?;
-        let mut decoded = Vec::new();
         fetched.visit(read.offset, |_, record| {
-            decoded.extend(record.value.map(serde_json::from_slice::<Promotion>));
+            let key = record.key.unwrap_or_default();
+            match record.value {
+                Some(value) => promotions
+                    .0
+                    .insert(key.into(), serde_json::from_slice(value)),
+                None => promotions.0.remove(key),
+            };
             true
         })?;
-        for promotion in decoded {
-            let promotion = promotion.map_err(|error| {
-                Failure::new(format!(
-                    "topic {PROMOTIONS_TOPIC} has an invalid record: {error}"
-                ))
-            })?;
-            promotions.insert(promotion.topic.clone(), promotion);
-        }
         read.offset = fetched.end;
     }
     Ok(promotions)
@@ -188,14 +211,8 @@ async fn store(cluster: &Cluster, promotion: &Promotion, deadline: Instant) -> R
         ..ProduceRequest::default()
     };
     retry(deadline, async || {
-        if find(cluster, PROMOTIONS_TOPIC).await?.is_none() {
-            let mut topic = NewTopic::new(PROMOTIONS_TOPIC, 1);
-            topic
-                .configs
-                .push(("cleanup.policy".into(), "compact".into()));
-            cluster.client().await.create_topic(&topic).await?;
-        }
-        let topic = find(cluster, PROMOTIONS_TOPIC).await?;
+        create_history(cluster).await?;
+        let topic = cluster.find(PROMOTIONS_TOPIC).await?;
         let partition = topic.as_ref().and_then(|it| it.partition(0));
         let partition = partition
             .ok_or_else(|| Failure::new(format!("topic {PROMOTIONS_TOPIC} has no leader")))?;
@@ -221,14 +238,12 @@ pub async fn promote(
     promoted: &mut Vec<Promotion>,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + timeout;
-    let mut history = retry(deadline, async || history(cluster).await).await?;
+    let history = retry(deadline, async || history(cluster).await).await?;
     let mut failures = Vec::new();
     for (name, topic) in retry(deadline, async || cluster.describe(selection).await).await? {
         let result = match topic {
             Ok(topic) if topic.role == Role::Primary => continue,
-            Ok(topic) => {
-                promote_topic(cluster, &name, &topic, history.remove(&name), timeout).await
-            }
+            Ok(topic) => promote_topic(cluster, &name, &topic, &history, timeout).await,
             Err(failure) => Err(failure),
         };
         match result {
@@ -251,10 +266,15 @@ async fn promote_topic(
     cluster: &Cluster,
     name: &str,
     topic: &Topic,
-    latest: Option<Promotion>,
+    history: &History,
     timeout: Duration,
 ) -> Result<Promotion, Failure> {
     let deadline = Instant::now() + timeout;
+    let latest = match history.latest(name) {
+        // A mirror names its source itself, so an invalid record must not prevent its promotion.
+        Err(_) if topic.role != Role::Frozen => None,
+        latest => latest?.cloned(),
+    };
     let mut promotion = Promotion::prepare(name, topic.id, Uuid::ZERO, latest.as_ref());
     if let Role::Mirror(source) = topic.role {
         // Freezing the topic erases the id of its source.
@@ -305,7 +325,7 @@ async fn reach_cutovers(cluster: &Cluster, name: &str, deadline: Instant) -> Res
 #[derive(Debug, Serialize)]
 pub struct Failback {
     pub topic: String,
-    /// `mirror`, `diverged` or `deleted`.
+    /// `mirror`, `diverged`, `deleted`, or `unpromoted` if no topic of the source has replaced it.
     pub state: &'static str,
     pub divergence: Vec<Divergence>,
 }
@@ -314,7 +334,7 @@ pub struct Failback {
 /// or is deleted if `discards` is set.
 ///
 /// # Errors
-/// If no selected topic was promoted, or a step does not succeed within `timeout`.
+/// If the target has no selected topic that is or was a primary, or a step does not succeed within `timeout`.
 pub async fn failback(
     mirror: &Mirror,
     discards: bool,
@@ -344,43 +364,39 @@ async fn demote(
     let deadline = Instant::now() + timeout;
     let promotions = retry(deadline, async || history(successor).await).await?;
     let known = retry(deadline, async || history(former).await).await?;
-    let (mut formers, mut outcomes) = (former.describe(selection).await?, Vec::new());
-    for (name, primary) in successor.describe(selection).await? {
-        let (primary, deadline) = (primary?, Instant::now() + timeout);
-        let (Some(topic), Some(promotion)) =
-            (formers.remove(&name).transpose()?, promotions.get(&name))
-        else {
-            continue;
-        };
-        let is_newer = |it: &Promotion| {
-            it.has_replaced(&topic, &primary) && it.generation >= promotion.generation
-        };
-        if primary.role != Role::Primary
-            || !promotion.has_replaced(&primary, &topic)
-            || known.get(&name).is_some_and(is_newer)
-        {
-            continue;
-        }
+    let (mut primaries, mut outcomes) = (successor.describe(selection).await?, Vec::new());
+    for (name, topic) in former.describe(selection).await? {
+        let (topic, deadline) = (topic?, Instant::now() + timeout);
         let mut outcome = Failback {
             topic: name.clone(),
             state: "mirror",
             divergence: Vec::new(),
         };
+        let (primary, own) = (primaries.remove(&name).transpose()?, known.latest(&name)?);
+        let replacement = primary
+            .zip(promotions.latest(&name)?)
+            .filter(|(primary, promotion)| {
+                let is_newer = |it: &Promotion| {
+                    it.has_replaced(&topic, primary) && it.generation >= promotion.generation
+                };
+                primary.role == Role::Primary
+                    && promotion.has_replaced(primary, &topic)
+                    && !own.is_some_and(is_newer)
+            });
+        let Some((primary, promotion)) = replacement else {
+            if !matches!(topic.role, Role::Mirror(_)) {
+                outcome.state = "unpromoted";
+                outcomes.push(outcome);
+            }
+            continue;
+        };
         if topic.role != Role::Mirror(primary.id) {
             store(former, promotion, deadline).await?;
             set_role(former, &name, Role::Frozen, deadline).await?;
-            let (_, ends) = settle(former, &name, Role::Frozen, deadline).await?;
-            for (partition, to_offset) in ends.into_iter().enumerate() {
-                // A partition that the mirror never had cannot be removed, even if it is empty.
-                let copied = promotion.offsets.get(partition).copied();
-                if copied.is_none_or(|it| it < to_offset) {
-                    outcome.divergence.push(Divergence {
-                        partition,
-                        from_offset: copied.unwrap_or(0),
-                        to_offset,
-                    });
-                }
-            }
+            outcome.divergence = retry(deadline, async || {
+                find_divergence((successor, former), promotion, deadline).await
+            })
+            .await?;
             if outcome.divergence.is_empty() {
                 set_role(former, &name, Role::Mirror(primary.id), deadline).await?;
             } else if discards {
@@ -395,14 +411,53 @@ async fn demote(
     Ok(outcomes)
 }
 
+/// Compares a frozen former primary with the records that its successor had at the promotion.
+async fn find_divergence(
+    (successor, former): (&Cluster, &Cluster),
+    promotion: &Promotion,
+    deadline: Instant,
+) -> Result<Vec<Divergence>, Failure> {
+    let name = &promotion.topic;
+    let (target, ends) = settle(former, name, Role::Frozen, deadline).await?;
+    let mut source = successor.find(name).await?.ok_or_else(|| changed(name))?;
+    source.partitions.truncate(promotion.offsets.len());
+    for (partition, copied) in source.partitions.iter_mut().zip(&promotion.offsets) {
+        if let Some(it) = partition {
+            it.log.high_watermark = it.log.high_watermark.min(*copied);
+        }
+    }
+    let pairs = BTreeMap::from([(name.clone(), Pair { source, target })]);
+    let (outcomes, mut divergence) = (compare((successor, former), &pairs).await?, Vec::new());
+    for (partition, (outcome, to_offset)) in outcomes.into_values().zip(ends).enumerate() {
+        match outcome {
+            Outcome::Prefix { .. } => {}
+            Outcome::Diverged { from_offset } => divergence.push(Divergence {
+                partition,
+                from_offset,
+                to_offset,
+            }),
+            Outcome::Unknown => {
+                return Err(Failure::new(format!(
+                    "failed to compare the records of topic {name}, partition {partition}; check `corelog cluster health` in both clusters, and repeat the command"
+                )));
+            }
+        }
+    }
+    Ok(divergence)
+}
+
 /// Freezes the selected topics of the source, waits for the running mirror, promotes the target and reverses the roles.
 ///
 /// # Errors
-/// If a topic is not mirrored, or a step does not succeed within `timeout`. Before the first promotion, the source is then
-/// writable again.
-pub async fn switchover(mirror: &Mirror, timeout: Duration) -> Result<Vec<Promotion>, Failure> {
+/// If a topic is not mirrored, a mirror has diverged or has deleted records and `accepts_deleted` is not set, or a step does not
+/// succeed within `timeout`. A source topic whose mirror is not promoted is then writable again.
+pub async fn switchover(
+    mirror: &Mirror,
+    accepts_deleted: bool,
+    timeout: Duration,
+) -> Result<Vec<Promotion>, Failure> {
     let (source, target, deadline) = (&mirror.source, &mirror.target, Instant::now() + timeout);
-    let mut promotions = retry(deadline, async || history(target).await).await?;
+    let promotions = retry(deadline, async || history(target).await).await?;
     let (sources, mut targets) = mirror.describe().await?;
     let (mut mirrored, mut pairs) = (Vec::new(), BTreeMap::new());
     for (name, source) in sources {
@@ -412,7 +467,7 @@ pub async fn switchover(mirror: &Mirror, timeout: Duration) -> Result<Vec<Promot
             ))
         };
         let (source, target) = (source?, targets.remove(&name).ok_or_else(missing)??);
-        let is_successor = promotions.get(&name).is_some_and(|it| {
+        let is_successor = promotions.latest(&name)?.is_some_and(|it| {
             it.has_replaced(&target, &source)
                 || (target.role == Role::Frozen && it.replaced_id == source.id.to_string())
         });
@@ -437,66 +492,144 @@ pub async fn switchover(mirror: &Mirror, timeout: Duration) -> Result<Vec<Promot
             "the source has no selected topic; check --source and the topic names",
         ));
     }
-    // If the target is lost after its promotion, a promotion of the frozen source must name it.
-    let known = retry(deadline, async || history(source).await).await?;
-    for name in &mirrored {
-        let Pair {
-            source: old,
-            target: new,
-        } = &pairs[name];
-        store(
-            source,
-            &Promotion::prepare(name, old.id, new.id, known.get(name)),
-            deadline,
-        )
-        .await?;
-    }
-    if let Err(mut failure) = drain(mirror, &mirrored, deadline).await {
-        let deadline = Instant::now() + timeout;
-        for name in &mirrored {
-            // Another command may have promoted the mirror in the meantime.
-            let role = Role::Mirror(pairs[name].source.id);
-            let restored = match retry(deadline, async || find(target, name).await).await {
-                Ok(Some(topic)) if topic.role != role => {
-                    Err(Failure::new("its mirror has been promoted"))
-                }
-                Ok(_) => set_role(source, name, Role::Primary, deadline).await,
-                Err(failure) => Err(failure),
-            };
-            restored.map_err(|it| {
-                Failure::new(format!(
-                    "{}; topic {name} may still be frozen ({}); repeat the switchover, or run `corelog mirror promote` on the source",
-                    failure.message, it.message
-                ))
-            })?;
-        }
-        failure.message += "; the switchover is canceled, and the source accepts publishes again";
-        return Err(failure);
-    }
-    let mut promoted = Vec::new();
-    for (name, pair) in &pairs {
-        let latest = promotions.remove(name);
-        promoted.extend(match pair.target.role {
-            Role::Primary => latest,
-            _ => Some(promote_topic(target, name, &pair.target, latest, timeout).await?),
-        });
-    }
     let selection = Selection {
-        included: pairs.into_keys().collect(),
+        included: pairs.keys().cloned().collect(),
         excluded: Vec::new(),
     };
+    let mut promoted = Vec::new();
+    let switched = async {
+        verify(mirror, &selection, &mirrored, accepts_deleted, deadline).await?;
+        let known = retry(deadline, async || history(source).await).await?;
+        for name in &mirrored {
+            let (old, new) = (pairs[name].source.id, pairs[name].target.id);
+            // A target that cannot store a promotion must fail before the source is frozen.
+            let prepared = Promotion::prepare(name, new, old, promotions.latest(name)?);
+            store(target, &prepared, deadline).await?;
+            // If the target is lost after its promotion, a promotion of the frozen source must name it.
+            let prepared = Promotion::prepare(name, old, new, known.latest(name)?);
+            store(source, &prepared, deadline).await?;
+        }
+        drain(mirror, &mirrored, deadline).await?;
+        verify(mirror, &selection, &mirrored, accepts_deleted, deadline).await?;
+        // Until a mirror is frozen, `mirror run` can overwrite its group offsets with ones that it has read earlier.
+        for name in &mirrored {
+            set_role(target, name, Role::Frozen, Instant::now() + timeout).await?;
+        }
+        let complete = async || groups::complete(mirror, &selection.included).await;
+        retry(Instant::now() + timeout, complete).await?;
+        for (name, pair) in &pairs {
+            promoted.extend(match pair.target.role {
+                Role::Primary => promotions.latest(name)?.cloned(),
+                _ => Some(promote_topic(target, name, &pair.target, &promotions, timeout).await?),
+            });
+        }
+        Ok::<_, Failure>(())
+    };
+    if let Err(mut failure) = switched.await {
+        let deadline = Instant::now() + timeout;
+        let mut exceptions = String::new();
+        for (name, pair) in &pairs {
+            let restored =
+                match mirrored.contains(name) && promoted.iter().all(|it| it.topic != *name) {
+                    true => restore(mirror, name, pair, deadline).await,
+                    false => Err("is partly switched over; repeat the switchover".into()),
+                };
+            if let Err(state) = restored {
+                exceptions += &format!("\ntopic {name} {state}");
+            }
+        }
+        failure.message += "; the switchover is canceled, and the source accepts publishes";
+        if !exceptions.is_empty() {
+            failure.message += &format!(", except for these topics:{exceptions}");
+        }
+        return Err(failure);
+    }
     // The brokers of the target may not all have applied the promotions yet.
     retry(Instant::now() + timeout, async || {
         let outcomes = demote((target, source), &selection, false, timeout).await?;
         match outcomes.iter().filter(|it| it.state == "mirror").count() == promoted.len() {
             true => Ok(()),
             false => Err(Failure::new(
-                "the target is promoted, but the source is not its mirror yet; run `corelog mirror failback` in the other direction",
+                "the target is promoted, but the source is not its mirror yet; run `corelog mirror failback` with the promoted cluster as --source",
             )),
         }
     })
     .await?;
+    verify(
+        mirror,
+        &selection,
+        &[],
+        accepts_deleted,
+        Instant::now() + timeout,
+    )
+    .await?;
     Ok(promoted)
+}
+
+/// Makes a source topic writable again, unless its mirror is being promoted. The error is the topic's state and the remedy.
+async fn restore(
+    mirror: &Mirror,
+    name: &str,
+    pair: &Pair,
+    deadline: Instant,
+) -> Result<(), String> {
+    let unknown = |it: Failure| {
+        format!(
+            "may still be frozen ({}); repeat the switchover, or run `corelog mirror promote` on the source if the target is lost",
+            it.message
+        )
+    };
+    let target = retry(deadline, async || mirror.target.find(name).await).await;
+    match target.map_err(unknown)?.map(|it| it.role) {
+        Some(Role::Primary) => Err(
+            "stays frozen, because its mirror has been promoted; run `corelog mirror failback` with the promoted cluster as --source".into(),
+        ),
+        Some(role) if role != Role::Mirror(pair.source.id) => Err(
+            "stays frozen, because the promotion of its mirror has begun; repeat the switchover".into(),
+        ),
+        _ => set_role(&mirror.source, name, Role::Primary, deadline).await.map_err(unknown),
+    }
+}
+
+/// Checks that the source has no selected topic outside of `switched`, and that the mirrors of `mirrored` match their sources.
+async fn verify(
+    mirror: &Mirror,
+    switched: &Selection,
+    mirrored: &[String],
+    accepts_deleted: bool,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    // Only the outer error is retried.
+    retry(deadline, async || {
+        let (mut sources, mut targets) = mirror.describe().await?;
+        if let Some(name) = sources.keys().find(|it| !switched.contains(it)) {
+            return Ok(Err(Failure::new(format!(
+                "topic {name} was created during the switchover, and is still a primary in the source; repeat the switchover"
+            ))));
+        }
+        let mut pairs = BTreeMap::new();
+        for name in mirrored {
+            match (sources.remove(name).transpose()?, targets.remove(name).transpose()?) {
+                (Some(source), Some(target)) if target.role == Role::Mirror(source.id) => {
+                    pairs.insert(name.clone(), Pair { source, target });
+                }
+                _ => return Ok(Err(changed(name))),
+            }
+        }
+        let outcomes = compare((&mirror.source, &mirror.target), &pairs).await?;
+        for name in mirrored {
+            if let (state, Some(detail)) = status::assess(name, &outcomes) {
+                let failure = Failure::new(format!("topic {name}: {detail}"));
+                match state {
+                    "unverified" => return Err(failure),
+                    "incomplete" if accepts_deleted => {}
+                    _ => return Ok(Err(failure)),
+                }
+            }
+        }
+        Ok(Ok(()))
+    })
+    .await?
 }
 
 /// Freezes source topics, and waits until their mirrors have all records, settings and group offsets.
@@ -508,16 +641,18 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
         let (source, ends) = settle(&mirror.source, name, Role::Frozen, deadline).await?;
         let role = Role::Mirror(source.id);
         retry(deadline, async || {
-            let (target, copied) = settle(&mirror.target, name, role, deadline).await?;
-            let source = source.clone();
-            match copied == ends && topics::has_same_partitions(&Pair { source, target }) {
-                true => Ok(()),
+            let Some(target) = mirror.target.find(name).await?.filter(|it| it.role == role) else {
+                return Ok(Err(changed(name)));
+            };
+            let (source, has_ends) = (source.clone(), target.settled_ends().as_ref() == Some(&ends));
+            match has_ends && topics::has_same_partitions(&Pair { source, target }) {
+                true => Ok(Ok(())),
                 false => Err(Failure::new(format!(
                     "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
                 ))),
             }
         })
-        .await?;
+        .await??;
     }
     retry(deadline, async || {
         mirror.refresh().await?;
@@ -530,7 +665,7 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
                 "failed to copy the settings of topic {name}"
             )));
         }
-        groups::sync(mirror, &mut groups::Copied::default()).await
+        groups::complete(mirror, names).await
     })
     .await
 }

@@ -1,11 +1,13 @@
 //! Copies the records of the partitions that one source broker leads.
 //!
-//! Each fetch overlaps the append of the previous response. After any error, a partition starts again at the log end offset
-//! of its mirror, and first checks that the source has the mirror's last record.
+//! The partitions that have caught up share one fetch. Each partition that lags has fetches of its own ([`Readahead`]). Responses
+//! are converted in the order of their requests, while the previous ones are appended. After any error, a partition starts again
+//! at the log end offset of its mirror, and first checks that the source has the mirror's last record.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
@@ -15,15 +17,18 @@ use corelog_client::core::StoredPayload;
 use corelog_client::tokio::Payloads;
 use corelog_client::wire::{AppendMirrorPartition, AppendMirrorRequest, FetchPartitionData, Uuid};
 use futures_util::future::{join_all, try_join_all};
+use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, Read, SAMPLE_BYTES, check};
+use super::cluster::{Cluster, FETCH_WAIT_MS, Isolation, Read, Responses, SAMPLE_BYTES, check};
 use super::conversion::{Converter, Copies, Fetched, Fingerprint};
+use super::readahead::{FETCHES_MAX, Readahead};
 use super::{Mirror, Pair, PartitionKey, Plan};
 use crate::failure::Failure;
 
-/// The size limit of one partition in a fetch, in bytes.
-const PARTITION_BYTES_MAX: i32 = 16 << 20;
-/// A partition's conversion stops after this many bytes. Message ids can multiply the size of small records.
+/// The size limit of one partition in a fetch, in bytes. A broker reads no more from its disk.
+const PARTITION_BYTES_MAX: i32 = 2 << 20;
+/// A partition's conversion stops after this many bytes, and no further response is converted before the next append. Message ids
+/// can multiply the size of small records.
 const CONVERTED_BYTES_MAX: usize = 32 << 20;
 /// The size of an append request and of one partition in it, in bytes. A larger batch is sent alone.
 const APPEND_BYTES_MAX: usize = 4 << 20;
@@ -37,7 +42,7 @@ const PAYLOAD_BYTES_MAX: u64 = 64 << 20;
 /// No further partition copies payloads after this long, so that the others proceed and no upload session expires.
 const PAYLOAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// The steps in which the last record of a mirror is searched from its end, in offsets. Placeholders may follow that record.
-const SAMPLE_STEPS: [i64; 5] = [1, 1, 2, 16, 1_024];
+pub const SAMPLE_STEPS: [i64; 5] = [1, 1, 2, 16, 1_024];
 const IDLE_DELAY: Duration = Duration::from_millis(100);
 
 /// A partition that is being copied.
@@ -53,6 +58,37 @@ struct Progress {
     unconfirmed: Option<Fingerprint>,
     /// Whether the last response had more payloads than were copied.
     has_payload_backlog: bool,
+    readahead: Readahead,
+    /// The round of the plan with which the partition started. The responses to earlier requests are ignored.
+    round: u64,
+    /// The number of the last request for this partition.
+    last_request: usize,
+}
+
+impl Progress {
+    /// The first offset that is needed and that the source has not deleted.
+    fn needed_offset(&self, plan: &Plan, (topic, index): &PartitionKey) -> i64 {
+        let source = (plan.pairs.get(topic)).and_then(|it| it.source.partition(*index));
+        let offset = self.unconfirmed.map_or(self.position, |it| it.offset);
+        offset.max(source.map_or(0, |it| it.log.log_start_offset))
+    }
+}
+
+/// A fetch in flight, which is canceled on drop.
+struct Request {
+    reads: Vec<Read>,
+    round: u64,
+    /// Whether it is the fetch of the partitions that have caught up.
+    is_shared: bool,
+    /// Whether its offset is an estimate.
+    is_estimate: bool,
+    response: JoinHandle<Result<Responses, Failure>>,
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.response.abort();
+    }
 }
 
 /// Batches for one partition of the target.
@@ -71,8 +107,9 @@ pub struct Copier {
     partitions: BTreeMap<PartitionKey, Progress>,
     /// The partitions that have failed, and the first round whose plan was described after that.
     failed: BTreeMap<PartitionKey, u64>,
-    /// Rotates the order of the partitions.
-    fetches: usize,
+    requests: VecDeque<Request>,
+    /// The number of requests so far.
+    sent: usize,
 }
 
 impl Copier {
@@ -82,7 +119,8 @@ impl Copier {
             leader,
             partitions: BTreeMap::new(),
             failed: BTreeMap::new(),
-            fetches: 0,
+            requests: VecDeque::new(),
+            sent: 0,
         }
     }
 
@@ -183,6 +221,9 @@ impl Copier {
                     position: end,
                     unconfirmed: None,
                     has_payload_backlog: false,
+                    readahead: Readahead::new(),
+                    round: plan.round,
+                    last_request: 0,
                 };
                 self.partitions.insert(key, progress);
             }
@@ -199,7 +240,10 @@ impl Copier {
 
     /// Finds the records that the source must confirm. Returns the reads that have found only placeholders.
     async fn sample(&mut self, mut reads: Vec<Read>) -> Vec<Read> {
-        let mut samples = self.mirror.target.sample(reads.clone(), last_record).await;
+        let target = &self.mirror.target;
+        let mut samples = target
+            .sample(reads.clone(), Isolation::Committed, last_record)
+            .await;
         reads.retain(|Read { key, .. }| {
             let sample = match &mut samples {
                 Ok(samples) => samples.remove(key),
@@ -217,71 +261,143 @@ impl Copier {
         reads
     }
 
-    /// Fetches and converts the next records of all partitions.
-    async fn fetch(&mut self, plan: &Plan, payloads: &(Payloads, Payloads)) -> Vec<Append> {
-        let mut reads = Vec::new();
-        for (key, progress) in &self.partitions {
-            let source = plan
-                .pairs
-                .get(&key.0)
-                .and_then(|it| it.source.partition(key.1));
-            let start = source.map_or(0, |it| it.log.log_start_offset);
-            let unconfirmed = progress.unconfirmed.map(|it| it.offset);
+    /// Sends the fetches for which the window has room. The lagging partitions take turns.
+    fn send_fetches(&mut self, plan: &Plan) {
+        let has_shared = self.requests.iter().any(|it| it.is_shared);
+        while self.requests.len() < FETCHES_MAX + usize::from(has_shared) {
+            let lagging = self.partitions.iter().filter_map(|(key, it)| {
+                let offset = it.readahead.next_offset(it.needed_offset(plan, key))?;
+                Some((it.last_request, key, offset))
+            });
+            let Some((_, key, offset)) = lagging.min() else {
+                break;
+            };
+            self.send(plan, vec![(key.clone(), offset)], false);
+        }
+        if has_shared {
+            return;
+        }
+        let mut offsets = Vec::from_iter(self.partitions.iter().filter_map(|(key, it)| {
+            let offset = it.needed_offset(plan, key);
+            let has_caught_up =
+                it.readahead.is_idle() && it.readahead.next_offset(offset).is_none();
+            has_caught_up.then(|| (key.clone(), offset))
+        }));
+        if let Some(first) = self.sent.checked_rem(offsets.len()) {
+            offsets.rotate_left(first);
+            self.send(plan, offsets, true);
+        }
+    }
+
+    fn send(&mut self, plan: &Plan, offsets: Vec<(PartitionKey, i64)>, is_shared: bool) {
+        self.sent = self.sent.wrapping_add(1);
+        let (mut reads, mut is_estimate) = (Vec::new(), false);
+        for (key, offset) in offsets {
+            let Some(progress) = self.partitions.get_mut(&key) else {
+                continue;
+            };
+            is_estimate |= !progress.readahead.is_idle();
+            progress.readahead.on_sent(offset);
+            progress.last_request = self.sent;
             reads.push(Read {
-                key: key.clone(),
+                key,
                 topic_id: progress.source_id,
                 leader: self.leader.clone(),
-                offset: unconfirmed.unwrap_or(progress.position).max(start),
+                offset,
                 bytes_max: match progress.has_payload_backlog {
                     true => SAMPLE_BYTES,
                     false => PARTITION_BYTES_MAX,
                 },
             });
         }
-        self.fetches = self.fetches.wrapping_add(1);
-        let Some(first) = self.fetches.checked_rem(reads.len()) else {
+        // A fetch that waits for new records would hold up the responses behind it.
+        let wait_ms = match is_shared && !self.requests.is_empty() {
+            true => 0,
+            false => FETCH_WAIT_MS,
+        };
+        let (mirror, sent) = (self.mirror.clone(), reads.clone());
+        let fetch = async move { mirror.source.fetch(&sent, wait_ms).await };
+        self.requests.push_back(Request {
+            reads,
+            round: plan.round,
+            is_shared,
+            is_estimate,
+            response: tokio::task::spawn_local(fetch),
+        });
+    }
+
+    /// Waits for the next response, and converts it and those that have arrived behind it.
+    async fn fetch(&mut self, plan: &Plan, payloads: &(Payloads, Payloads)) -> Vec<Append> {
+        self.send_fetches(plan);
+        if self.requests.is_empty() {
             tokio::time::sleep(IDLE_DELAY).await;
-            return Vec::new();
-        };
-        reads.rotate_left(first);
-        let fetched = self.mirror.source.fetch(&reads).await;
-        // One subject for all brokers, so that the error of a removed broker does not stay.
-        let Some(mut fetched) = self.mirror.track("fetch", fetched) else {
-            // The source may have lost records before it returns.
-            let round = self.mirror.plan().round + 2;
-            let keys = std::mem::take(&mut self.partitions).into_keys();
-            self.failed.extend(keys.map(|key| (key, round)));
-            return Vec::new();
-        };
-        let (mut appends, started_at) = (Vec::new(), std::time::Instant::now());
-        for read in reads {
-            let target = plan
-                .pairs
-                .get(&read.key.0)
-                .and_then(|it| it.target.partition(read.key.1));
-            let (Some(data), Some(target)) = (fetched.remove(&read.key), target) else {
-                continue;
+        }
+        let (mut appends, mut started_at) = (BTreeMap::<PartitionKey, Append>::new(), None);
+        for _ in 0..FETCHES_MAX {
+            let Some(mut request) = self.requests.pop_front() else {
+                break;
             };
-            let payloads = Some(payloads).filter(|_| started_at.elapsed() < PAYLOAD_TIME_MAX);
-            match self.convert(&read, &data, payloads).await {
-                Ok(Some(converted)) => appends.push(Append {
-                    key: read.key,
-                    source_id: read.topic_id,
-                    leader: target.leader.clone(),
-                    converted,
-                }),
-                // Only a partition that has nothing to append is known to work.
-                Ok(None) if read.offset < data.last_stable_offset => {}
-                result => drop(self.track(&read.key, result)),
+            let response = (&mut request.response).await;
+            let response = response.unwrap_or_else(|it| Err(Failure::new(it.to_string())));
+            // One subject for all brokers, so that the error of a removed broker does not stay.
+            let Some(mut responses) = self.mirror.track("fetch", response) else {
+                // The source may have lost records before it returns.
+                let round = self.mirror.plan().round + 2;
+                let keys = std::mem::take(&mut self.partitions).into_keys();
+                self.failed.extend(keys.map(|key| (key, round)));
+                self.requests.clear();
+                return Vec::new();
+            };
+            let started_at = *started_at.get_or_insert_with(Instant::now);
+            for read in &request.reads {
+                let progress = self.partitions.get_mut(&read.key);
+                let Some(progress) = progress.filter(|it| it.round <= request.round) else {
+                    continue;
+                };
+                progress.readahead.on_received();
+                let pair = plan.pairs.get(&read.key.0);
+                let target = pair.and_then(|it| it.target.partition(read.key.1));
+                let (Some(data), Some(target)) = (responses.remove(&read.key), target) else {
+                    continue;
+                };
+                let payloads = Some(payloads).filter(|_| started_at.elapsed() < PAYLOAD_TIME_MAX);
+                match self
+                    .convert(read, request.is_estimate, &data, payloads)
+                    .await
+                {
+                    Ok(Some(converted)) => match appends.entry(read.key.clone()) {
+                        Entry::Occupied(it) => it.into_mut().converted.extend(converted),
+                        Entry::Vacant(it) => {
+                            it.insert(Append {
+                                key: read.key.clone(),
+                                source_id: read.topic_id,
+                                leader: target.leader.clone(),
+                                converted,
+                            });
+                        }
+                    },
+                    // Only a partition that has nothing to append is known to work.
+                    Ok(None) if read.offset < data.last_stable_offset => {}
+                    result => drop(self.track(&read.key, result)),
+                }
+            }
+            self.send_fetches(plan);
+            // Lets the new fetches and the current append proceed.
+            tokio::task::yield_now().await;
+            let bytes: usize = appends.values().map(|it| it.converted.bytes).sum();
+            let has_arrived = (self.requests.front()).is_some_and(|it| it.response.is_finished());
+            if !has_arrived || bytes >= CONVERTED_BYTES_MAX {
+                break;
             }
         }
-        appends
+        appends.into_values().collect()
     }
 
     /// Returns `None` if there is nothing to append.
     async fn convert(
         &mut self,
         read: &Read,
+        is_estimate: bool,
         data: &FetchPartitionData,
         mut payloads: Option<&(Payloads, Payloads)>,
     ) -> Result<Option<Converter>, Failure> {
@@ -290,6 +406,12 @@ impl Copier {
         let Some(progress) = self.partitions.get_mut(&read.key) else {
             return Ok(None);
         };
+        // A response starts with the whole batch that contains the requested offset.
+        let start = fetched.start.map_or(read.offset, |it| it.min(read.offset));
+        if is_estimate && start > progress.position {
+            progress.readahead.on_gap();
+            return Ok(None);
+        }
         if let Some(expected) = progress.unconfirmed.filter(|it| it.offset >= read.offset) {
             if fetched.end == 0 {
                 return Ok(None);
@@ -310,9 +432,11 @@ impl Copier {
         }
         progress.unconfirmed = None;
         let mut converter = Converter::new(read.topic_id.0, read.key.1, progress.position);
-        converter.skip_to(read.offset);
+        if !is_estimate {
+            converter.skip_to(read.offset);
+        }
         // A new mirror also skips to the log start offset of its source, which is not a loss.
-        if progress.position > 0 && progress.position < read.offset {
+        if progress.position > 0 && progress.position < converter.end {
             let (from, to) = (progress.position, read.offset);
             self.mirror.metrics.count_skipped(&read.key.0, to - from);
             self.mirror.output.note(&format!(
@@ -335,8 +459,9 @@ impl Copier {
                 break;
             }
         }
-        if batches.peek().is_none() {
+        if batches.peek().is_none() && fetched.start.is_some() {
             converter.skip_to(fetched.end);
+            (progress.readahead).on_converted(start..fetched.end, data.last_stable_offset);
         }
         progress.position = converter.end;
         Ok(Some(converter).filter(|it| !it.batches.is_empty()))

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use corelog_client::transport::wall_ms;
 use serde::Serialize;
 
-use super::cluster::{Read, Role, SAMPLE_BYTES, Topic};
+use super::cluster::{Isolation, Read, Role, SAMPLE_BYTES, Topic};
+use super::comparison::{self, Outcome, Outcomes};
 use super::conversion::Fetched;
 use super::{Mirror, Pair};
 use crate::failure::Failure;
@@ -30,7 +31,7 @@ pub struct PartitionStatus {
 #[derive(Debug, Serialize)]
 pub struct TopicStatus {
     pub topic: String,
-    /// `mirroring`, `missing`, `diverged`, `reversed` or `unrelated`.
+    /// `mirroring`, `unverified`, `incomplete`, `diverged`, `missing`, `target-only`, `reversed`, `frozen` or `unrelated`.
     pub state: &'static str,
     /// The cause of another state than `mirroring`, and its remedy.
     pub detail: Option<String>,
@@ -38,6 +39,25 @@ pub struct TopicStatus {
     pub bytes: Option<i64>,
     pub seconds: Option<f64>,
     pub partitions: Vec<PartitionStatus>,
+}
+
+impl TopicStatus {
+    fn new(topic: String, (state, detail): (&'static str, Option<String>)) -> Self {
+        Self {
+            topic,
+            state,
+            detail,
+            records: None,
+            bytes: None,
+            seconds: None,
+            partitions: Vec::new(),
+        }
+    }
+
+    /// Whether the target has a mirror to which new records can be copied.
+    pub fn is_mirrored(&self) -> bool {
+        matches!(self.state, "mirroring" | "unverified" | "incomplete")
+    }
 }
 
 /// Compares a partition with its mirror. The age is known only if nothing is at risk.
@@ -68,10 +88,10 @@ pub(super) fn compare(source: &Topic, target: Option<&Topic>, partition: i32) ->
 pub(super) fn explain(pair: &Pair) -> &'static str {
     match pair.target.role {
         Role::Primary => {
-            "the topic in the target is not a mirror; after a promotion, run `corelog mirror failback` in the other direction, or else exclude the topic"
+            "the topic in the target is not a mirror; after a promotion, run `corelog mirror failback` with the promoted cluster as --source, or else exclude the topic"
         }
         Role::Frozen => {
-            "the topic in the target is frozen; repeat the interrupted switchover, promotion or failback"
+            "the topic in the target is frozen; if it has diverged, save its records and run `corelog mirror failback --delete-diverged`, or else repeat the interrupted switchover, promotion or failback"
         }
         Role::Mirror(_) => {
             "the topic in the target mirrors another topic, such as a deleted one with this name; promote it, or delete it to copy the new topic"
@@ -79,26 +99,50 @@ pub(super) fn explain(pair: &Pair) -> &'static str {
     }
 }
 
-/// Describes every selected topic of the source.
+/// The state of a mirror by its worst partition, and the cause of another state than `mirroring`.
+pub(super) fn assess(name: &str, outcomes: &Outcomes) -> (&'static str, Option<String>) {
+    let partitions = outcomes.range((name.to_owned(), 0)..=(name.to_owned(), i32::MAX));
+    let problems = partitions.filter_map(|((_, index), outcome)| match outcome {
+        Outcome::Diverged { .. } => Some((0, "diverged", format!(
+            "the mirror of partition {index} has records that the source has lost; promote the mirror, or delete it to copy the topic again"
+        ))),
+        Outcome::Unknown => Some((1, "unverified", format!(
+            "failed to compare the records of partition {index}; check `corelog cluster health` and the egress quotas in both clusters"
+        ))),
+        Outcome::Prefix { deleted: 0 } => None,
+        Outcome::Prefix { deleted } => Some((2, "incomplete", format!(
+            "the mirror of partition {index} has deleted {deleted} offsets that the source retains; delete the mirror to copy the topic again, or give them up with `corelog mirror switchover --accept-deleted`"
+        ))),
+    });
+    let worst = problems.min_by_key(|it| it.0);
+    worst.map_or(("mirroring", None), |it| (it.1, Some(it.2)))
+}
+
+/// Describes every selected topic of both clusters.
 pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
     let (sources, mut targets) = mirror.describe().await?;
-    let (mut topics, mut reads) = (Vec::new(), Vec::new());
+    let (mut topics, mut reads, mut pairs) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (topic, source) in sources {
         let (source, target) = (source?, targets.remove(&topic).transpose()?);
-        let (mut state, mut detail) = match target.clone() {
+        let pair = target.clone().map(|target| Pair {
+            source: source.clone(),
+            target,
+        });
+        let (state, detail) = match pair {
             None => (
                 "missing",
                 Some("the target has no such topic; start `corelog mirror run`"),
             ),
-            Some(target) if target.role == Role::Mirror(source.id) => ("mirroring", None),
-            Some(target) if source.role == Role::Mirror(target.id) => (
+            Some(pair) if pair.target.role == Role::Mirror(source.id) => {
+                pairs.insert(topic.clone(), pair);
+                ("mirroring", None)
+            }
+            Some(pair) if source.role == Role::Mirror(pair.target.id) => (
                 "reversed",
                 Some("the source mirrors the target; swap --source and --target"),
             ),
-            Some(target) => {
-                let source = source.clone();
-                ("unrelated", Some(explain(&Pair { source, target })))
-            }
+            Some(pair) if pair.target.role == Role::Frozen => ("frozen", Some(explain(&pair))),
+            Some(pair) => ("unrelated", Some(explain(&pair))),
         };
         let count = match state {
             "missing" | "mirroring" => source.partitions.len() as i32,
@@ -106,12 +150,6 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
         };
         let partitions = Vec::from_iter((0..count).map(|it| compare(&source, target.as_ref(), it)));
         for it in &partitions {
-            if it.source_offset.is_some() && it.target_offset > it.source_offset {
-                state = "diverged";
-                detail = Some(
-                    "the mirror has records that the source has lost; promote it, or delete it to copy the topic again",
-                );
-            }
             if let (Some(1..), Some(source_partition)) =
                 (it.records, source.partition(it.partition))
             {
@@ -125,14 +163,20 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
             }
         }
         topics.push(TopicStatus {
-            topic,
-            state,
-            detail: detail.map(Into::into),
-            records: None,
-            bytes: None,
-            seconds: None,
             partitions,
+            ..TopicStatus::new(topic, (state, detail.map(Into::into)))
         });
+    }
+    for topic in targets.into_keys() {
+        let detail = "the source has no such topic; mirror it in the other direction, delete it, or exclude it";
+        topics.push(TopicStatus::new(
+            topic,
+            ("target-only", Some(detail.into())),
+        ));
+    }
+    let outcomes = comparison::compare((&mirror.source, &mirror.target), &pairs).await?;
+    for topic in topics.iter_mut().filter(|it| it.state == "mirroring") {
+        (topic.state, topic.detail) = assess(&topic.topic, &outcomes);
     }
     let first_timestamp = |read: &Read, data: &_| {
         let mut found = None;
@@ -144,7 +188,10 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
             });
         visited.ok().and(found)
     };
-    let timestamps: BTreeMap<_, _> = mirror.source.sample(reads, first_timestamp).await?;
+    let source = &mirror.source;
+    let timestamps = source
+        .sample(reads, Isolation::Uncommitted, first_timestamp)
+        .await?;
     let now_ms = wall_ms();
     for topic in topics.iter_mut().filter(|it| !it.partitions.is_empty()) {
         for it in &mut topic.partitions {
@@ -157,10 +204,10 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
         let partitions = topic.partitions.iter();
         topic.records = partitions.clone().map(|it| it.records).sum();
         topic.bytes = partitions.clone().map(|it| it.bytes).sum();
-        // A tail of markers or of an open transaction has no readable timestamp.
-        topic.seconds = topic
-            .records
-            .and(partitions.filter_map(|it| it.seconds).reduce(f64::max));
+        // A tail of markers has no timestamp.
+        topic.seconds = partitions
+            .map(|it| it.seconds)
+            .try_fold(0.0, |age: f64, it| Some(age.max(it?)));
     }
     Ok(topics)
 }

@@ -1,16 +1,26 @@
 //! Mirrors between two clusters, as specified in `docs/mirror.md`.
 
-use std::process::{Child, Command, Output};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
 
-use corelog_tests::broker::binary;
-use corelog_tests::wait;
-use corelog_tests::zones::load::Load;
+use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_tests::broker::{Broker, binary};
+use corelog_tests::zones::load::{self, Load};
+use corelog_tests::{http, wait};
+use corelog_wire::{
+    AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
+    DescribeMirrorRequest, ErrorCode, ListGroupsRequest, OffsetCommitRequest,
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use serde_json::{Value, json};
 
+use crate::delivery::transactions::create_sparse_topic;
 use crate::delivery::{Fixture, payloads};
 use crate::kafka::transactions::Producer;
+use crate::security::{OPERATOR, Setup};
 
-/// A `corelog mirror run`, which is killed on drop.
+/// A `corelog mirror` process, which is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -38,6 +48,28 @@ fn start(source: &Fixture, target: &Fixture) -> Running {
     Running(command.spawn().unwrap())
 }
 
+/// Starts a mirror with a metrics listener, and returns the file with its messages.
+fn start_logged(source: &Fixture, target: &Fixture) -> (Running, PathBuf) {
+    let log = target.broker().log_path().with_file_name("mirror.log");
+    let arguments = "run * --interval 100ms --metrics-listen 127.0.0.1:0";
+    let mut command = command(arguments, Some(source), target);
+    command.stderr(fs::File::create(&log).unwrap());
+    (Running(command.spawn().unwrap()), log)
+}
+
+#[track_caller]
+fn wait_for_message(log: &Path, message: &str) {
+    wait::for_state(
+        || fs::read_to_string(log).unwrap(),
+        |it| it.contains(message),
+    );
+}
+
+fn partition_state(fixture: &Fixture, topic: &str, partition: usize) -> Value {
+    let path = format!("/v1/topics/{topic}");
+    fixture.request("GET", &path, &Value::Null).1["partition_states"][partition].clone()
+}
+
 fn rows(output: &Output) -> Vec<Value> {
     let lines = str::from_utf8(&output.stdout).unwrap().lines();
     lines.map(|it| serde_json::from_str(it).unwrap()).collect()
@@ -51,6 +83,14 @@ fn succeed(arguments: &str, source: Option<&Fixture>, target: &Fixture) -> Vec<V
         .unwrap();
     assert!(output.status.success(), "{output:?}");
     rows(&output)
+}
+
+/// Returns the messages of a command that must exit with 1.
+#[track_caller]
+fn fail(arguments: &str, source: &Fixture, target: &Fixture) -> String {
+    let output = command(arguments, Some(source), target).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
 }
 
 fn status(source: &Fixture, target: &Fixture) -> Vec<Value> {
@@ -126,7 +166,7 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
     let video = "frame ".repeat(100_000);
     let mut file = target.broker().data_directory();
     file.set_file_name("video");
-    std::fs::write(&file, &video).unwrap();
+    fs::write(&file, &video).unwrap();
     let cli = |fixture: &Fixture, arguments: &[&str]| {
         let mut command = Command::new(binary().unwrap());
         let output = command
@@ -280,6 +320,10 @@ fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
     wait_until_copied(&east, &west);
     drop(mirror);
     east.publish("orders", &[("a", "lost"), ("a", "lost")]);
+    east.create_topic("unmirrored", 1, json!({}));
+    for fixture in [&east, &west] {
+        fixture.create_topic("corelog-canary", 1, json!({}));
+    }
     east.cluster.brokers[0].kill9().unwrap();
 
     assert!(
@@ -309,6 +353,7 @@ fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
     let expected = [
         json!({ "topic": "complete", "state": "mirror", "divergence": [] }),
         json!({ "topic": "orders", "state": "diverged", "divergence": [range] }),
+        json!({ "topic": "unmirrored", "state": "unpromoted", "divergence": [] }),
     ];
     assert_eq!(
         (diverged.status.code(), rows(&diverged)),
@@ -316,11 +361,546 @@ fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
     );
     assert!(publish_error(&east, "orders").contains("topic_read_only"));
 
+    let states = status(&west, &east)
+        .into_iter()
+        .map(|it| it["state"].clone());
+    assert_eq!(
+        Vec::from_iter(states),
+        ["mirroring", "frozen", "target-only"]
+    );
+    assert!(fail("status orders", &west, &east).contains("--delete-diverged"));
+    fail("status nothing", &west, &east);
+    fail("failback complete unmirrored", &west, &east);
+    east.call("DELETE", "/v1/topics/unmirrored", &Value::Null);
+
     succeed("failback orders --delete-diverged", Some(&west), &east);
     let _mirror = start(&west, &east);
     wait_until_copied(&west, &east);
     succeed("switchover *", Some(&west), &east);
     assert_eq!(read(&east, "orders", 4), read(&west, "orders", 4));
+}
+
+#[test]
+fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
+    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    let tiered = json!({ "remote.storage.enable": "true", "local.retention.bytes": "0", "segment.bytes": "3000000" });
+    let (mut kafka, mut end) = (source.broker().kafka().unwrap(), 0);
+    source.create_topic("local", 1, json!({}));
+    source.create_topic("tiered", 1, tiered);
+    // The changes of the record size make the estimated offsets first too high and then too low.
+    for (batches, records) in [(6, 200), (12, 20), (6, 100)] {
+        for _ in 0..batches {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            for offset in end..end + records {
+                let value = offset.to_string() + &" ".repeat(500_000 / records as usize);
+                let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+                builder
+                    .append(now_ms, None, Some(value.as_bytes()), &[])
+                    .unwrap();
+            }
+            let batch = builder.build().unwrap().freeze();
+            for topic in ["local", "tiered"] {
+                assert_eq!(
+                    kafka.produce(topic, 0, batch.clone()).unwrap().base_offset,
+                    end
+                );
+            }
+            end += records;
+        }
+    }
+    let has_remote_records = |it: &Value| it["remote"]["local_start_offset"].as_i64() > Some(0);
+    wait::for_state(|| partition_state(&source, "tiered", 0), has_remote_records);
+    create_sparse_topic(&source, "prices");
+
+    let (mirror, log) = start_logged(&source, &target);
+    wait_until_copied(&source, &target);
+    wait::for_state(|| partition_state(&target, "tiered", 0), has_remote_records);
+    let messages = fs::read_to_string(log).unwrap();
+    let (_, url) = messages.split_once("metrics on http://").unwrap();
+    let scrape = || {
+        let mut connection = http::Connection::open(url.split_once('/').unwrap().0).unwrap();
+        String::from_utf8(connection.request("GET", "/metrics", &[]).unwrap().body).unwrap()
+    };
+    for line in [
+        "corelog_mirror_records_total{topic=\"prices\"} 3\n",
+        "corelog_mirror_lag_records{topic=\"tiered\"} 0\n",
+        "corelog_mirror_problems 0\n",
+    ] {
+        wait::for_state(scrape, |it| it.contains(line));
+    }
+
+    // A restarted mirror compares its last records with those of the source.
+    drop(mirror);
+    for topic in ["local", "tiered", "prices"] {
+        source.publish(topic, &[("e", "e1")]);
+    }
+    let _mirror = start(&source, &target);
+    wait_until_copied(&source, &target);
+    for topic in ["local", "tiered"] {
+        let [original, copy] =
+            [&source, &target].map(|it| load::read(&it.cluster.addresses(), topic, 0, end + 1));
+        assert!(original == copy, "topic {topic} differs");
+    }
+    assert_eq!(read(&target, "prices", 4), read(&source, "prices", 4));
+}
+
+#[test]
+fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
+    let target_permissions = [
+        ("topic", "create read write alter alter_configs delete"),
+        ("group", "read alter_configs"),
+    ];
+    let source_permissions = [
+        ("topic", "read describe_configs"),
+        ("group", "describe describe_configs"),
+    ];
+    let acls = |permissions: [(&str, &str); 2]| {
+        let acls = permissions.into_iter().flat_map(|(resource_type, operations)| {
+            operations.split(' ').map(move |operation| {
+                json!({ "user": "mirror", "operation": operation, "resource_type": resource_type, "resource": "*" })
+            })
+        });
+        json!({ "acls": Vec::from_iter(acls) })
+    };
+    let [east, west] = [source_permissions, target_permissions].map(|permissions| {
+        let secured = Setup::standalone().tls().start();
+        secured.create_user("default", "mirror", "user");
+        secured.change("POST", "/v1/tenants/default/acls", &acls(permissions));
+        secured
+    });
+    let profiles = [&east, &west].map(|it| it.profile("mirror"));
+    let mirror = |arguments: &str| {
+        let mut command = Command::new(binary().unwrap());
+        command.arg("mirror").args(arguments.split(' '));
+        command.arg("--source").arg(&profiles[0]);
+        command.arg("--target").arg(&profiles[1]);
+        command
+    };
+    let (video, file) = ("frame ".repeat(100_000), east.file("video"));
+    fs::write(&file, &video).unwrap();
+    let mut upload = east.cli(OPERATOR, "publish orders --payload-file");
+    let mut download = west.cli(OPERATOR, "consume orders --from earliest -n 1 --format %v");
+    let (source, target) = (
+        Fixture {
+            cluster: east.cluster,
+        },
+        Fixture {
+            cluster: west.cluster,
+        },
+    );
+
+    source.create_topic("orders", 1, json!({}));
+    source.publish("orders", &[("a", "deleted")]);
+    let settings = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
+    source.call("PATCH", "/v1/groups/workers/settings", &settings);
+    source.ack("workers", &source.lease("workers", "orders", 1));
+    let commit = json!({ "topic": "orders", "offsets": [{ "partition": 0, "offset": 1 }] });
+    source.post("/v1/groups/billing/offsets:commit", commit);
+    assert!(upload.arg(file).status().unwrap().success());
+
+    let _mirror = Running(mirror("run * --interval 100ms").spawn().unwrap());
+    for group in ["billing", "workers"] {
+        wait::for_state(|| committed(&target, group), |it| *it == 1);
+    }
+    let deletion = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
+    source.post("/v1/topics/orders/messages:delete", deletion);
+    let change = json!({ "partitions": 2, "settings": { "retention.ms": "86400456" } });
+    source.call("PATCH", "/v1/topics/orders", &change);
+    wait::for_state(
+        || target.get("/v1/topics/orders"),
+        |it| {
+            let partitions = &it["partition_states"];
+            it.to_string().contains("86400456")
+                && partitions[1].is_object()
+                && partitions[0]["log_start_offset"] == 1
+        },
+    );
+    assert!(mirror("status *").status().unwrap().success());
+
+    source.post("/v1/tenants/default/acls", acls(target_permissions));
+    assert!(mirror("switchover *").status().unwrap().success());
+    assert!(download.output().unwrap().stdout == video.as_bytes());
+    let copied = target.get("/v1/groups/workers/settings");
+    assert_eq!(copied["settings"], settings["settings"]);
+}
+
+#[test]
+fn promotion_extends_a_partition_to_its_cutover_offset() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    east.create_topic("orders", 1, json!({ "corelog.partitioner": "routed" }));
+    east.publish("orders", &[("a", "copied")]);
+    // The open transaction keeps the mirror of partition 0 below the cutover offset.
+    let mut producer = Producer::new(&east.cluster.addresses(), "payer", 0);
+    producer.run("init add write");
+    east.publish("orders", &[("a", "lost")]);
+    let mirror = start(&east, &west);
+    let end = |partition| partition_state(&west, "orders", partition)["high_watermark"].clone();
+    wait::for_state(|| end(0), |it| *it == 1);
+    east.call("PATCH", "/v1/topics/orders", &json!({ "partitions": 2 }));
+    let moved = json!([{ "partition": 1, "payload": "moved" }]);
+    wait::until("the cutover is complete", || {
+        let path = "/v1/topics/orders/messages:publish";
+        east.request("POST", path, &json!({ "messages": moved })).1["failed"] == 0
+    });
+    wait::for_state(|| end(1), |it| *it == 1);
+    drop(mirror);
+
+    let promoted = succeed("promote * --force", None, &west);
+    assert_eq!(promoted[0]["may_be_missing_from"], 1);
+    assert_eq!(end(0), 3);
+    let settings = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
+    west.call("PATCH", "/v1/groups/workers/settings", &settings);
+    for payload in ["copied", "moved"] {
+        let leased = west.lease("workers", "orders", 1);
+        assert_eq!(payloads(&leased), [payload]);
+        west.ack("workers", &leased);
+    }
+}
+
+#[test]
+fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    for topic in ["audit", "failed", "jobs"] {
+        east.create_topic(topic, 1, json!({}));
+    }
+    let settings =
+        json!({ "share.auto.offset.reset": "earliest", "corelog.dead_letter.topic": "failed" });
+    east.call(
+        "PATCH",
+        "/v1/groups/workers/settings",
+        &json!({ "settings": settings }),
+    );
+    east.call("DELETE", "/v1/topics/failed", &Value::Null);
+    east.publish("jobs", &[("a", "poison")]);
+    let leased = east.lease("workers", "jobs", 1);
+    east.nack("workers", &leased, "permanent", "invalid");
+    let (_mirror, log) = start_logged(&east, &west);
+    wait_for_message(&log, "its dead letters are not stored yet");
+    assert_eq!(committed(&west, "workers"), Value::Null);
+    wait_until_copied(&east, &west);
+
+    // The pending dead letter holds up the switchover, which is killed after it has frozen the topics.
+    let mut switchover = command("switchover * --timeout 10m", Some(&east), &west);
+    let switchover = Running(switchover.spawn().unwrap());
+    wait::for_state(
+        || east.get("/v1/topics/jobs").to_string(),
+        |it| it.contains(&"0".repeat(32)),
+    );
+    drop(switchover);
+    assert!(publish_error(&west, "jobs").contains("topic_read_only"));
+    // This leaves a topic as an interruption after its promotion does.
+    succeed("promote audit --force", None, &west);
+
+    east.create_topic("failed", 1, json!({}));
+    wait::for_state(
+        || partition_state(&west, "failed", 0),
+        |it| it["high_watermark"] == 1,
+    );
+    assert_eq!(succeed("switchover *", Some(&east), &west).len(), 3);
+    assert!(
+        status(&west, &east)
+            .iter()
+            .all(|it| it["state"] == "mirroring")
+    );
+    assert_eq!(committed(&west, "workers"), 1);
+
+    // The promoted cluster has the source's dead letter as a record, but lists only its own.
+    assert_eq!(read(&west, "failed", 1)[0][5], "poison");
+    west.publish("jobs", &[("b", "new")]);
+    west.nack(
+        "workers",
+        &west.lease("workers", "jobs", 1),
+        "permanent",
+        "invalid",
+    );
+    wait::for_state(
+        || west.get("/v1/groups/workers/dead-letters?topic=jobs")["dead_letters"].take(),
+        |it| payloads(it.as_array().unwrap()) == ["new"],
+    );
+}
+
+#[test]
+fn mirror_stops_if_the_source_loses_copied_records() {
+    let (mut source, target) = (Fixture::standalone(), Fixture::standalone());
+    source.create_topic("orders", 1, json!({}));
+    source.publish("orders", &[("a", "kept")]);
+    let data = source.broker().data_directory();
+    let backup = data.with_file_name("backup");
+    source.cluster.brokers[0].stop().unwrap();
+    let copied = Command::new("cp").arg("-a").args([&data, &backup]).status();
+    assert!(copied.unwrap().success());
+    source.cluster.start_stopped().unwrap();
+    source.publish("orders", &[("a", "lost")]);
+    let (_mirror, log) = start_logged(&source, &target);
+    wait_until_copied(&source, &target);
+
+    source.cluster.brokers[0].kill9().unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(backup, data).unwrap();
+    source.cluster.start_stopped().unwrap();
+    wait_for_message(&log, "it ends at offset 2, but the source at 1");
+    assert_eq!(status(&source, &target)[0]["state"], "diverged");
+    source.publish("orders", &[("a", "new")]);
+    wait_for_message(&log, "offset 1 has another record in the source");
+    // Both clusters now have the same offsets.
+    assert_eq!(status(&source, &target)[0]["state"], "diverged");
+    assert!(fail("switchover *", &source, &target).contains("the source has lost"));
+    let stored = load::read(&target.cluster.addresses(), "orders", 0, 2);
+    assert_eq!(stored, [(0, "kept".into()), (1, "lost".into())]);
+    succeed("promote * --force", None, &target);
+    let failback = command("failback * --json", Some(&target), &source).output();
+    let range = json!({ "partition": 0, "from_offset": 0, "to_offset": 2 });
+    assert_eq!(rows(&failback.unwrap())[0]["divergence"], json!([range]));
+}
+
+#[test]
+fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    for topic in ["expired", "orders"] {
+        east.create_topic(topic, 1, json!({}));
+        east.publish(topic, &[("a", "deleted"), ("a", "kept")]);
+    }
+    let mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    drop(mirror);
+    for topic in ["expired", "orders"] {
+        let deletion = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
+        west.post(&format!("/v1/topics/{topic}/messages:delete"), deletion);
+    }
+    let set = |fixture: &Fixture, topic: &str, settings: Value| {
+        let path = format!("/v1/topics/{topic}");
+        fixture.call("PATCH", &path, &json!({ "settings": settings }));
+    };
+    set(&east, "expired", json!({ "retention.ms": "1" }));
+    wait::for_state(
+        || status(&east, &west),
+        |it| it.len() == 2 && it[0]["state"] == "mirroring" && it[1]["state"] == "incomplete",
+    );
+    assert!(fail("switchover orders", &east, &west).contains("--accept-deleted"));
+
+    west.publish("corelog-promotions", &[("junk", "junk")]);
+    set(
+        &west,
+        "corelog-promotions",
+        json!({ "max.message.bytes": "100" }),
+    );
+    fail(
+        "switchover orders --accept-deleted --timeout 1s",
+        &east,
+        &west,
+    );
+    east.publish("orders", &[("a", "still writable")]);
+    set(
+        &west,
+        "corelog-promotions",
+        json!({ "max.message.bytes": "100000" }),
+    );
+    let _mirror = start(&east, &west);
+    succeed("switchover orders --accept-deleted", Some(&east), &west);
+}
+
+#[test]
+fn switchover_is_canceled_by_a_new_topic_or_a_forced_promotion() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    for topic in ["orders", "visits"] {
+        east.create_topic(topic, 1, json!({}));
+    }
+    let _mirror = start(&east, &west);
+    let mut producer = Producer::new(&east.cluster.addresses(), "payer", 0);
+    producer.run("init");
+    // An open transaction holds up the switchover until `action` is done.
+    let mut interfere = |action: &dyn Fn()| {
+        wait_until_copied(&east, &west);
+        producer.run("add write");
+        let topics = status(&east, &west);
+        let orders = topics.iter().find(|it| it["topic"] == "orders").unwrap();
+        assert!(orders["partitions"][0]["seconds"].is_f64(), "{orders}");
+        let mut switchover = command("switchover *", Some(&east), &west);
+        let switchover = switchover.stderr(Stdio::piped()).spawn().unwrap();
+        wait::for_state(
+            || east.get("/v1/topics/visits").to_string(),
+            |it| it.contains(&"0".repeat(32)),
+        );
+        action();
+        producer.run("commit");
+        let output = switchover.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        east.publish("visits", &[("a", "writable again")]);
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let error = interfere(&|| {
+        east.create_topic("late", 1, json!({}));
+    });
+    assert!(error.contains("topic late was created during"), "{error}");
+    let error = interfere(&|| drop(succeed("promote orders --force", None, &west)));
+    assert!(error.contains("run `corelog mirror failback`"), "{error}");
+    assert!(publish_error(&east, "orders").contains("topic_read_only"));
+}
+
+/// The `corelog.mirror.source` of a mirror of the topic `orders`.
+fn source_id(fixture: &Fixture) -> String {
+    let request = DescribeMirrorRequest {
+        topics: vec!["orders".into()],
+    };
+    let response = fixture.broker().kafka().unwrap().request(&request, 0);
+    response.unwrap().topics[0].topic_id.to_string()
+}
+
+/// Moves the consumer group `billing` and the share group `workers` in `orders` like a mirror of `source`, and waits until their
+/// coordinators respond with `expected`.
+#[track_caller]
+fn write_offsets(
+    fixture: &Fixture,
+    source: &str,
+    partitions: i32,
+    offset: i64,
+    expected: ErrorCode,
+) {
+    let commits = (0..partitions).map(|partition_index| OffsetCommitRequestPartition {
+        partition_index,
+        committed_offset: offset,
+        ..OffsetCommitRequestPartition::default()
+    });
+    let commit = OffsetCommitRequest {
+        group_id: "billing".into(),
+        topics: vec![OffsetCommitRequestTopic {
+            name: "orders".into(),
+            partitions: commits.collect(),
+            mirror_source: source.into(),
+            ..OffsetCommitRequestTopic::default()
+        }],
+        ..OffsetCommitRequest::default()
+    };
+    let resets = (0..partitions).map(|partition_index| AlterShareOffsetsPartition {
+        partition_index,
+        start_offset: offset,
+    });
+    let reset = AlterShareGroupOffsetsRequest {
+        group_id: "workers".into(),
+        topics: vec![AlterShareOffsetsTopic {
+            topic_name: "orders".into(),
+            partitions: resets.collect(),
+            mirror_source: source.into(),
+        }],
+    };
+    for is_share in [false, true] {
+        let send = |broker: &Broker| {
+            let mut kafka = broker.kafka().unwrap();
+            if !is_share {
+                let response = kafka.request(&commit, 8).unwrap();
+                return Vec::from_iter(
+                    response.topics[0].partitions.iter().map(|it| it.error_code),
+                );
+            }
+            let response = kafka.request(&reset, 0).unwrap();
+            match response.responses.first() {
+                Some(topic) => Vec::from_iter(topic.partitions.iter().map(|it| it.error_code)),
+                None => vec![response.error_code],
+            }
+        };
+        wait::for_state(
+            || Vec::from_iter(fixture.cluster.brokers.iter().map(send)),
+            |it| {
+                it.iter()
+                    .any(|codes| codes.iter().all(|code| *code == expected))
+            },
+        );
+    }
+}
+
+#[test]
+fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
+    let (east, mut west) = (Fixture::standalone(), Fixture::zones());
+    east.create_topic("orders", 3, json!({}));
+    let messages = (0..6).map(|it| json!({ "partition": it % 3, "payload": "order" }));
+    east.publish_json("orders", messages.collect());
+    let mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    drop(mirror);
+    let (source, frozen) = (source_id(&east), "0".repeat(32));
+    let offsets = |west: &Fixture| ["billing", "workers"].map(|it| committed(west, it));
+    write_offsets(&west, &source, 3, 1, ErrorCode::NONE);
+    write_offsets(&west, &frozen, 3, 0, ErrorCode::INVALID_REQUEST);
+    wait::for_state(|| offsets(&west), |it| *it == [1, 1]);
+
+    write_offsets(&east, "", 3, 2, ErrorCode::NONE);
+    succeed("switchover orders", Some(&east), &west);
+    for stale in [&source, &frozen] {
+        write_offsets(&west, stale, 3, 1, ErrorCode::INVALID_REQUEST);
+    }
+    wait::for_state(|| offsets(&west), |it| *it == [2, 2]);
+
+    // A mirror learns from this listing that the listings of the brokers are incomplete.
+    let request = ListGroupsRequest {
+        is_cluster_wide: true,
+        ..ListGroupsRequest::default()
+    };
+    let list = |broker: &Broker| broker.kafka().unwrap().request(&request, 5).unwrap();
+    for broker in &west.cluster.brokers {
+        wait::for_state(
+            || list(broker),
+            |it| it.error_code.is_none() && it.groups.len() == 2,
+        );
+    }
+    for broker in &mut west.cluster.brokers[1..] {
+        broker.kill9().unwrap();
+    }
+    wait::for_state(|| list(west.broker()), |it| !it.error_code.is_none());
+}
+
+#[test]
+fn switchover_copies_groups_completely_or_fails() {
+    let (east, west) = (Fixture::standalone(), Fixture::standalone());
+    let settings = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
+    for group in ["reminders", "unstarted"] {
+        east.call("PATCH", &format!("/v1/groups/{group}/settings"), &settings);
+    }
+    for topic in ["jobs", "orders"] {
+        east.create_topic(topic, 1, json!({}));
+    }
+    east.publish("orders", &[("a", "1"), ("a", "2")]);
+    let jobs = json!([
+        { "message_key": "a", "payload": "tomorrow", "delay_ms": 86_400_000 },
+        { "message_key": "b", "payload": "now" },
+    ]);
+    east.publish_json("jobs", jobs);
+    east.ack("reminders", &east.lease("reminders", "jobs", 1));
+    let mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+    wait::for_state(
+        || {
+            west.request("GET", "/v1/groups/unstarted/settings", &Value::Null)
+                .1
+        },
+        |it| it["settings"] == settings["settings"],
+    );
+    drop(mirror);
+
+    // The short timeout may also cancel an attempt for another reason.
+    let wait_for_failure = |topic: &str, message: &str| {
+        let arguments = format!("switchover {topic} --timeout 500ms");
+        wait::for_state(|| fail(&arguments, &east, &west), |it| it.contains(message));
+    };
+    let deletion = json!({ "offsets": [{ "partition": 0, "offset": 2 }] });
+    east.post("/v1/topics/jobs/messages:delete", deletion);
+    wait_for_failure("jobs", "group reminders has a delayed or failed message");
+
+    // The group has no committed offset yet.
+    let mut producer = Producer::new(&east.cluster.addresses(), "payer", 0);
+    producer.run("init group offset");
+    wait_for_failure("orders", "group payer has offsets in an open transaction");
+    producer.run("commit");
+
+    // A switchover is interrupted after a mirror has written old offsets and both topics have been frozen.
+    write_offsets(&east, "", 1, 2, ErrorCode::NONE);
+    write_offsets(&west, &source_id(&east), 1, 1, ErrorCode::NONE);
+    let frozen = json!({ "settings": { "corelog.mirror.source": "0".repeat(32) } });
+    for fixture in [&east, &west] {
+        fixture.call("PATCH", "/v1/topics/orders", &frozen);
+    }
+    succeed("switchover orders", Some(&east), &west);
+    let offsets = ["billing", "workers", "payer"].map(|it| committed(&west, it));
+    assert_eq!(offsets, [2, 2, 1]);
 }
 
 #[test]
@@ -349,14 +929,8 @@ fn mirror_stores_each_record_once_despite_crashes_and_a_second_process() {
     wait_until_copied(&source, &target);
     drop(mirrors);
     for (partition, end) in (0..).zip(copied(&source)) {
-        let [original, copy] = [&source, &target].map(|it| {
-            corelog_tests::zones::load::read(
-                &it.cluster.addresses(),
-                "orders",
-                partition,
-                end.unwrap(),
-            )
-        });
+        let [original, copy] = [&source, &target]
+            .map(|it| load::read(&it.cluster.addresses(), "orders", partition, end.unwrap()));
         assert!(original == copy, "partition {partition} differs");
     }
 }

@@ -127,6 +127,7 @@ impl<R: Runtime> Client<R> {
             topics: vec![AlterShareOffsetsTopic {
                 topic_name: topic.into(),
                 partitions: partitions.collect(),
+                ..AlterShareOffsetsTopic::default()
             }],
         };
         let operation = || format!("resetting share group {group} on topic {topic}");

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use corelog_engine::encoding;
+use corelog_engine::ids::TopicId;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::tenant::Principal;
 use corelog_engine::time::Monotonic;
@@ -31,7 +32,19 @@ pub enum ForwardedRequest {
     /// A request of a retry log, which has no client. Sent only at feature level 3 and above.
     #[n(3)]
     Internal(#[n(0)] RequestId, #[n(1)] Box<Request>),
+    /// The request of a mirror, whose fence the receiver checks again. Sent only at feature level 8 and above.
+    #[n(4)]
+    Fenced(
+        #[n(0)] RequestId,
+        #[n(1)] Box<Request>,
+        #[n(2)] Principal,
+        #[n(3)] MirrorFence,
+    ),
 }
+
+/// Topics, each with the `corelog.mirror.source` that it must have for a request to be accepted.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct MirrorFence(#[n(0)] pub Vec<(TopicId, TopicId)>);
 
 /// A response from the partition leader. Responses may arrive in any order.
 #[derive(Debug, Encode, Decode)]
@@ -85,6 +98,7 @@ fn map_deadline(
 ) -> ForwardedRequest {
     let (ForwardedRequest::Request(_, request)
     | ForwardedRequest::Internal(_, request)
+    | ForwardedRequest::Fenced(_, request, ..)
     | ForwardedRequest::Authenticated(_, request, _)) = &mut message
     else {
         return message;

@@ -30,6 +30,20 @@ pub(super) fn commit(call: Call, request: OffsetCommitRequest) -> Pending {
         Ok(plan) => plan,
         Err(rejection) => return call.ready(&commit_error_response(&request, rejection)),
     };
+    if request.topics.iter().any(|it| !it.mirror_source.is_empty()) {
+        let service = call.service.clone();
+        return call.deferred(async move {
+            let sources = request
+                .topics
+                .iter()
+                .map(|it| (it.name.as_str(), it.mirror_source.as_str()));
+            let result = match service.fenced(sources.collect()).await {
+                Ok(service) => service.commit(&request.group_id, plan.take_commit()).await,
+                Err(error) => Err(error.rejection),
+            };
+            plan.response(&result)
+        });
+    }
     let pending = call.service.commit(&request.group_id, plan.take_commit());
     call.deferred(async move { plan.response(&pending.await) })
 }

@@ -8,11 +8,13 @@ use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
-    LeaveGroupRequest, ListGroupsRequest, ListGroupsResponse, SyncGroupRequest, WireString,
+    LeaveGroupRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup, SyncGroupRequest,
+    WireString,
 };
 
 use super::call::{Call, Pending};
 use crate::randomness::random_id;
+use crate::service::Routing;
 
 /// Enqueues `operation` for the group's coordinator, unless it is invalid, and responds with the result
 /// of `to_response`.
@@ -114,7 +116,11 @@ pub(super) async fn describe(
 /// connected to.
 pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
     let mut response = ListGroupsResponse::default();
-    for result in call.service.list_groups().await {
+    let service = match request.is_cluster_wide {
+        true => call.service.with_routing(Routing::ClusterWithoutRetries),
+        false => call.service.clone(),
+    };
+    for result in service.list_groups().await {
         match result {
             Ok(listed) => {
                 for group in listed {
@@ -126,6 +132,13 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
             }
             Err(rejection) => response.error_code = group_error_code(rejection),
         }
+    }
+    if request.is_cluster_wide {
+        let configured = service.configured_groups().into_iter();
+        response.groups.extend(configured.map(|group| ListedGroup {
+            group_id: group.as_str().into(),
+            ..ListedGroup::default()
+        }));
     }
     response
 }

@@ -122,6 +122,14 @@ async fn describe_topic(
                     entry.start_offset = status.start_offset.to_wire();
                     entry.is_shadow = is_shadow;
                     entry.has_pending_dead_letters = status.dead_letters_pending > 0;
+                    let is_parked = status.start_offset < status.source_cursor
+                        || status.delayed > 0
+                        || status.retrying > 0
+                        || status.paused_keys > 0;
+                    entry.has_deleted_messages = is_parked
+                        && !source
+                            .as_ref()
+                            .is_ok_and(|it| it.log_start_offset <= status.start_offset);
                     if let Ok(source) = source {
                         entry.leader_epoch = source.leader_epoch.to_wire();
                         entry.lag = i64::try_from(status.lag(source)).unwrap_or(i64::MAX);
@@ -146,11 +154,21 @@ pub(super) async fn alter(
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
     let mut response = AlterShareGroupOffsetsResponse::default();
-    if let Err(error) = require_empty(&call.service, GroupAccess::Read, &request.group_id).await {
-        (response.error_code, response.error_message) = coordinator_error(error);
-        return response;
-    }
-    let service = call.service.with_routing(Routing::Cluster);
+    let admitted = async {
+        require_empty(&call.service, GroupAccess::Read, &request.group_id).await?;
+        let sources = request
+            .topics
+            .iter()
+            .map(|it| (it.topic_name.as_str(), it.mirror_source.as_str()));
+        call.service.fenced(sources.collect()).await
+    };
+    let service = match admitted.await {
+        Ok(service) => service.with_routing(Routing::Cluster),
+        Err(error) => {
+            (response.error_code, response.error_message) = coordinator_error(error);
+            return response;
+        }
+    };
     for topic in request.topics {
         consume_budget().await;
         let results = alter_topic(&service, &request.group_id, &topic).await;

@@ -35,6 +35,7 @@ mod redrives;
 mod topics;
 mod cluster;
 mod store;
+mod mirror_fence;
 
 use std::rc::Rc;
 
@@ -48,6 +49,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{PartitionDescription, Request};
 use corelog_engine::tenant::{Principal, TopicAccess};
 use corelog_net::http::payloads::Grant;
+use corelog_net::peer::forward::MirrorFence;
 
 use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::counters::AdmissionRejection;
@@ -72,6 +74,8 @@ pub struct Service {
     routing: Routing,
     /// Set if a signed URL takes the place of credentials.
     grant: Option<Rc<Grant>>,
+    /// Set for the writes of a mirror to a group.
+    fence: Option<Rc<MirrorFence>>,
 }
 
 impl Service {
@@ -83,6 +87,7 @@ impl Service {
             principal: Rc::new(principal),
             routing,
             grant: None,
+            fence: None,
         }
     }
 

@@ -14,7 +14,7 @@ use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::or;
 
 use super::{Leases, Service};
-use crate::forwarding::Owner;
+use crate::forwarding::{Origin, Owner};
 use crate::shard::PendingResponse;
 
 /// Maximum in-flight requests to cores per operation. All senders share a core's inbox, which holds
@@ -81,8 +81,12 @@ impl Service {
 
     /// Enqueues an authorized request once.
     pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
-        match self.route(partition) {
-            Ok(owner) => self.shard.send_to_owner(owner, request, &self.principal),
+        let origin = match &self.fence {
+            Some(fence) => Origin::Mirror(&self.principal, fence),
+            None => Origin::Client(&self.principal),
+        };
+        match self.check_fence().and_then(|()| self.route(partition)) {
+            Ok(owner) => self.shard.send_from(origin, owner, request),
             Err(rejection) => PendingResponse::rejected(rejection),
         }
     }
@@ -101,6 +105,7 @@ impl Service {
             false => Rejection::CredentialsStale,
         };
         let allowed = self.authorize_request(&request).map_err(retriable);
+        let allowed = allowed.and_then(|()| self.check_fence());
         let sent = allowed.map(|()| self.shard.send_to_core(self.shard.core(), request));
         (sent.as_ref().ok().map(PendingResponse::id), async move {
             let response = sent?.await?;

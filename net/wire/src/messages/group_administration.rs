@@ -48,6 +48,9 @@ structures! {
         states_filter: Vec<WireString> [4..] or reject;
         /// Empty for all types.
         types_filter: Vec<WireString> [5..] or reject;
+        /// A corelog extension: lists the groups of all brokers, and reports an error if a coordinator is unavailable.
+        /// Each group with settings gets an additional entry without a type, whether or not it exists.
+        is_cluster_wide: bool [3..] tag [10000] or reject;
     }
 
     /// The groups that the broker coordinates.

@@ -20,6 +20,8 @@ structures! {
         name: WireString [0..=9] or reject;
         topic_id: Uuid [10..] or reject;
         partitions: Vec<OffsetCommitRequestPartition> [0..];
+        /// A corelog extension: if not empty, the request fails unless this is the `corelog.mirror.source` of the topic.
+        mirror_source: WireString [8..=9] tag [10000] or reject;
     }
 
     /// The offset to commit for one partition.

@@ -59,6 +59,8 @@ structures! {
         is_shadow: bool [0..] tag [10000];
         /// A corelog extension: whether a finished message is not in its dead-letter topic yet.
         has_pending_dead_letters: bool [0..] tag [10001];
+        /// A corelog extension: whether the group may hold a delayed or failed message that is no longer in the topic.
+        has_deleted_messages: bool [0..] tag [10002];
     }
 
     /// Sets the start offsets of a share group without members.
@@ -71,6 +73,8 @@ structures! {
     AlterShareOffsetsTopic {
         topic_name: WireString [0..];
         partitions: Vec<AlterShareOffsetsPartition> [0..];
+        /// A corelog extension: if not empty, the request fails unless this is the `corelog.mirror.source` of the topic.
+        mirror_source: WireString [0..] tag [10000];
     }
 
     /// The new start offset of one partition.

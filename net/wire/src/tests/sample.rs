@@ -30,10 +30,18 @@ impl Source {
         Self { state: seed, fill }
     }
 
-    /// Full samples omit the extensions of Metadata and DescribeShareGroupOffsets, so that their layouts remain those of Apache Kafka.
+    /// Full samples omit these extensions, so that the layouts of their messages remain those of Apache Kafka.
     pub(crate) fn fills(&self, field: &str) -> bool {
         self.fill != Fill::Full
-            || !["slot_table", "is_shadow", "has_pending_dead_letters"].contains(&field)
+            || ![
+                "slot_table",
+                "is_shadow",
+                "has_pending_dead_letters",
+                "has_deleted_messages",
+                "mirror_source",
+                "is_cluster_wide",
+            ]
+            .contains(&field)
     }
 
     pub(crate) fn next(&mut self) -> u64 {

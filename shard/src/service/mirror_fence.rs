@@ -1,0 +1,66 @@
+//! Rejects a mirror's writes to groups once the role of their topic has changed (`docs/mirror.md`).
+//!
+//! A switchover freezes the target, and then writes every offset again with the fence of a frozen topic.
+//!
+//! Invariants:
+//! 1. A fence is checked whenever a request is enqueued: for each attempt, and again by a broker that it is forwarded to.
+//! 2. A fenced operation starts only after all cores of its broker have the current metadata. A write with an older fence is
+//!    therefore either enqueued before it, or rejected.
+
+use std::rc::Rc;
+
+use corelog_batch::payload::parse_hex;
+use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::TopicAccess;
+use corelog_net::peer::forward::MirrorFence;
+
+use super::Service;
+
+impl Service {
+    /// The service whose requests fail unless each named topic has this `corelog.mirror.source`. An empty value is no condition.
+    ///
+    /// # Errors
+    /// [`Rejection::MirrorConflict`] if a topic has another source or none, or the error of its lookup.
+    pub async fn fenced(&self, sources: Vec<(&str, &str)>) -> Result<Self, DetailedRejection> {
+        if sources.iter().all(|it| it.1.is_empty()) {
+            return Ok(self.clone());
+        }
+        self.refresh_metadata().await?;
+        let mut topics = Vec::new();
+        for (name, source) in sources.into_iter().filter(|it| !it.1.is_empty()) {
+            let (id, actual) = self.topic_for(TopicAccess::Read, name, |it| {
+                (it.id, it.settings.mirror_source())
+            })?;
+            let source = parse_hex(source)
+                .map(TopicId)
+                .filter(|it| Some(*it) == actual);
+            let conflict = || {
+                let detail =
+                    format!("topic {name} does not mirror this source; it may have been promoted");
+                DetailedRejection::new(Rejection::MirrorConflict, detail)
+            };
+            topics.push((id, source.ok_or_else(conflict)?));
+        }
+        Ok(self.clone().with_fence(MirrorFence(topics)))
+    }
+
+    pub(crate) fn with_fence(self, fence: MirrorFence) -> Self {
+        Self {
+            fence: Some(Rc::new(fence)),
+            ..self
+        }
+    }
+
+    pub(super) fn check_fence(&self) -> Result<(), Rejection> {
+        let Some(fence) = &self.fence else {
+            return Ok(());
+        };
+        let holds = self.shard.image(|image| {
+            let source = |topic: TopicId| image.topic(topic)?.settings.mirror_source();
+            fence.0.iter().all(|it| source(it.0) == Some(it.1))
+        });
+        holds.then_some(()).ok_or(Rejection::MirrorConflict)
+    }
+}

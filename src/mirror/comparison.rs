@@ -1,0 +1,175 @@
+//! Checks whether the partitions of a topic are prefixes of those of its source.
+//!
+//! Equal offsets do not prove that, because a source that has lost records assigns their offsets again. The last record of the
+//! common offsets is therefore compared too.
+
+use std::collections::BTreeMap;
+
+use corelog_client::transport::wall_ms;
+use corelog_client::wire::{
+    FetchPartitionData, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+
+use super::cluster::{Cluster, Isolation, Read, SAMPLE_BYTES, Topic};
+use super::conversion::{Fetched, Fingerprint};
+use super::records::SAMPLE_STEPS;
+use super::{Pair, PartitionKey};
+use crate::failure::Failure;
+
+/// The result for one partition of the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The records match. The target has deleted this many offsets that have not expired in the source.
+    Prefix { deleted: i64 },
+    /// The source may lack the target's records from this offset.
+    Diverged { from_offset: i64 },
+    /// A partition has no leader, or its records could not be read.
+    Unknown,
+}
+
+pub type Outcomes = BTreeMap<PartitionKey, Outcome>;
+
+/// Compares each partition of the targets with its source.
+pub async fn compare(
+    (source, target): (&Cluster, &Cluster),
+    pairs: &BTreeMap<String, Pair>,
+) -> Result<Outcomes, Failure> {
+    let (mut outcomes, mut searches) = (Outcomes::new(), Vec::new());
+    for (name, pair) in pairs {
+        for index in 0..pair.target.partitions.len() as i32 {
+            let key = (name.clone(), index);
+            let outcome = match (pair.source.partition(index), pair.target.partition(index)) {
+                (Some(original), Some(copy)) => {
+                    let (original, copy) = (&original.log, &copy.log);
+                    let start = original.log_start_offset.max(copy.log_start_offset);
+                    let end = original.high_watermark.min(copy.high_watermark);
+                    searches.push((key.clone(), start..end, end));
+                    match copy.high_watermark > end {
+                        true => Outcome::Diverged { from_offset: end },
+                        false => Outcome::Prefix {
+                            deleted: start - original.log_start_offset,
+                        },
+                    }
+                }
+                // A partition that the source lacks cannot be removed, even if it is empty.
+                _ if index as usize >= pair.source.partitions.len() => {
+                    Outcome::Diverged { from_offset: 0 }
+                }
+                _ => Outcome::Unknown,
+            };
+            outcomes.insert(key, outcome);
+        }
+    }
+    for step in SAMPLE_STEPS {
+        searches.retain_mut(|(_, common, offset)| {
+            let earlier = (*offset - step).max(common.start);
+            std::mem::replace(offset, earlier) > earlier
+        });
+        let reads = |side: fn(&Pair) -> &Topic| {
+            Vec::from_iter(searches.iter().filter_map(|(key, _, offset)| {
+                let topic = side(&pairs[&key.0]);
+                Some(Read {
+                    key: key.clone(),
+                    topic_id: topic.id,
+                    leader: topic.partition(key.1)?.leader.clone(),
+                    offset: *offset,
+                    bytes_max: SAMPLE_BYTES,
+                })
+            }))
+        };
+        let (originals, copies) = tokio::try_join!(
+            source.sample(reads(|it| &it.source), Isolation::Committed, fingerprints),
+            target.sample(reads(|it| &it.target), Isolation::Committed, fingerprints),
+        )?;
+        searches.retain(|(key, common, _)| {
+            let (Some(Some((original, original_end))), Some(Some((copy, copy_end)))) =
+                (originals.get(key), copies.get(key))
+            else {
+                outcomes.insert(key.clone(), Outcome::Unknown);
+                return false;
+            };
+            let (pair, end) = (&pairs[&key.0], common.end.min(*original_end).min(*copy_end));
+            let is_compacted =
+                has_policy(&pair.source, "compact") || has_policy(&pair.target, "compact");
+            let offsets = original.keys().chain(copy.keys()).filter(|it| **it < end);
+            let last = offsets
+                .filter(|it| !is_compacted || (original.contains_key(it) && copy.contains_key(it)))
+                .max();
+            if last.is_some_and(|it| original.get(it) != copy.get(it)) {
+                // The first offset that differs is unknown.
+                let log = pair.target.partition(key.1).map(|it| &it.log);
+                let from_offset = log.map_or(0, |it| it.log_start_offset);
+                outcomes.insert(key.clone(), Outcome::Diverged { from_offset });
+            }
+            last.is_none()
+        });
+    }
+    subtract_expired(source, pairs, &mut outcomes).await?;
+    Ok(outcomes)
+}
+
+/// The committed records of a response by offset, and the offset after the response. `None` if a batch is invalid.
+fn fingerprints(
+    read: &Read,
+    data: &FetchPartitionData,
+) -> Option<(BTreeMap<i64, Fingerprint>, i64)> {
+    let (fetched, mut records) = (Fetched::new(data).ok()?, BTreeMap::new());
+    let visited = fetched.visit(read.offset, |header, record| {
+        records.insert(record.offset(header), Fingerprint::new(header, record));
+        true
+    });
+    visited.ok().map(|()| (records, fetched.end))
+}
+
+fn has_policy(topic: &Topic, policy: &str) -> bool {
+    (topic.settings.get("cleanup.policy")).is_some_and(|it| it.0.contains(policy))
+}
+
+/// Retention can run earlier in the target, so records that are older than the source's `retention.ms` do not count as deleted.
+async fn subtract_expired(
+    source: &Cluster,
+    pairs: &BTreeMap<String, Pair>,
+    outcomes: &mut Outcomes,
+) -> Result<(), Failure> {
+    let mut leaders = BTreeMap::<&str, (Vec<_>, Vec<_>)>::new();
+    for ((name, index), outcome) in outcomes {
+        let topic = &pairs[name].source;
+        let retention_ms = topic.settings.get("retention.ms");
+        if let Outcome::Prefix { deleted } = outcome
+            && *deleted > 0
+            && has_policy(topic, "delete")
+            && let Some(retention_ms @ 0..) = retention_ms.and_then(|it| it.0.parse::<i64>().ok())
+            && let Some(partition) = topic.partition(*index)
+        {
+            let (counts, requests) = leaders.entry(&partition.leader).or_default();
+            counts.push((deleted, partition.log.log_start_offset));
+            requests.push(ListOffsetsRequest {
+                topics: vec![ListOffsetsTopic {
+                    name: name.as_str().into(),
+                    partitions: vec![ListOffsetsPartition {
+                        partition_index: *index,
+                        timestamp: (wall_ms() - retention_ms).max(0),
+                        ..ListOffsetsPartition::default()
+                    }],
+                }],
+                ..ListOffsetsRequest::default()
+            });
+        }
+    }
+    for (leader, (counts, requests)) in leaders {
+        let responses = source.call_all(leader, &requests).await?;
+        for ((deleted, start), response) in counts.into_iter().zip(responses) {
+            let found = response.topics.iter().find_map(|it| it.partitions.first());
+            match found
+                .filter(|it| it.error_code.is_none())
+                .map(|it| it.offset)
+            {
+                Some(offset @ 0..) => *deleted = (*deleted - (offset - start)).max(0),
+                // All records have expired.
+                Some(_) => *deleted = 0,
+                None => {}
+            }
+        }
+    }
+    Ok(())
+}
