@@ -296,6 +296,7 @@ async fn read_from(
     let parameters = FetchParameters {
         bytes_min: 1,
         bytes_max: request.bytes_max,
+        records_max: Some(request.messages_max),
         wait_until,
         client_zone: None,
         // The plan is already rotated.

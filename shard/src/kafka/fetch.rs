@@ -50,6 +50,7 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
         let parameters = FetchParameters {
             bytes_min: options.bytes_min,
             bytes_max: options.bytes_max,
+            records_max: None,
             wait_until,
             client_zone: options.reader_zone.as_deref(),
             rotation,

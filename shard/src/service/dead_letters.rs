@@ -329,6 +329,7 @@ impl Service {
         let parameters = FetchParameters {
             bytes_min: 1,
             bytes_max,
+            records_max: None,
             wait_until: self.shard.now().monotonic,
             client_zone: None,
             rotation: 0,

@@ -16,6 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_batch::batches;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Fetch, FetchPartition, FetchRejection, Fetched, Request, RequestResult, Response, ResponseLimit,
@@ -40,6 +41,12 @@ const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 /// A throttled fetch may wait at least this long, in milliseconds, so that its client does not spin.
 pub(super) const THROTTLE_WAIT_MS_MIN: u64 = 500;
 
+/// The record size that a fetch with a record limit assumes for its first read, in bytes.
+const RECORD_BYTES_ASSUMED: usize = 256;
+
+/// The smallest size limit of such a read, in bytes.
+const FIRST_READ_BYTES_MIN: usize = 8 << 10;
+
 /// How the adapter sends the records, which determines the memory that they need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
@@ -57,6 +64,8 @@ pub struct FetchParameters<'a> {
     pub bytes_min: usize,
     /// Maximum total size of the batches.
     pub bytes_max: usize,
+    /// The number of records that the caller will use at most. The result may have more.
+    pub records_max: Option<usize>,
     /// When the fetch completes regardless of the available data.
     pub wait_until: Monotonic,
     /// The consumer's zone, if it can be redirected to a replica in that zone (KIP-392).
@@ -102,7 +111,7 @@ impl Service {
                 wait_until: if may_wait { parameters.wait_until } else { now },
                 ..*parameters
             };
-            let result = self.fetch_within_budget(requested, &parameters).await;
+            let result = self.fetch_records(requested, parameters).await;
             let result = result.unwrap_or_else(|| failed(Rejection::Overloaded));
             let bytes = result.bytes;
             (result, bytes)
@@ -112,6 +121,36 @@ impl Service {
             .fetch(deadline, read)
             .await
             .unwrap_or_else(failed)
+    }
+
+    /// Reads little more than `records_max` records. Cores limit only bytes, and reading `bytes_max` would
+    /// make a consumer with a backlog read, and pay for, the same batches in every request. The size limit is
+    /// first assumed, then derived from the records that were read, and finally `bytes_max`.
+    async fn fetch_records(
+        &self,
+        requested: &[Result<FetchPartition, Rejection>],
+        mut parameters: FetchParameters<'_>,
+    ) -> Option<FetchResult> {
+        let bytes_max = parameters.bytes_max;
+        if let Some(records_max) = parameters.records_max {
+            let assumed = records_max.saturating_mul(RECORD_BYTES_ASSUMED);
+            parameters.bytes_max = assumed.max(FIRST_READ_BYTES_MIN);
+            for _ in 0..2 {
+                if parameters.bytes_max >= bytes_max {
+                    break;
+                }
+                let result = self.fetch_within_budget(requested, &parameters).await?;
+                let (records, has_more) = count_records(requested, &result, parameters.isolation);
+                if records >= records_max || !has_more || result.bytes == 0 {
+                    return Some(result);
+                }
+                let needed = (result.bytes / records.max(1)).saturating_mul(records_max);
+                // The margin is for the last batch, which is returned only if all of it fits.
+                parameters.bytes_max = needed.saturating_add(parameters.bytes_max.max(needed / 4));
+            }
+        }
+        parameters.bytes_max = bytes_max;
+        self.fetch_within_budget(requested, &parameters).await
     }
 
     /// Returns `None` if a wait for memory times out.
@@ -261,6 +300,36 @@ impl Service {
         }
         std::future::pending().await
     }
+}
+
+/// Counts the visible records from the requested offsets on. Also returns whether any partition has
+/// readable offsets after its last batch.
+fn count_records(
+    requested: &[Result<FetchPartition, Rejection>],
+    result: &FetchResult,
+    isolation: Isolation,
+) -> (usize, bool) {
+    let (mut records, mut has_more) = (0_usize, false);
+    for (entry, fetched) in requested.iter().zip(&result.partitions) {
+        let (Ok(entry), Ok(fetched)) = (entry, fetched) else {
+            continue;
+        };
+        let (mut next, mut visibility) = (entry.offset.get(), fetched.visibility());
+        for (header, batch) in fetched.batches.iter().cloned().flat_map(batches).flatten() {
+            let end = u64::try_from(header.next_offset()).unwrap_or(0).max(next);
+            if visibility.is_visible(&header, &batch) {
+                let count = u64::try_from(header.record_count).unwrap_or(0);
+                records = records.saturating_add(count.min(end - next) as usize);
+            }
+            next = end;
+        }
+        let readable_end = match isolation {
+            Isolation::ReadCommitted => fetched.stable_end(),
+            Isolation::ReadUncommitted => fetched.high_watermark,
+        };
+        has_more |= next < readable_end.get();
+    }
+    (records, has_more)
 }
 
 const fn fetch_error(rejection: Rejection) -> FetchRejection {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::http::{Connection, Response};
+use corelog_tests::wait;
 use serde_json::{Value, json};
 
 /// A broker and a connection to it.
@@ -181,6 +182,33 @@ fn messages_and_commits_survive_a_kill() {
     assert!(group["lag_ms"].as_u64().is_some());
     let listed = fixture.get("/v1/groups");
     assert_eq!(listed["groups"][0]["group"], "billing");
+}
+
+#[test]
+fn fetch_from_a_backlog_reads_little_more_than_it_returns() {
+    let mut fixture = Fixture::start();
+    let egress = |it: &Fixture| {
+        it.broker
+            .counter("corelog_tenant_egress_bytes_total")
+            .unwrap()
+    };
+    // The sizes need one, two and three reads.
+    for (topic, first_bytes, bytes) in [("a", 150, 150), ("b", 900, 900), ("c", 200, 900)] {
+        fixture.post("/v1/topics", json!({ "name": topic, "partitions": 1 }));
+        for batch in 0..40 {
+            let size = if batch < 4 { first_bytes } else { bytes };
+            let messages = vec![json!({ "payload": "x".repeat(size) }); 10];
+            fixture.publish(topic, json!(messages));
+        }
+        let before = egress(&fixture);
+        let count = if topic == "c" { 100 } else { 50 };
+        let fetched = fixture.fetch("g", json!({ "topic": topic, "max_messages": count }));
+        assert_eq!(payloads(&fetched).len(), count);
+        let read = wait::for_value("the fetch is counted", || {
+            egress(&fixture).checked_sub(before).filter(|it| *it > 0)
+        });
+        assert!(topic == "c" || read < 150 * bytes as u64, "{read}");
+    }
 }
 
 #[test]
