@@ -7,7 +7,7 @@ use corelog_bench::CODE_INTERRUPTED;
 use corelog_client::transport::{ClientError, TransactionError};
 
 /// Exit code of a command that failed.
-const CODE_FAILED: u8 = 1;
+pub const CODE_FAILED: u8 = 1;
 /// Exit code for a usage error, the same as clap's.
 const CODE_USAGE: u8 = 2;
 

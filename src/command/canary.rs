@@ -1,7 +1,7 @@
 //! `corelog canary`: an end-to-end check for lost and duplicated messages.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use clap::Args;
 use corelog_bench::canary::{Options, Summary};
 
 use super::{Bootstrap, check_own_topic};
-use crate::failure::Failure;
+use crate::failure::{CODE_FAILED, Failure};
 use crate::output::Output;
 use crate::signals::stop_on_signal;
 use crate::table::{Severity, Table, cell, comma_separated};
@@ -17,20 +17,25 @@ use crate::units::{counted, parse_duration};
 
 /// The exit code of a run without a verdict, as for a degraded cluster.
 const CODE_INCOMPLETE: u8 = 3;
+const DEFAULT_METRICS_PORT: u16 = 9464;
 
 /// Arguments of `corelog canary`.
 #[derive(Args, Debug)]
 pub struct CanaryArguments {
     /// Publish for this long, verify the messages and exit: with 1 after a loss, an order violation
-    /// or a duplicate in the log, and with 3 if messages remain unverified.
+    /// or a duplicate in the log, and with 3 if the check failed to run or is incomplete.
     #[arg(long, value_parser = parse_positive)]
     duration: Option<Duration>,
+    /// Do not exit with 3 if a broker leads no partition of the topic, as in a pool.
+    #[arg(long, requires = "duration")]
+    allow_uncovered: bool,
     /// Directory for the acknowledgments and the results. Keep it across restarts.
     #[arg(long, value_name = "DIR", default_value = "corelog-canary")]
     state_dir: PathBuf,
-    /// Address that serves /metrics and /health/live. Port 0 selects a free port.
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:9464")]
-    metrics_listen: SocketAddr,
+    /// Address that serves /metrics and /health/live. Port 0 selects a free port. The default is
+    /// 127.0.0.1:9464, or no listener with --duration.
+    #[arg(long, value_name = "IP:PORT")]
+    metrics_listen: Option<SocketAddr>,
     /// Topic of this canary, which is created if it is missing.
     #[arg(short, long, default_value = "corelog-canary")]
     topic: String,
@@ -63,14 +68,34 @@ fn parse_positive(text: &str) -> Result<Duration, String> {
 }
 
 pub fn run(arguments: &CanaryArguments, output: &Output) -> Result<(), Failure> {
+    let summary = run_canary(arguments, output).map_err(without_verdict)?;
+    let printed = output.result(&summary, format_summary);
+    // A service reports through its metrics, and stopping it is not a failure.
+    if arguments.duration.is_some() {
+        check_verdict(&summary, arguments.allow_uncovered)?;
+    }
+    printed.map_err(without_verdict)
+}
+
+/// Reserves the exit code 1 for violations.
+fn without_verdict(mut failure: Failure) -> Failure {
+    if failure.code == CODE_FAILED {
+        failure.code = CODE_INCOMPLETE;
+    }
+    failure
+}
+
+fn run_canary(arguments: &CanaryArguments, output: &Output) -> Result<Summary, Failure> {
     check_own_topic(&arguments.topic)?;
+    let default_listen = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_METRICS_PORT));
+    let default_listen = arguments.duration.is_none().then_some(default_listen);
     let options = Options {
         bootstrap: arguments.bootstrap.addresses()?,
         client: arguments.bootstrap.client_settings()?,
         topic: arguments.topic.clone(),
         group: arguments.group.clone(),
         state_dir: arguments.state_dir.clone(),
-        metrics_listen: arguments.metrics_listen,
+        metrics_listen: arguments.metrics_listen.or(default_listen),
         interval: arguments.interval,
         reconcile_interval: arguments.reconcile_interval,
         window: arguments.window,
@@ -79,32 +104,37 @@ pub fn run(arguments: &CanaryArguments, output: &Output) -> Result<(), Failure> 
         duration: arguments.duration,
     };
     let stop = stop_on_signal()?;
-    let summary = corelog_bench::canary::run(&options, &stop, &|line| output.note(line))?;
-    let printed = output.result(&summary, format_summary);
-    // A service reports through its metrics, and stopping it is not a failure.
-    if arguments.duration.is_some() {
-        check_verdict(&summary)?;
-    }
-    printed
+    corelog_bench::canary::run(&options, &stop, &|line| output.note(line)).map_err(Failure::from)
 }
 
-fn check_verdict(summary: &Summary) -> Result<(), Failure> {
+fn check_verdict(summary: &Summary, allow_uncovered: bool) -> Result<(), Failure> {
     if summary.violations > 0 {
         return Err(Failure::new(format!(
             "found {}; see the canary's alerts in docs/operations.md",
             counted(summary.violations, "violation")
         )));
     }
+    let remedy = "check `corelog cluster health`, or raise --timeout";
+    let unverified: u64 = summary.unverified.values().sum();
     let message = if summary.acknowledged == 0 {
-        "no publish was acknowledged".to_owned()
+        format!("no publish was acknowledged; {remedy}")
     } else if !summary.is_complete {
         let pending = counted(summary.pending, "message");
-        format!("the final reconciliation timed out with {pending} pending")
+        format!("the final reconciliation timed out with {pending} pending; {remedy}")
+    } else if unverified > 0 {
+        let unverified = counted(unverified, "message");
+        format!("{unverified} expired or left the ledger unverified; run the canary again")
+    } else if !summary.uncovered_brokers.is_empty() && !allow_uncovered {
+        format!(
+            "the brokers that lead no partition of the topic were not checked: {}; use a \
+             --duration above 2m, or --allow-uncovered if they are cordoned or in another pool",
+            comma_separated(&summary.uncovered_brokers)
+        )
     } else {
         return Ok(());
     };
     Err(Failure {
-        message: format!("{message}; check `corelog cluster health`, or raise --timeout"),
+        message,
         code: CODE_INCOMPLETE,
     })
 }
@@ -154,4 +184,30 @@ fn format_summary(summary: &Summary) -> String {
         text += &format!("\n\nbrokers that lead no partition of the topic: {brokers}");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unchecked_brokers_and_messages_leave_the_verdict_open() {
+        let code = |summary: &Summary, allow| check_verdict(summary, allow).err().map(|it| it.code);
+        let mut summary = Summary {
+            acknowledged: 1,
+            is_complete: true,
+            unverified: BTreeMap::from([("expired", 0)]),
+            ..Summary::default()
+        };
+        assert_eq!(code(&summary, false), None);
+        summary.uncovered_brokers.push(2);
+        assert_eq!(
+            (code(&summary, false), code(&summary, true)),
+            (Some(3), None)
+        );
+        summary.unverified.insert("expired", 1);
+        assert_eq!(code(&summary, true), Some(3));
+        summary.violations = 1;
+        assert_eq!(code(&summary, false), Some(1));
+    }
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use corelog_tests::broker::{Broker, Options, binary, free_ports};
 use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::{BrokerSpec, TestCluster};
+use corelog_tests::zones::{BrokerSpec, TestCluster, get_json};
 use corelog_tests::{http, wait};
 use serde_json::{Value, json};
 
@@ -60,7 +61,8 @@ impl Canary {
     }
 
     /// Runs for a second, and returns the summary. The exit code must agree with `violations`, which
-    /// are the expected kinds of losses and of duplicates in the log.
+    /// are the expected kinds of losses and of duplicates in the log. Leaders that have moved and
+    /// messages that have expired depend on timing, so the code must only agree with the summary.
     #[track_caller]
     fn run(&self, flags: &str, violations: &[&str]) -> Value {
         let flags = format!("{FAST} --duration 1s {flags}");
@@ -70,7 +72,13 @@ impl Canary {
         let counts = counts.into_iter().flatten().flatten();
         let found = counts.filter(|(kind, count)| **count != 0 && *kind != "redelivered");
         let found: Vec<&str> = found.map(|(kind, _)| kind.as_str()).collect();
-        let code = i32::from(!violations.is_empty());
+        let is_unchecked = summary["uncovered_brokers"] != json!([])
+            || summary["unverified"] != json!({ "evicted": 0, "expired": 0 });
+        let code = match violations {
+            [] if is_unchecked => 3,
+            [] => 0,
+            _ => 1,
+        };
         let actual = (found.as_slice(), output.status.code());
         assert_eq!(actual, (violations, Some(code)), "{output:?}");
         assert_eq!(summary["order_violations"], 0, "{output:?}");
@@ -134,6 +142,7 @@ fn after_clean_run() -> (Broker, Canary, u64) {
     let summary = canary.run("", &[]);
     let count = summary["published"].as_u64().unwrap();
     assert!(summary["acknowledged"] == count && summary["verified"] == count);
+    assert_eq!(summary["uncovered_brokers"], json!([]));
     (broker, canary, count)
 }
 
@@ -168,6 +177,24 @@ fn broker_failures_and_a_canary_crash_raise_no_alarm() {
 
     canary.kill9();
     canary.run("", &[]);
+}
+
+#[test]
+fn failure_to_start_exits_with_3_and_is_printed_once() {
+    let scratch = Scratch::new("canary").unwrap();
+    let busy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = format!("--metrics-listen {}", busy.local_addr().unwrap());
+    // A listener on the default port would print its address as a further line.
+    for (flags, cause) in [("", "127.0.0.1:1"), (listen.as_str(), "failed to listen")] {
+        let mut command = Command::new(binary().unwrap());
+        command.args("canary -b 127.0.0.1:1 --duration 1s --timeout 1s".split(' '));
+        command.args(flags.split_whitespace());
+        let output = command.current_dir(scratch.path()).output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let actual = (output.status.code(), errors.lines().count());
+        assert_eq!(actual, (Some(3), 1), "{errors}");
+        assert!(errors.contains(cause), "{errors}");
+    }
 }
 
 #[test]
@@ -260,6 +287,50 @@ fn lost_results_and_lost_commits_are_losses() {
     connection.commit(NAME, NAME, 0, count as i64).unwrap();
     let second = canary.run("", &["commit"]);
     assert_eq!(second["duplicates"]["redelivered"], first["acknowledged"]);
+}
+
+#[test]
+fn corrupt_batch_without_another_replica_is_a_loss() {
+    let (mut broker, canary, _) = after_clean_run();
+    let topic = get_json(&broker, &format!("/v1/topics/{NAME}")).unwrap();
+    let first = format!("corelog consume {NAME} --from earliest --max-records 1");
+    let value = readme::run(&first, &broker.kafka_address());
+    let value = value.trim().as_bytes();
+    broker.stop().unwrap();
+    let partition = format!("topics/{}/0", topic["id"].as_str().unwrap());
+    let files = fs::read_dir(broker.data_directory().join(partition)).unwrap();
+    let mut files = files.map(|it| it.unwrap().path());
+    let segment = files
+        .find(|it| it.extension() == Some("log".as_ref()))
+        .unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    let position = bytes.windows(value.len()).position(|it| it == value);
+    bytes[position.unwrap()] ^= 1;
+    fs::write(&segment, bytes).unwrap();
+    broker.restart().unwrap();
+    assert_eq!(canary.run("", &["corrupt"])["losses"]["corrupt"], 1);
+}
+
+#[test]
+fn commit_that_is_lost_during_an_assignment_is_a_loss() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let mut canary = Canary::new(broker.kafka_address());
+    // The canary publishes one message, so no later commit hides the loss.
+    canary.start("--interval 1h --reconcile-interval 100ms --timeout 60s");
+    wait::until("the first commit", || canary.sum("verified_total") > 0.0);
+    let path = format!("/v1/groups/{NAME}");
+    wait::until("the canary finds the loss", || {
+        let group = get_json(&broker, &path).unwrap();
+        let commit = json!({
+            "member_id": group["members"][0]["member_id"],
+            "generation": group["generation"],
+            "topic": NAME,
+            "offsets": [{ "partition": 0, "offset": 0 }],
+        });
+        // This fails during a rebalance.
+        let _ = (broker.http().unwrap()).post(&format!("{path}/offsets:commit"), &commit);
+        canary.sum("losses_total{kind=\"commit\"}") > 0.0
+    });
 }
 
 #[test]

@@ -68,6 +68,9 @@ impl<'a> GroupMember<'a> {
             let measured = self.process(deliveries).await?;
             if let Err(error) = polled {
                 self.recover(&error).await;
+            } else if self.canary.needs_rewind.take() {
+                // If the group has lost a commit, the member resumes before it and reports that.
+                self.consumer.rewind();
             } else if self.needs_commit {
                 self.commit(&measured).await;
             }
@@ -161,6 +164,7 @@ impl<'a> GroupMember<'a> {
             return canary.on_error("commit", &error);
         }
         self.needs_commit = false;
+        canary.has_committed.set(true);
         for &(partition, offset) in &positions {
             canary.ledger.borrow_mut().set_committed(partition, offset);
         }

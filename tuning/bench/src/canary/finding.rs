@@ -8,6 +8,7 @@ pub enum Finding {
     Expired,
     Evicted,
     Missing,
+    Corrupt,
     Deleted,
     Skipped,
     ResultLost,
@@ -26,6 +27,7 @@ impl Finding {
     pub fn violation(self) -> Option<(&'static str, &'static str)> {
         Some(match self {
             Self::Missing => ("loss", "missing from the log"),
+            Self::Corrupt => ("loss", "in a corrupt batch"),
             Self::Deleted => ("loss", "deleted before the retention time"),
             Self::Skipped => ("loss", "skipped by the group"),
             Self::ResultLost => ("loss", "committed, but the result is gone"),

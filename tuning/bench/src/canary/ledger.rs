@@ -10,6 +10,7 @@
 //! 4. A violation is reported once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -109,6 +110,8 @@ pub struct Scan {
     pub results: BTreeMap<u64, i64>,
     pub log_start_offset: i64,
     pub high_watermark: i64,
+    /// The offsets that could not be read because their batches are corrupt.
+    pub corrupt: Vec<Range<i64>>,
     /// The first offset and the number of copies of each message to judge, if it was found.
     copies: BTreeMap<u64, Option<(i64, u32)>>,
 }
@@ -226,6 +229,14 @@ impl Ledger {
         self.header.partitions.entry(partition).or_default()
     }
 
+    /// The last acknowledged commit of each partition.
+    pub fn commits(&self) -> Vec<(i32, i64)> {
+        let partitions = self.header.partitions.iter();
+        partitions
+            .map(|(index, it)| (*index, it.committed))
+            .collect()
+    }
+
     /// Records an acknowledged commit, or 0 if the consumer moves back on its own.
     pub fn set_committed(&mut self, partition: i32, offset: i64) {
         self.positions(partition).committed = offset;
@@ -275,6 +286,7 @@ impl Ledger {
             results: BTreeMap::new(),
             log_start_offset: 0,
             high_watermark: 0,
+            corrupt: Vec::new(),
             copies: entries.map(|(sequence, _)| (*sequence, None)).collect(),
         }
     }
@@ -396,6 +408,9 @@ impl<F: FnMut(Finding)> MessageCheck<'_, F> {
             (!self.entry.was_verified).then_some(Finding::Expired)
         } else if is_removed {
             Some(Finding::Deleted)
+        } else if offset.is_some_and(|it| self.scan.corrupt.iter().any(|range| range.contains(&it)))
+        {
+            Some(Finding::Corrupt)
         } else if (is_acknowledged && is_followed)
             || offset.is_some_and(|offset| offset < self.scan.high_watermark)
         {

@@ -52,6 +52,7 @@ const LOSSES: FindingFamily = (
     "kind",
     &[
         ("missing", Finding::Missing),
+        ("corrupt", Finding::Corrupt),
         ("deleted", Finding::Deleted),
         ("skipped", Finding::Skipped),
         ("result", Finding::ResultLost),

@@ -15,7 +15,7 @@ mod state;
 mod tests;
 mod topic;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -53,8 +53,8 @@ pub struct Options {
     pub group: String,
     /// The directory of the ledger and the results.
     pub state_dir: PathBuf,
-    /// The address of the metrics listener.
-    pub metrics_listen: SocketAddr,
+    /// The address of the metrics listener, if there is one.
+    pub metrics_listen: Option<SocketAddr>,
     /// The time between the messages of one partition.
     pub interval: Duration,
     /// The time between reconciliations.
@@ -164,10 +164,14 @@ pub fn run(options: &Options, stop: &StopRequest, note: &dyn Fn(&str)) -> Result
         metrics,
         ledger: RefCell::new(ledger),
         view: RefCell::default(),
+        has_committed: Cell::new(false),
+        needs_rewind: Cell::new(false),
         warned_at: RefCell::default(),
     };
     crate::block_on(async {
-        note(&crate::exporter::start(options.metrics_listen, canary.metrics.registry()).await?);
+        if let Some(address) = options.metrics_listen {
+            note(&crate::exporter::start(address, canary.metrics.registry()).await?);
+        }
         let is_complete = canary.run(stop).await?;
         Ok(canary.metrics.summary(is_complete))
     })
@@ -184,6 +188,10 @@ struct Canary<'a> {
     metrics: Metrics,
     ledger: RefCell<Ledger>,
     view: RefCell<View>,
+    /// Whether the member has committed, and has therefore checked the offsets at which it resumed.
+    has_committed: Cell<bool>,
+    /// Set by the reconciler to make the member check the committed offsets.
+    needs_rewind: Cell<bool>,
     warned_at: RefCell<BTreeMap<&'static str, Instant>>,
 }
 
@@ -237,6 +245,8 @@ impl Canary<'_> {
             match result {
                 Ok(clients) => return Ok(clients),
                 Err(error) if is_late || topic::is_fatal(&error) => return Err(error.into()),
+                // A run with a duration returns the error if it persists.
+                Err(_) if self.options.duration.is_some() => self.metrics.count_error("topic"),
                 Err(error) => self.on_error("topic", &error),
             }
             sleep(Duration::from_millis(500)).await;

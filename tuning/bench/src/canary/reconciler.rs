@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corelog_client::batch::{BatchError, batches, decompress, records, verify_stored_batch};
 use corelog_client::tokio::{BrokerConnection, Client};
 use corelog_client::transport::{ClientError, wall_ms};
@@ -50,7 +51,7 @@ async fn reconcile(canary: &Canary<'_>) -> Result<bool, Error> {
         canary.on_error("reconcile", &error);
         is_complete = false;
     };
-    let (topic, group) = (&canary.options.topic, &canary.options.group);
+    let topic = &canary.options.topic;
     let mut client = match connect(canary).await {
         Ok(client) => client,
         Err(error) => {
@@ -70,19 +71,24 @@ async fn reconcile(canary: &Canary<'_>) -> Result<bool, Error> {
             }),
         }
     }
-    let offsets = client.stable_offsets(group).await;
+    let offsets = committed_offsets(canary, &mut client).await;
     let offsets = offsets.map_err(&mut fail).unwrap_or_default();
     for (leader, scans) in by_leader {
         let Ok(mut connection) = client.connect_to(leader).await.map_err(&mut fail) else {
             continue;
         };
         for (partition, mut scan) in scans {
-            let committed = offsets
-                .iter()
-                .find(|it| it.0 == *topic && it.1 == partition);
-            scan.committed = committed.map(|it| it.2);
+            scan.committed = offsets.get(&partition).copied();
             scan.results = canary.state.results(partition).await?;
-            match read_log(canary, &mut connection, partition, &mut scan).await {
+            let described = client.metadata().topic(topic);
+            let described = described.and_then(|it| it.partitions.get(&partition));
+            let mut log = LogReader {
+                connection: &mut connection,
+                topic,
+                partition,
+                is_replicated: described.is_none_or(|it| it.replicas.len() > 1),
+            };
+            match log.read(canary.id, &mut scan).await {
                 Ok(()) => judge(canary, &scan),
                 Err(error @ ClientError::Rejected { .. }) => fail(error),
                 Err(error) => {
@@ -100,6 +106,28 @@ async fn connect(canary: &Canary<'_>) -> Result<Client, ClientError> {
     let topic = canary.options.topic.as_str();
     client.refresh_metadata(Some(&[topic])).await?;
     Ok(client)
+}
+
+/// Returns the group's offsets by partition. An offset below an acknowledged commit is not a finding yet,
+/// because this connection may have reached a former coordinator. The member checks it with its own.
+async fn committed_offsets(
+    canary: &Canary<'_>,
+    client: &mut Client,
+) -> Result<BTreeMap<i32, i64>, ClientError> {
+    let acknowledged = match canary.has_committed.get() {
+        true => canary.ledger.borrow().commits(),
+        false => Vec::new(),
+    };
+    let offsets = client.stable_offsets(&canary.options.group).await?;
+    let offsets = offsets
+        .into_iter()
+        .filter(|it| it.0 == canary.options.topic);
+    let offsets: BTreeMap<i32, i64> = offsets.map(|it| (it.1, it.2)).collect();
+    let mut acknowledged = acknowledged.into_iter();
+    if acknowledged.any(|(partition, offset)| *offsets.get(&partition).unwrap_or(&0) < offset) {
+        canary.needs_rewind.set(true);
+    }
+    Ok(offsets)
 }
 
 fn judge(canary: &Canary<'_>, scan: &Scan) {
@@ -120,24 +148,80 @@ fn judge(canary: &Canary<'_>, scan: &Scan) {
     }
 }
 
-/// Reads the whole range of the scan. A partial read is an error, because it would look like a loss.
-async fn read_log(
-    canary: &Canary<'_>,
-    connection: &mut BrokerConnection,
+/// Reads one partition from its leader.
+struct LogReader<'a> {
+    connection: &'a mut BrokerConnection,
+    topic: &'a str,
     partition: i32,
-    scan: &mut Scan,
-) -> Result<(), ClientError> {
-    let topic = canary.options.topic.as_str();
-    scan.log_start_offset = list_offset(connection, topic, partition, EARLIEST).await?;
-    scan.high_watermark = list_offset(connection, topic, partition, LATEST).await?;
-    let mut offset = scan.start_offset.max(scan.log_start_offset);
-    while offset < scan.high_watermark {
+    is_replicated: bool,
+}
+
+impl LogReader<'_> {
+    /// Reads the whole range of the scan. A partial read is an error, because it would look like a loss.
+    async fn read(&mut self, canary_id: u64, scan: &mut Scan) -> Result<(), ClientError> {
+        scan.log_start_offset = self.list_offset(EARLIEST).await?;
+        scan.high_watermark = self.list_offset(LATEST).await?;
+        let mut offset = scan.start_offset.max(scan.log_start_offset);
+        while offset < scan.high_watermark {
+            let next_offset = match self.fetch(offset).await {
+                Ok(bytes) => observe(canary_id, bytes, offset, scan),
+                // A broker withholds a corrupt batch until another replica has repaired it.
+                Err(error) if is_storage_error(&error) && !self.is_replicated => {
+                    let end = self.end_of_corruption(offset, scan.high_watermark).await?;
+                    let end = end.ok_or(error)?;
+                    scan.corrupt.push(offset..end);
+                    end
+                }
+                Err(error) => return Err(error),
+            };
+            if next_offset == offset {
+                return Err(ClientError::Rejected {
+                    operation: self.operation(offset),
+                    code: ErrorCode::OFFSET_NOT_AVAILABLE,
+                    message: Some("the response has no records".to_owned()),
+                });
+            }
+            offset = next_offset;
+        }
+        Ok(())
+    }
+
+    /// Returns the first readable offset after `start`, if `start` is still unreadable then. Otherwise the
+    /// whole log may be unavailable, which is not a loss.
+    async fn end_of_corruption(
+        &mut self,
+        start: i64,
+        end: i64,
+    ) -> Result<Option<i64>, ClientError> {
+        for offset in start + 1..end {
+            if self.is_readable(offset).await? {
+                return Ok((!self.is_readable(start).await?).then_some(offset));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn is_readable(&mut self, offset: i64) -> Result<bool, ClientError> {
+        match self.fetch(offset).await {
+            Err(error) if is_storage_error(&error) => Ok(false),
+            fetched => fetched.map(|_| true),
+        }
+    }
+
+    fn operation(&self, offset: i64) -> String {
+        format!(
+            "reading {}/{} at offset {offset}",
+            self.topic, self.partition
+        )
+    }
+
+    async fn fetch(&mut self, offset: i64) -> Result<Bytes, ClientError> {
         let request = FetchRequest {
             max_bytes: FETCH_BYTES_MAX,
             topics: vec![FetchTopic {
-                topic: topic.into(),
+                topic: self.topic.into(),
                 partitions: vec![FetchPartition {
-                    partition,
+                    partition: self.partition,
                     fetch_offset: offset,
                     partition_max_bytes: FETCH_BYTES_MAX,
                     ..FetchPartition::default()
@@ -146,46 +230,64 @@ async fn read_log(
             }],
             ..FetchRequest::default()
         };
-        let response = connection.call(&request, REQUEST_TIMEOUT_MS).await?;
-        let operation = format!("reading {topic}/{partition} at offset {offset}");
-        let mut next_offset = offset;
-        for data in response.responses.iter().flat_map(|it| &it.partitions) {
-            ClientError::check(|| operation.clone(), data.error_code)?;
-            let observed = observe(canary.id, data.records.to_bytes(), offset, scan);
-            next_offset = observed.map_err(|error| ClientError::Rejected {
-                operation: operation.clone(),
-                code: ErrorCode::CORRUPT_MESSAGE,
-                message: Some(error.to_string()),
-            })?;
-        }
-        if next_offset == offset {
-            return Err(ClientError::Rejected {
-                operation,
-                code: ErrorCode::OFFSET_NOT_AVAILABLE,
-                message: Some("the response has no records".to_owned()),
-            });
-        }
-        offset = next_offset;
+        let response = self.connection.call(&request, REQUEST_TIMEOUT_MS).await?;
+        let Some(data) = response
+            .responses
+            .iter()
+            .find_map(|it| it.partitions.first())
+        else {
+            return Ok(Bytes::new());
+        };
+        ClientError::check(|| self.operation(offset), data.error_code)?;
+        Ok(data.records.to_bytes())
     }
-    Ok(())
+
+    async fn list_offset(&mut self, timestamp: i64) -> Result<i64, ClientError> {
+        let (topic, partition) = (self.topic, self.partition);
+        let request = ListOffsetsRequest {
+            topics: vec![ListOffsetsTopic {
+                name: topic.into(),
+                partitions: vec![ListOffsetsPartition {
+                    partition_index: partition,
+                    timestamp,
+                    ..ListOffsetsPartition::default()
+                }],
+            }],
+            ..ListOffsetsRequest::default()
+        };
+        let response = self.connection.call(&request, REQUEST_TIMEOUT_MS).await?;
+        let result = response.topics.iter().find_map(|it| it.partitions.first());
+        ClientError::check_outcome(
+            || format!("listing offsets of {topic}/{partition}"),
+            result.map(|it| (it.error_code, &None)),
+        )?;
+        Ok(result.map_or(0, |it| it.offset))
+    }
+}
+
+fn is_storage_error(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::KAFKA_STORAGE_ERROR)
 }
 
 /// Adds the records from `offset` on to the scan, and returns the offset after them.
-fn observe(
-    canary_id: u64,
-    bytes: bytes::Bytes,
-    mut offset: i64,
-    scan: &mut Scan,
-) -> Result<i64, BatchError> {
+pub fn observe(canary_id: u64, bytes: Bytes, mut offset: i64, scan: &mut Scan) -> i64 {
     for batch in batches(bytes) {
-        let (header, batch) = match batch {
-            // The size limit of the response may truncate its last batch.
-            Err(error) if error.is_incomplete() => break,
-            batch => batch?,
+        // The size limit of the response may truncate its last batch.
+        if batch.as_ref().is_err_and(BatchError::is_incomplete) {
+            break;
+        }
+        let decoded = batch.and_then(|(header, batch)| {
+            verify_stored_batch(&batch)?;
+            let body = decompress(&batch, DECOMPRESSED_BYTES_MAX)?;
+            let decoded = records(&header, body).collect::<Result<Vec<_>, _>>()?;
+            Ok((header, decoded))
+        });
+        let Ok((header, decoded)) = decoded else {
+            // The header may be wrong too, so only one offset is skipped.
+            scan.corrupt.push(offset..offset + 1);
+            return offset + 1;
         };
-        verify_stored_batch(&batch)?;
-        for record in records(&header, decompress(&batch, DECOMPRESSED_BYTES_MAX)?) {
-            let record = record?;
+        for record in decoded {
             if record.offset(&header) >= offset
                 && let Some((key, _)) = message::parse(canary_id, &record)
             {
@@ -194,31 +296,5 @@ fn observe(
         }
         offset = offset.max(header.next_offset());
     }
-    Ok(offset)
-}
-
-async fn list_offset(
-    connection: &mut BrokerConnection,
-    topic: &str,
-    partition: i32,
-    timestamp: i64,
-) -> Result<i64, ClientError> {
-    let request = ListOffsetsRequest {
-        topics: vec![ListOffsetsTopic {
-            name: topic.into(),
-            partitions: vec![ListOffsetsPartition {
-                partition_index: partition,
-                timestamp,
-                ..ListOffsetsPartition::default()
-            }],
-        }],
-        ..ListOffsetsRequest::default()
-    };
-    let response = connection.call(&request, REQUEST_TIMEOUT_MS).await?;
-    let result = response.topics.iter().find_map(|it| it.partitions.first());
-    ClientError::check_outcome(
-        || format!("listing offsets of {topic}/{partition}"),
-        result.map(|it| (it.error_code, &None)),
-    )?;
-    Ok(result.map_or(0, |it| it.offset))
+    offset
 }

@@ -6,6 +6,7 @@ use corelog_client::wire::{ErrorCode, Uuid};
 use super::finding::Finding::{self, *};
 use super::ledger::{ENTRIES_PER_PARTITION_MAX, Header, Ledger, Outcome, Times};
 use super::metrics::Metrics;
+use super::reconciler::observe;
 use super::state::State;
 use super::topic::replicas_led_by;
 
@@ -132,6 +133,22 @@ fn overwritten_record_is_a_loss_even_after_its_verification() {
     world.expect(&[(Verified, 0)]);
     world.log[0] = 99;
     world.expect(&[(Missing, 0)]);
+}
+
+#[test]
+fn invalid_batch_in_a_response_is_a_loss() {
+    let mut world = World::new(2);
+    let mut scan = world.ledger.start_scan(0);
+    scan.high_watermark = 2;
+    assert_eq!(observe(1, vec![0; 100].into(), 0, &mut scan), 1);
+    scan.observe((0, 1), 1);
+    let times = Times {
+        now_ms: 0,
+        window_ms: WINDOW_MS,
+        retention_ms: RETENTION_MS,
+    };
+    assert_eq!(world.ledger.reconcile(&scan, times), [(Corrupt, (0, 0))]);
+    assert_eq!(world.pending(), 1);
 }
 
 #[test]
