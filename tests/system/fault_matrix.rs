@@ -20,12 +20,12 @@ fn bench_faults(arguments: &str, directory: &Scratch) -> Output {
         .unwrap()
 }
 
-/// Requires that every row was exercised and passed. Returns the JSON and Markdown reports.
-fn run(arguments: &str) -> (Value, String) {
+/// Requires that every row was exercised, and this exit code. Returns the JSON and Markdown reports.
+fn run(arguments: &str, code: i32) -> (Value, String) {
     let directory = Scratch::new("fault-matrix").unwrap();
     let output = bench_faults(arguments, &directory);
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(output.status.success(), "{stdout}\n{stderr}");
+    assert_eq!(output.status.code(), Some(code), "{stdout}\n{stderr}");
     let data = fs::read_dir(directory.path().join("data")).unwrap();
     assert_eq!(data.count(), 0, "the brokers' data must be removed");
     let read = |name| fs::read_to_string(directory.path().join("report").join(name)).unwrap();
@@ -39,10 +39,13 @@ fn run(arguments: &str) -> (Value, String) {
 
 #[test]
 fn rows_pass_and_are_reported() {
-    let (report, markdown) = run(match is_long() {
-        true => "",
-        false => "--row crash-before-response --row network-partition --row redrive",
-    });
+    let (report, markdown) = run(
+        match is_long() {
+            true => "",
+            false => "--row crash-before-response --row network-partition --row redrive",
+        },
+        0,
+    );
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), if is_long() { 16 } else { 3 });
     let redeliveries = "| redrive | job delivered again | 4 | 4 | corelog_share_events_total";
@@ -51,15 +54,18 @@ fn rows_pass_and_are_reported() {
 }
 
 #[test]
-fn soak_uses_the_features_and_samples_every_broker() {
+fn short_soak_uses_the_features_and_does_not_judge_resources() {
     if !is_long() {
         return;
     }
-    let (report, _) = run("--soak 90s --seed 1");
+    let (report, _) = run("--soak 90s --seed 1", 3);
     let (rounds, soak) = (report["rows"].as_array().unwrap().len(), &report["soak"]);
     assert!(soak["features"]["corelog_transactions_committed_total"].as_u64() > Some(0));
-    for index in 0..3 {
-        let samples = soak["brokers"][index]["memory_mb"]["samples"].as_array();
+    assert!(soak["canary"]["verified"].as_u64() > Some(0), "{soak}");
+    assert!(soak["mirrored_records"].as_u64() > Some(0), "{soak}");
+    assert!(soak["too_short"].is_string(), "{soak}");
+    for index in 0..6 {
+        let samples = soak["processes"][index]["memory_mb"]["samples"].as_array();
         assert_eq!(samples.unwrap().len(), rounds, "{soak}");
     }
 }

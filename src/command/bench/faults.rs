@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use corelog_bench::scenario::faults::{
-    self, ASSERTIONS, FaultOptions, FaultReport, Login, ROWS, Row, RowResult, Rule,
-    SOAK_ROUNDS_MIN, Security, SoakResult, TENANTS,
+    self, ASSERTIONS, FaultOptions, FaultReport, Login, ROWS, Row, RowResult, Rule, Security,
+    SoakResult, TENANTS,
 };
 
 use crate::command::dev_security::DevSecurity;
@@ -18,6 +18,9 @@ use crate::secret::Secret;
 use crate::signals::stop_on_signal;
 use crate::table::{Cell, Severity, Table, cell, optional_cell};
 use crate::units::{counted, parse_duration};
+
+/// The exit code of a soak that is too short for a verdict.
+const CODE_INCOMPLETE: u8 = 3;
 
 /// Arguments of `bench faults`.
 #[derive(Args, Debug)]
@@ -29,13 +32,13 @@ pub struct FaultsArguments {
     #[arg(long = "row", value_name = "NAME", value_parser = parse_row)]
     rows: Vec<&'static Row>,
     /// Run random rows for this long, such as 1h, while all features are in use. Also checks that
-    /// memory and file descriptors stay flat.
+    /// memory and file descriptors stay flat, and exits with 3 if the run is too short for that.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     soak: Option<Duration>,
     /// Selects the rows of a soak and their brokers. Defaults to a random number.
     #[arg(long, requires = "soak")]
     seed: Option<u64>,
-    /// The directory for report.md and report.json, and for the brokers' logs after a failure.
+    /// The directory for report.md and report.json, and for logs.
     #[arg(long, value_name = "DIRECTORY", default_value = "corelog-faults")]
     report_dir: PathBuf,
     /// A directory on a disk. The brokers use a subdirectory, which is removed afterward. Defaults
@@ -80,13 +83,7 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
         data_dir: arguments.data_dir.as_deref(),
         log_directory: directory,
         secure: &|path| secure(path).map_err(|it| corelog_bench::Error::Failed(it.message)),
-        on_result: &|result| {
-            let violations = result.violations();
-            output.note(&match violations.is_empty() {
-                true => format!("{}: passed in {:.1} s", result.row, result.seconds),
-                false => violations.join("\n"),
-            });
-        },
+        note: &|line| output.note(line),
     };
     let report = faults::run(&options, &stop_on_signal()?)?;
     let json = serde_json::to_string_pretty(&report)
@@ -110,7 +107,13 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
         None if report.is_interrupted => {
             Err(Failure::interrupted("interrupted before the last row"))
         }
-        None => printed,
+        None => match report.soak.and_then(|it| it.too_short) {
+            Some(reason) => Err(Failure {
+                message: format!("{reason}; raise --soak"),
+                code: CODE_INCOMPLETE,
+            }),
+            None => printed,
+        },
     }
 }
 
@@ -121,6 +124,8 @@ fn secure(directory: &Path) -> Result<Security, Failure> {
         Ok::<_, Failure>(Login {
             client: profile.client_settings()?,
             http: profile.http_access()?,
+            profile: toml::to_string(&profile)
+                .map_err(|error| Failure::new(format!("failed to serialize a profile: {error}")))?,
         })
     };
     let users = [login(TENANTS[0])?, login(TENANTS[1])?];
@@ -145,12 +150,27 @@ fn summary(report: &FaultReport) -> String {
     }
     if let Some(soak) = &report.soak {
         text += &format!(" The seed was {}.", soak.seed);
-        if !soak.brokers.iter().any(|it| it.is_judged) {
-            text += &format!(" Resource usage is judged only after {SOAK_ROUNDS_MIN} runs.");
+        if let Some(canary) = &soak.canary {
+            text += &format!(
+                " The canary verified {} messages, and {} records were equal in the mirror at the end.",
+                canary["verified"], soak.mirrored_records
+            );
+        }
+        if let Some(reason) = &soak.too_short {
+            text += &format!(" No verdict on resources: {reason}.");
         }
     }
     text
 }
+
+const RULES: &str = "## Rules of attribution
+
+- equal: the metric counts exactly what the clients saw. It may include the stated number of responses that no client received.
+- at most: the metric counts only some of the events. For example, a batch that is sent again is a duplicate only if it was stored before.
+- at least: the metric also counts the events of other clients.
+- cause: the metric counts the cause of the events, and must have increased.
+- client counter: the native client counts the events, and the count is not compared with that of the brokers.
+";
 
 fn markdown(report: &FaultReport) -> String {
     let machine = &report.machine;
@@ -175,7 +195,7 @@ fn markdown(report: &FaultReport) -> String {
     for (title, table) in tables(report).into_iter().chain([("Faults", faults)]) {
         text += &format!("\n## {title}\n\n{}", table.to_markdown());
     }
-    text
+    text + "\n" + RULES
 }
 
 /// The results of each row that has run.
@@ -265,6 +285,9 @@ fn attribution_table(rows: &[Vec<&RowResult>]) -> Table {
                     (Rule::Equal { unseen_max: a }, Rule::Equal { unseen_max: b }) => {
                         Rule::Equal { unseen_max: a + b }
                     }
+                    (Rule::AtMost { unseen_max: a }, Rule::AtMost { unseen_max: b }) => {
+                        Rule::AtMost { unseen_max: a + b }
+                    }
                     _ => rule,
                 });
             lines.push([
@@ -291,7 +314,7 @@ fn attribution_table(rows: &[Vec<&RowResult>]) -> Table {
 }
 
 fn resource_table(soak: &SoakResult) -> Table {
-    let lines = soak.brokers.iter().flat_map(|usage| {
+    let lines = soak.processes.iter().flat_map(|usage| {
         let trends = [
             ("memory (MB)", &usage.memory_mb),
             ("descriptors", &usage.descriptors),
@@ -304,7 +327,7 @@ fn resource_table(soak: &SoakResult) -> Table {
                 false => cell("not judged"),
             };
             [
-                cell(usage.broker),
+                cell(usage.process),
                 cell(resource),
                 early,
                 late,
@@ -314,7 +337,7 @@ fn resource_table(soak: &SoakResult) -> Table {
         })
     });
     Table::new(
-        ["BROKER", "RESOURCE", "EARLY", "LATE", "LIMIT", "FLAT"],
+        ["PROCESS", "RESOURCE", "EARLY", "LATE", "LIMIT", "FLAT"],
         lines,
     )
 }

@@ -38,6 +38,15 @@ impl BrokerProcesses {
         Ok(self.sum("status", rss_kib)? as f64 * KIB / 1e6)
     }
 
+    /// Like [`Self::rss_mb`], without the pages of the executable, which the kernel loads and evicts
+    /// as it needs.
+    ///
+    /// # Errors
+    /// If a process has exited.
+    pub fn anonymous_mb(&self) -> Result<f64, Error> {
+        Ok(self.sum("status", |status| field_kib(status, "RssAnon:"))? as f64 * KIB / 1e6)
+    }
+
     /// Total number of open file descriptors.
     ///
     /// # Errors
@@ -81,9 +90,11 @@ pub fn user_and_system_ticks(stat: &str) -> Option<(u64, u64)> {
 }
 
 fn rss_kib(status: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    field_kib(status, "VmRSS:")
+}
+
+fn field_kib(status: &str, name: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
 

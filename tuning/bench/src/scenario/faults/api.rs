@@ -19,6 +19,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Polls `probe` until it returns a value. `subject` completes "waiting for".
 pub async fn wait_for<T>(
     subject: &str,
+    probe: impl AsyncFnMut() -> Result<Option<T>, Error>,
+) -> Result<T, Error> {
+    wait_within(WAIT_TIMEOUT, subject, probe).await
+}
+
+/// Like [`wait_for`], with another timeout.
+pub async fn wait_within<T>(
+    timeout: Duration,
+    subject: &str,
     mut probe: impl AsyncFnMut() -> Result<Option<T>, Error>,
 ) -> Result<T, Error> {
     let started_at = Instant::now();
@@ -26,8 +35,8 @@ pub async fn wait_for<T>(
         if let Some(value) = probe().await? {
             return Ok(value);
         }
-        if started_at.elapsed() > WAIT_TIMEOUT {
-            let seconds = WAIT_TIMEOUT.as_secs();
+        if started_at.elapsed() > timeout {
+            let seconds = timeout.as_secs();
             return Err(Error::new(format!(
                 "timed out after {seconds} s waiting for {subject}"
             )));

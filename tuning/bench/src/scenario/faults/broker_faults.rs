@@ -1,5 +1,10 @@
 //! The faults of brokers, links and disks. Each returns the evidence that it happened.
 
+use corelog_client::batch::{BatchBuilder, BatchOptions};
+use corelog_client::transport::wall_ms;
+use corelog_client::wire::{
+    ErrorCode, PartitionProduceData, ProduceRequest, Records, TopicProduceData,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -9,6 +14,31 @@ use super::cluster::BROKERS;
 use super::proxy::Hold;
 use super::round::{DUPLICATES, PARTITIONS, RECORDS_PER_S, Round};
 use crate::Error;
+
+/// How long a stale leader may try to commit a publish.
+const STALE_PUBLISH_TIMEOUT_MS: i32 = 1_000;
+const RESPONSE_TIMEOUT_MS: u64 = 60_000;
+
+/// A publish to partition 0. The readers of the background load report its record as corrupt.
+fn foreign_publish(topic: &str) -> Result<ProduceRequest, Error> {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let appended = builder.append(wall_ms(), None, Some(b"stale"), &[]);
+    let batch = appended.and_then(|_| builder.build());
+    let batch = batch.map_err(|error| Error::new(format!("failed to build a batch: {error}")))?;
+    Ok(ProduceRequest {
+        acks: -1,
+        timeout_ms: STALE_PUBLISH_TIMEOUT_MS,
+        topic_data: vec![TopicProduceData {
+            name: topic.into(),
+            partition_data: vec![PartitionProduceData {
+                index: 0,
+                records: Records::Chunk(batch.freeze()),
+            }],
+            ..TopicProduceData::default()
+        }],
+        ..ProduceRequest::default()
+    })
+}
 
 /// The state of the background load's partitions. The numbers are sums over the partitions.
 #[derive(Debug, Default)]
@@ -23,10 +53,12 @@ pub struct Partitions {
 impl Round<'_> {
     /// Describes the partitions as `broker` sees them. Returns `None` if one is unavailable.
     pub async fn partitions(&self, broker: u32) -> Option<Partitions> {
-        let (api, path) = (
-            self.cluster.user(0, broker),
-            format!("/v1/topics/{}", self.topic),
-        );
+        self.describe(&self.topic, broker).await
+    }
+
+    /// Like [`Round::partitions`], for any topic with as many partitions.
+    pub async fn describe(&self, topic: &str, broker: u32) -> Option<Partitions> {
+        let (api, path) = (self.cluster.user(0, broker), format!("/v1/topics/{topic}"));
         let reply = api.send("GET", &path, &Value::Null).await;
         let mut sums = Partitions::default();
         for partition in items(&reply.json["partition_states"]) {
@@ -68,6 +100,8 @@ impl Round<'_> {
         self.set_rate(0.0);
         let is_idle = async || Ok(self.load.borrow().pending_records() == 0);
         wait_until("the producers to be idle", is_idle).await?;
+        // On a slow machine, an election may have replaced the leader since the setup.
+        Box::pin(self.wait_until_victim_leads()).await?;
         self.cluster.scrape(&BROKERS).await?;
         let is_committed = |it: &Partitions| {
             let is_leader = it.leaders.iter().all(|leader| *leader == self.victim);
@@ -181,17 +215,35 @@ impl Round<'_> {
     }
 
     pub async fn suspend_leader(&self) -> Result<String, Error> {
+        let client = self.connect().await?;
+        let address = self.cluster.broker(self.victim).kafka;
+        let mut connection = client.connect_address(&address).await?;
         self.cluster.signal(self.victim, Signal::STOP)?;
         let failover = self.wait_for_failover().await?;
         // Without the hold, the broker could learn of the election before it reads the old requests.
         self.cluster.hold(Hold::Peers(self.victim));
-        self.cluster.signal(self.victim, Signal::CONT)?;
-        self.cluster
-            .operator(self.victim)
-            .get("/health/live")
-            .await?;
+        let request = foreign_publish(&self.topic)?;
+        let (response, resumed) =
+            tokio::join!(connection.call(&request, RESPONSE_TIMEOUT_MS), async {
+                self.cluster.signal(self.victim, Signal::CONT)
+            });
+        resumed?;
+        let topics = response?.responses;
+        let outcome = topics.iter().flat_map(|it| &it.partition_responses).next();
+        let outcome = outcome.ok_or_else(|| Error::new("the Produce response has no partition"))?;
+        let code = outcome.error_code;
+        self.observations.borrow_mut().stale_requests += 1;
+        if code == ErrorCode::NONE {
+            self.observations.borrow_mut().stale_accepted += 1;
+        } else {
+            let mut load = self.load.borrow_mut();
+            *load.produce_errors.entry(code.name()).or_default() += 1;
+        }
         self.wait_for_progress().await?;
-        Ok(format!("{failover} before the old leader resumed"))
+        Ok(format!(
+            "{failover} before the old leader resumed and answered a publish with {}",
+            code.name()
+        ))
     }
 
     pub async fn fill_disk(&self) -> Result<String, Error> {

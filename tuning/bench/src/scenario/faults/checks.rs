@@ -9,9 +9,6 @@ use serde::Serialize;
 /// The names of the assertions, in the order of their verdicts.
 pub const ASSERTIONS: [&str; 5] = ["durable", "complete", "ordered", "fenced", "attributed"];
 
-/// A soak with fewer rounds is mostly warm-up, so its resource usage is not judged.
-pub const SOAK_ROUNDS_MIN: usize = 40;
-
 /// How the count of the clients must relate to a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "rule", rename_all = "snake_case")]
@@ -21,8 +18,13 @@ pub enum Rule {
         /// The number of such responses that the metric may include.
         unseen_max: u64,
     },
-    /// The metric counts some of the events.
-    AtMost,
+    /// The metric counts some of the events, and possibly responses that did not reach these clients.
+    AtMost {
+        /// The number of such responses that the metric may include.
+        unseen_max: u64,
+    },
+    /// The metric counts all events, and also those of other clients.
+    AtLeast,
     /// The metric counts the cause of the events, so it has increased if there were any.
     Cause,
     /// The counts are not compared, because the metric is incomplete or includes other traffic. The
@@ -35,7 +37,9 @@ impl fmt::Display for Rule {
         match self {
             Self::Equal { unseen_max: 0 } => formatter.write_str("equal"),
             Self::Equal { unseen_max } => write!(formatter, "equal, up to {unseen_max} unseen"),
-            Self::AtMost => formatter.write_str("at most"),
+            Self::AtMost { unseen_max: 0 } => formatter.write_str("at most"),
+            Self::AtMost { unseen_max } => write!(formatter, "at most, plus {unseen_max} unseen"),
+            Self::AtLeast => formatter.write_str("at least"),
             Self::Cause => formatter.write_str("cause"),
             Self::Client => formatter.write_str("client counter"),
         }
@@ -64,7 +68,8 @@ impl Attribution {
         let Self { seen, counted, .. } = *self;
         let agrees = match self.rule {
             Rule::Equal { unseen_max } => (seen..=seen + unseen_max).contains(&counted),
-            Rule::AtMost => counted <= seen,
+            Rule::AtMost { unseen_max } => counted <= seen + unseen_max,
+            Rule::AtLeast => counted >= seen,
             Rule::Cause => seen == 0 || counted > 0,
             Rule::Client => true,
         };
@@ -92,11 +97,13 @@ pub struct Observations {
     pub group: DeliveryResult,
     /// Other acknowledged writes that were missing or changed.
     pub lost: u64,
+    /// Acknowledged writes that were missing or changed in the mirror of a soak.
+    pub unmirrored: u64,
     /// Messages that no worker or group member processed.
     pub skipped: u64,
     /// Deliveries that violated the `pause-key` contract.
     pub overtaking: u64,
-    /// Commits and acknowledgments with a stale generation or receipt.
+    /// Commits and acknowledgments with a stale generation or receipt, and publishes to a stale leader.
     pub stale_requests: u64,
     pub stale_accepted: u64,
     /// Checks at which a committed offset was not the one that the partition's owner had committed.
@@ -115,6 +122,7 @@ impl Observations {
         let mut durable = describe(&[
             (log.unread + self.lost, "acknowledged records lost"),
             (log.corrupt + group.corrupt, "corrupt records"),
+            (self.unmirrored, "records missing or changed in the mirror"),
         ]);
         if self.acknowledged == 0 {
             durable.push("no record was acknowledged".to_owned());
@@ -226,7 +234,7 @@ impl JobLedger {
     }
 }
 
-/// The trend of one resource of one broker during a soak.
+/// The trend of one resource of one process during a soak.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trend {
     /// The median of the second quarter of the rounds. The first quarter is a warm-up.
@@ -298,6 +306,7 @@ mod tests {
         assert_eq!(failed(|it| it.log.unread = 1), ["durable"]);
         assert_eq!(failed(|it| it.log.corrupt = 1), ["durable"]);
         assert_eq!(failed(|it| it.lost = 1), ["durable"]);
+        assert_eq!(failed(|it| it.unmirrored = 1), ["durable"]);
         assert_eq!(failed(|it| it.group.unread = 1), ["complete"]);
         assert_eq!(failed(|it| it.skipped = 1), ["complete"]);
         assert_eq!(failed(|it| it.log.out_of_order = 1), ["ordered"]);
@@ -320,7 +329,9 @@ mod tests {
         let holds = |seen, counted, rule| attribution(seen, counted, rule).holds();
         let lossy = Rule::Equal { unseen_max: 2 };
         assert!(holds(3, 5, lossy) && !holds(3, 6, lossy) && !holds(3, 2, lossy));
-        assert!(holds(3, 3, Rule::AtMost) && !holds(0, 1, Rule::AtMost));
+        let partial = Rule::AtMost { unseen_max: 2 };
+        assert!(holds(3, 0, partial) && holds(3, 5, partial) && !holds(3, 6, partial));
+        assert!(holds(3, 9, Rule::AtLeast) && !holds(3, 2, Rule::AtLeast));
         assert!(holds(9, 1, Rule::Cause) && !holds(9, 0, Rule::Cause));
     }
 

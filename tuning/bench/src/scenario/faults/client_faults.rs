@@ -14,7 +14,7 @@ use super::api::{items, number, text, wait_for, wait_until};
 use super::checks::Rule;
 use super::groups::{ATTEMPTS, LONG_MS, committed_offset};
 use super::round::{RECORDS_PER_S, Round};
-use crate::{Error, connect};
+use crate::Error;
 
 const PEAK_DURATION: Duration = Duration::from_secs(2);
 const SESSION_MS: i32 = 45_000;
@@ -76,9 +76,7 @@ impl Round<'_> {
 
     /// Creates a member of a consumer group.
     async fn member(&self, group: &str, topic: &str, session_ms: i32) -> Result<Consumer, Error> {
-        let settings = &self.cluster.security.users[0].client;
-        let client = connect(&self.cluster.bootstrap(), settings).await?;
-        let mut consumer = Consumer::new(client, ConsumerSettings::default());
+        let mut consumer = Consumer::new(self.connect().await?, ConsumerSettings::default());
         let settings = GroupSettings {
             session_timeout_ms: session_ms,
             heartbeat_interval_ms: 300,

@@ -1,7 +1,8 @@
 //! The secured three-zone cluster, and the faults that can be applied to its brokers.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::fs;
+use std::fs::{self, DirEntry};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -20,14 +21,48 @@ use crate::{Error, StopRequest};
 /// The ids of the brokers.
 pub const BROKERS: [u32; 3] = [1, 2, 3];
 
-/// Small caches reach their final size early in a soak. Short lifetimes let a row see the deletion
-/// of an object.
-const SETTINGS: [&str; 4] = [
+/// Small caches and a short producer horizon let the memory reach its final size early in a soak.
+/// Short lifetimes let a row see the deletion of an object.
+const SETTINGS: [&str; 8] = [
     "--memory-bytes-per-core=64MiB",
+    "--tail-cache-bytes-per-core=4MiB",
+    "--remote-cache-bytes-per-core=4MiB",
+    "--producer-horizon-ms=180000",
+    "--preallocation-bytes=256MiB",
     "--object-url-ttl-ms=6000",
     "--object-grace-ms=7000",
     "--auto-create-topics=false",
 ];
+
+/// The arguments of the brokers of a cluster. Creates its object store in `directory`.
+pub fn serve_arguments(security: &Security, directory: &Path) -> Result<Vec<String>, Error> {
+    let store = directory.join("objects");
+    fs::create_dir_all(&store).map_err(|error| Error::io(store.display(), &error))?;
+    let mut arguments = security.serve_arguments.clone();
+    arguments.extend(SETTINGS.map(String::from));
+    arguments.push(format!("--object-store-url=file://{}", store.display()));
+    Ok(arguments)
+}
+
+/// Creates a tenant with an admin of the same name.
+pub async fn create_tenant(operator: &Api, name: &str, password: &str) -> Result<(), Error> {
+    operator.post("/v1/tenants", json!({"name": name})).await?;
+    let user = json!({"name": name, "tenant": name, "role": "admin", "password": password});
+    operator.post("/v1/users", user).await.map(drop)
+}
+
+/// The entries of a directory and of its subdirectories.
+fn walk(directory: PathBuf) -> Vec<DirEntry> {
+    let (mut directories, mut entries) = (vec![directory], Vec::new());
+    while let Some(directory) = directories.pop() {
+        // The brokers create and delete entries concurrently.
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            directories.push(entry.path());
+            entries.push(entry);
+        }
+    }
+    entries
+}
 
 /// The brokers behind their proxies, with their metrics and the errors of their HTTP clients.
 pub struct Cluster {
@@ -50,16 +85,11 @@ impl Cluster {
         let directory = BenchDirectory::new(options.data_dir)?;
         let io_error = |error: std::io::Error| Error::io(directory.path.display(), &error);
         let path = std::path::absolute(&directory.path).map_err(io_error)?;
-        let store = path.join("objects");
-        fs::create_dir_all(&store).map_err(io_error)?;
         let security = (options.secure)(&path)?;
-        let mut arguments = security.serve_arguments.clone();
-        arguments.extend(SETTINGS.map(String::from));
-        arguments.push(format!("--object-store-url=file://{}", store.display()));
         let options = LocalClusterOptions {
             count: BROKERS.len() as u16,
             cores: 1,
-            arguments: vec![arguments],
+            arguments: vec![serve_arguments(&security, &path)?],
             is_proxied: true,
             http_access: security.operator.clone(),
             ..LocalClusterOptions::default()
@@ -79,14 +109,11 @@ impl Cluster {
         })
     }
 
-    /// Creates each tenant with an admin of the same name.
+    /// Creates the tenants, and waits until all brokers know them.
     pub async fn create_tenants(&self) -> Result<(), Error> {
         self.wait_until_healthy().await?;
-        let (operator, password) = (self.operator(1), &self.security.password);
         for name in TENANTS {
-            operator.post("/v1/tenants", json!({"name": name})).await?;
-            let user = json!({"name": name, "tenant": name, "role": "admin", "password": password});
-            operator.post("/v1/users", user).await?;
+            create_tenant(&self.operator(1), name, &self.security.password).await?;
         }
         for id in BROKERS {
             let path = format!("/v1/users/{}", TENANTS[1]);
@@ -258,17 +285,17 @@ impl Cluster {
 
     /// Finds the file of an object in the store.
     pub fn find_object(&self, name: &str) -> Option<PathBuf> {
-        let mut directories = vec![self.directory.join("objects")];
-        while let Some(directory) = directories.pop() {
-            // The brokers create and delete entries concurrently.
-            for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-                if entry.file_name() == name {
-                    return Some(entry.path());
-                }
-                directories.push(entry.path());
-            }
-        }
-        None
+        let mut entries = walk(self.directory.join("objects")).into_iter();
+        entries
+            .find(|it| it.file_name() == name)
+            .map(|it| it.path())
+    }
+
+    /// The disk space of the whole run, in MB (10^6 bytes).
+    pub fn disk_mb(&self) -> u64 {
+        let entries = walk(self.directory.clone()).into_iter();
+        let blocks = entries.filter_map(|it| Some(it.metadata().ok()?.blocks()));
+        blocks.sum::<u64>() * 512 / 1_000_000
     }
 
     /// Copies the brokers' logs, which are otherwise removed with their data.

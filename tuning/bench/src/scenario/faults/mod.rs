@@ -9,6 +9,7 @@ mod broker_faults;
 mod checks;
 mod client_faults;
 mod cluster;
+mod companions;
 mod groups;
 mod metrics;
 mod proxy;
@@ -17,17 +18,17 @@ mod rows;
 mod soak;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog_client::transport::ClientSettings;
 use corelog_tuning::calibration::Machine;
 use serde::Serialize;
 
-pub use self::checks::{ASSERTIONS, Attribution, Rule, SOAK_ROUNDS_MIN, Trend, Verdict};
+pub use self::checks::{ASSERTIONS, Attribution, Rule, Trend, Verdict};
 use self::cluster::Cluster;
 pub use self::rows::{ROWS, Row};
-pub use self::soak::{BrokerUsage, SoakResult};
-use self::soak::{Features, Soak};
+use self::soak::Soak;
+pub use self::soak::{ResourceUsage, SoakResult};
 use crate::http::HttpAccess;
 use crate::machine::{current_machine, utc_now};
 use crate::{Error, StopRequest, block_on};
@@ -41,6 +42,8 @@ pub struct Login {
     pub client: ClientSettings,
     /// For the HTTP API.
     pub http: HttpAccess,
+    /// For commands: the text of a profile without addresses.
+    pub profile: String,
 }
 
 /// The security settings of the brokers and their clients.
@@ -63,12 +66,13 @@ pub struct FaultOptions<'a> {
     pub soak: Option<(Duration, u64)>,
     /// The parent of the temporary data directory. Defaults to a disk-backed temporary directory.
     pub data_dir: Option<&'a Path>,
-    /// An existing directory that receives the brokers' logs after a failure.
+    /// An existing directory that receives the logs of a soak's canary and mirror, and after a failure
+    /// those of the brokers.
     pub log_directory: &'a Path,
     /// Creates the certificates and the operator's password in the data directory.
     pub secure: &'a dyn Fn(&Path) -> Result<Security, Error>,
-    /// Called after each row.
-    pub on_result: &'a dyn Fn(&RowResult),
+    /// Receives the progress, as a few lines after each row.
+    pub note: &'a dyn Fn(&str),
 }
 
 /// The result of one run of a row.
@@ -105,6 +109,14 @@ impl RowResult {
         all.map(|(kind, text)| format!("{}: {kind}: {text}", self.row))
             .collect()
     }
+
+    fn summary(&self) -> String {
+        let violations = self.violations();
+        match violations.is_empty() {
+            true => format!("{}: passed in {:.1} s", self.row, self.seconds),
+            false => violations.join("\n"),
+        }
+    }
 }
 
 /// The result of `bench faults`.
@@ -126,18 +138,27 @@ pub struct FaultReport {
     pub violations: Vec<String>,
 }
 
-/// Runs the rows until they end or `stop` is requested. A soak ends at its first failure.
+/// Runs the rows until they end or `stop` is requested.
 ///
 /// # Errors
 /// Fails if the cluster cannot be set up. Failures of rows are part of the report.
 pub fn run(options: &FaultOptions<'_>, stop: &StopRequest) -> Result<FaultReport, Error> {
     let created_at = utc_now();
     let cluster = Cluster::start(options, stop)?;
-    let mut soak = options.soak.map(|(_, seed)| Soak::new(seed));
+    let mut soak = options
+        .soak
+        .map(|(duration, seed)| Soak::new(duration, seed));
     let mut rows = Vec::new();
     let (outcome, is_interrupted) = block_on(async {
+        let run = async {
+            cluster.create_tenants().await?;
+            match &mut soak {
+                Some(soak) => Box::pin(soak.run(&cluster, options, stop, &mut rows)).await,
+                None => run_rows(&cluster, options, &mut rows).await,
+            }
+        };
         Ok(tokio::select! {
-            outcome = run_rows(&cluster, options, soak.as_mut(), &mut rows) => (outcome, false),
+            outcome = run => (outcome, false),
             () = stop.until_requested() => {
                 // A request to a suspended broker would delay the exit.
                 (cluster.resume(), true)
@@ -167,37 +188,15 @@ pub fn run(options: &FaultOptions<'_>, stop: &StopRequest) -> Result<FaultReport
 async fn run_rows(
     cluster: &Cluster,
     options: &FaultOptions<'_>,
-    mut soak: Option<&mut Soak>,
     results: &mut Vec<RowResult>,
 ) -> Result<(), Error> {
-    cluster.create_tenants().await?;
-    let features = match soak {
-        Some(_) => Some(Features::create(cluster).await?),
-        None => None,
-    };
-    let started_at = Instant::now();
-    let is_due = || {
-        options
-            .soak
-            .is_some_and(|(duration, _)| started_at.elapsed() < duration)
-    };
-    loop {
-        let number = results.len();
-        let (row, victim) = match (&soak, options.rows.get(number)) {
-            (Some(soak), _) if number == 0 || is_due() => soak.choose(number, &options.rows),
-            (None, Some(row)) => (*row, cluster.controller().await?),
-            _ => return Ok(()),
-        };
-        let result = round::run(cluster, row, (number, victim), features.as_ref()).await;
-        (options.on_result)(&result);
-        let has_failed = !result.violations().is_empty();
+    for (number, row) in options.rows.iter().enumerate() {
+        let victim = cluster.controller().await?;
+        let result = round::run(cluster, row, (number, victim), None).await;
+        (options.note)(&result.summary());
         results.push(result);
-        match &mut soak {
-            Some(_) if has_failed => return Ok(()),
-            Some(soak) => soak.sample(cluster)?,
-            None => {}
-        }
         // This also ends the fault of a failed row, and detects a broker that has exited.
         cluster.restore().await?;
     }
+    Ok(())
 }

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
+use corelog_client::wire::FindCoordinatorRequest;
 use corelog_tuning::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio::task::{LocalSet, spawn_local};
 
-use super::api::{Api, wait_until};
+use super::api::{Api, wait_until, wait_within};
 use super::checks::{Attribution, Observations, Rule};
 use super::cluster::{BROKERS, Cluster};
 use super::groups::{FencedGroup, Jobs, LONG_MS, Member};
@@ -35,6 +36,11 @@ const AUDIT: usize = 1;
 const OFFSET_PARTITIONS: u32 = 16;
 /// How long the metrics may take to agree with the clients. Share groups report them asynchronously.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(15);
+/// The controller declines a leader for a minute after it has failed to commit to the partition.
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(150);
+/// Interval between the requests to move the leaders.
+const MOVE_INTERVAL: Duration = Duration::from_secs(3);
+const ELECTIONS: &str = "corelog_leaderships_acquired_total";
 const REBALANCES: &str = "corelog_group_rebalances_started_total";
 pub const DUPLICATES: &str = "corelog_duplicate_publishes_total";
 
@@ -94,6 +100,19 @@ pub async fn run(
         }
     }
     result
+}
+
+/// Deletes the topics that a failed row has left, whose files would look like a leak in a soak.
+pub async fn delete_topics(cluster: &Cluster, number: usize) {
+    for (tenant, prefix) in [(0, "orders"), (0, "jobs"), (1, "tasks")] {
+        let (api, topic) = (cluster.user(tenant, 1), format!("{prefix}-{number}"));
+        let others = [
+            format!("{topic}-payloads"),
+            format!("{topic}.{topic}-workers.dlq"),
+        ];
+        api.delete("topics", &[&topic, &others[0], &others[1]])
+            .await;
+    }
 }
 
 fn scenario(row: &Row, groups: &[&str]) -> Scenario {
@@ -189,8 +208,10 @@ async fn execute(
     let joins = cluster.metrics().increase(REBALANCES);
     round.set_rate(RECORDS_PER_S);
     if matches!(row.target, Target::KilledLeader | Target::Leader) {
-        round.make_victim_lead().await?;
+        Box::pin(round.make_victim_lead()).await?;
+        cluster.scrape(&BROKERS).await?;
     }
+    let elections = cluster.metrics().increase(ELECTIONS);
     round.wait_for_progress().await?;
 
     let is_recovered = Cell::new(false);
@@ -221,12 +242,12 @@ async fn execute(
         // A consumer's progress is already recorded, even if its task failed.
         let _ = consumer.await;
     }
-    round.audit(connect(&bootstrap, settings).await?).await?;
+    round.audit().await?;
 
     let started_at = Instant::now();
     let attributions = loop {
         cluster.scrape(&BROKERS).await?;
-        let attributions = round.attribute(row, joins, tasks.as_ref());
+        let attributions = round.attribute(row, (joins, elections), tasks.as_ref());
         if attributions.iter().all(Attribution::holds) || started_at.elapsed() > METRICS_TIMEOUT {
             break attributions;
         }
@@ -248,6 +269,17 @@ async fn execute(
 }
 
 impl Round<'_> {
+    /// Connects as the admin of the first tenant.
+    pub async fn connect(&self) -> Result<Client, Error> {
+        let settings = &self.cluster.security.users[0].client;
+        connect(&self.cluster.bootstrap(), settings).await
+    }
+
+    /// The consumer group of the background load.
+    fn group(&self) -> String {
+        format!("{}-billing", self.topic)
+    }
+
     pub fn set_rate(&self, records_per_s: f64) {
         let mut load = self.load.borrow_mut();
         load.begin_phase(Some(records_per_s), PRODUCERS);
@@ -284,11 +316,53 @@ impl Round<'_> {
             let change = json!({"change": "cordon", "broker": broker});
             operator.post("/v1/cluster/changes", change).await?;
         }
-        let jobs = format!("{}/{}", TENANTS[0], self.jobs.topic);
+        self.request_leadership().await;
+        self.wait_until_victim_leads().await
+    }
+
+    /// Waits until the victim leads the row's topics and coordinates its groups, and repeats the
+    /// requests for that.
+    pub async fn wait_until_victim_leads(&self) -> Result<(), Error> {
+        let (mut client, mut requested_at) = (self.connect().await?, Instant::now());
+        let subject = "the victim to lead the row's topics and groups";
+        wait_within(LEADERSHIP_TIMEOUT, subject, async || {
+            let is_leading = self.is_victim_leading(&mut client).await;
+            if !is_leading && requested_at.elapsed() > MOVE_INTERVAL {
+                self.request_leadership().await;
+                requested_at = Instant::now();
+            }
+            Ok(is_leading.then_some(()))
+        })
+        .await
+    }
+
+    async fn is_victim_leading(&self, client: &mut Client) -> bool {
+        for topic in [&self.topic, &self.jobs.topic] {
+            let partitions = self.describe(topic, self.victim).await;
+            if partitions.is_none_or(|it| it.leaders != [self.victim; PARTITIONS as usize]) {
+                return false;
+            }
+        }
+        for group in [&self.group(), &self.fenced.name] {
+            let request = FindCoordinatorRequest {
+                key: group.as_str().into(),
+                ..FindCoordinatorRequest::default()
+            };
+            let found = client.call(&request).await;
+            if !found.is_ok_and(|it| it.node_id == self.victim.cast_signed()) {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn request_leadership(&self) {
+        let operator = self.cluster.operator(self.observer);
         let mut moves = Vec::new();
         for (topic, partitions) in [
-            ("__consumer_offsets", OFFSET_PARTITIONS),
-            (jobs.as_str(), 2),
+            ("__consumer_offsets".to_owned(), OFFSET_PARTITIONS),
+            (format!("{}/{}", TENANTS[0], self.jobs.topic), PARTITIONS),
+            (format!("{}/{}", TENANTS[0], self.topic), PARTITIONS),
         ] {
             for partition in 0..partitions {
                 let change = json!({
@@ -301,20 +375,14 @@ impl Round<'_> {
             }
         }
         for request in moves {
-            // The controller declines a broker that recently failed to commit to the partition.
+            // The caller repeats a request that the controller declines.
             let _ = request.await;
         }
-        wait_until("the victim to lead the partitions", async || {
-            self.move_leaders(self.victim).await?;
-            let partitions = self.partitions(self.victim).await;
-            Ok(partitions.is_some_and(|it| it.leaders == [self.victim; PARTITIONS as usize]))
-        })
-        .await
     }
 
     /// Reads the whole log of the background load.
-    async fn audit(&self, client: Client) -> Result<(), Error> {
-        let mut consumer = Consumer::new(client, ConsumerSettings::default());
+    async fn audit(&self) -> Result<(), Error> {
+        let mut consumer = Consumer::new(self.connect().await?, ConsumerSettings::default());
         consumer
             .assign_topic(&self.topic, StartAt::Earliest)
             .await?;
@@ -339,8 +407,14 @@ impl Round<'_> {
         });
     }
 
-    /// Matches what the clients saw with the latest scrapes.
-    fn attribute(&self, row: &Row, joins: u64, tasks: Option<&Jobs>) -> Vec<Attribution> {
+    /// Matches what the clients saw with the latest scrapes. `joins` and `elections` are the
+    /// increases that the setup caused.
+    fn attribute(
+        &self,
+        row: &Row,
+        (joins, elections): (u64, u64),
+        tasks: Option<&Jobs>,
+    ) -> Vec<Attribution> {
         let (metrics, load) = (self.cluster.metrics(), self.load.borrow());
         let mut all = self.events.borrow().clone();
         for event in &mut all {
@@ -356,7 +430,12 @@ impl Round<'_> {
             });
         };
 
-        // An error that only the brokers counted must be explained too.
+        // An error that only the brokers counted must be explained too. In a soak, it may be one of
+        // the canary or the mirror.
+        let equal = |unseen_max| {
+            self.features
+                .map_or(Rule::Equal { unseen_max }, |_| Rule::AtLeast)
+        };
         let users = self.cluster.user_errors.borrow();
         let operator = self.cluster.operator_errors.borrow();
         let mut types = metrics.label_values("corelog_http_errors_total", "type");
@@ -366,16 +445,24 @@ impl Round<'_> {
             let metric = format!("corelog_http_errors_total{{type=\"{name}\"}}");
             let (seen, counted) = (count(&users.by_type), metrics.increase(&metric));
             let unseen_max = count(&operator.by_type) + operator.unanswered + users.unanswered;
-            let rule = Rule::Equal { unseen_max };
-            add("HTTP error", seen, Some(&metric), counted, rule);
+            add(
+                "HTTP error",
+                seen,
+                Some(&metric),
+                counted,
+                equal(unseen_max),
+            );
         }
         let mut codes = metrics.label_values("corelog_produce_errors_total", "code");
         codes.extend(load.produce_errors.keys().map(|it| (*it).to_owned()));
+        let at_most = |unseen_max| {
+            self.features
+                .map_or(Rule::AtMost { unseen_max }, |_| Rule::Client)
+        };
         let rule = match row.target {
-            Target::KilledLeader => Rule::Client,
-            _ => Rule::Equal {
-                unseen_max: load.lost_responses,
-            },
+            // The errors of the leader since its last scrape are missing.
+            Target::KilledLeader => at_most(load.lost_responses),
+            _ => equal(load.lost_responses),
         };
         for code in codes {
             let metric = format!("corelog_produce_errors_total{{code=\"{code}\"}}");
@@ -384,10 +471,14 @@ impl Round<'_> {
             add("Produce error", seen, Some(&metric), counted, rule);
         }
         let resent = load.lost_responses + load.produce_errors.values().sum::<u64>();
-        // Brokers also repeat the publishes of HTTP transactions.
-        let rule = self.features.map_or(Rule::AtMost, |_| Rule::Client);
         let counted = metrics.increase(DUPLICATES);
-        add("batch sent again", resent, Some(DUPLICATES), counted, rule);
+        add(
+            "batch sent again",
+            resent,
+            Some(DUPLICATES),
+            counted,
+            at_most(0),
+        );
 
         let rebalances = metrics.increase(REBALANCES).saturating_sub(joins);
         let mut add_rebalance = |event: &str, seen| {
@@ -399,9 +490,11 @@ impl Round<'_> {
         );
         add_rebalance("stale commit of the consumer", load.stale_commits);
         let errors = || load.phases.iter().flat_map(|phase| &phase.errors);
-        // An error without records made the consumer rejoin its group.
+        // An error without records is one of the consumer. Only the failure of a broker explains it.
+        let failover = (row.target != Target::Clients).then_some(ELECTIONS);
+        let elections = metrics.increase(ELECTIONS).saturating_sub(elections);
         for (message, _) in errors().filter(|(_, records)| **records == 0) {
-            add_rebalance(message, 1);
+            add(message, 1, failover, elections, Rule::Cause);
         }
         for (message, records) in errors().filter(|(_, records)| **records > 0) {
             add(message, *records, None, 0, Rule::Cause);
@@ -435,9 +528,8 @@ impl Round<'_> {
 
     async fn delete(&self) {
         self.fenced.leave(&self.owner).await;
-        let billing = format!("{}-billing", self.topic);
         self.api
-            .delete("groups", &[&self.fenced.name, &billing])
+            .delete("groups", &[&self.fenced.name, &self.group()])
             .await;
         self.api.delete("topics", &[&self.topic]).await;
         self.jobs.delete().await;

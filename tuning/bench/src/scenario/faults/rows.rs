@@ -91,7 +91,7 @@ pub static ROWS: [Row; 16] = [
     },
     Row {
         name: "stale-leader",
-        injection: "The leader gets SIGSTOP. After the failover it gets SIGCONT, at first without contact to its peers.",
+        injection: "The leader gets SIGSTOP. After the failover it gets SIGCONT and a publish, at first without contact to its peers.",
         fault: Fault::StaleLeader,
         target: Target::Leader,
     },

@@ -2,24 +2,36 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::TENANTS;
 use super::api::{Api, items, number, text, wait_until};
-use super::checks::{SOAK_ROUNDS_MIN, Trend};
+use super::checks::Trend;
 use super::cluster::{BROKERS, Cluster};
-use super::groups::Jobs;
-use super::round::Round;
+use super::companions::{CANARY, Companions};
+use super::groups::{Jobs, committed_offset};
+use super::round::{self, Round};
 use super::rows::{Row, Target};
-use crate::Error;
+use super::{FaultOptions, RowResult, TENANTS};
 use crate::broker_process::BrokerProcesses;
 use crate::scenario::record::splitmix64;
+use crate::{Error, StopRequest};
 
 /// The broker that is never killed, so that a leak accumulates in it.
 const SURVIVOR: u32 = 3;
+/// The sampled processes. Those from the survivor on run for the whole soak.
+const PROCESSES: [&str; 6] = [
+    "broker 1", "broker 2", "broker 3", "canary", "mirror", "target",
+];
+/// A shorter soak is mostly warm-up. A quarter of this exceeds the producer horizon and the canary's
+/// window.
+const JUDGED_MINUTES_MIN: u64 = 20;
+/// Gives each quarter of the soak enough samples for a median.
+const JUDGED_ROUNDS_MIN: usize = 16;
+/// A soak ends after this many consecutive failed rounds.
+const FAILED_ROUNDS_MAX: usize = 3;
 /// The noise that is tolerated in addition to a growth of 10%.
 const MEMORY_NOISE_MB: f64 = 8.0;
 const DESCRIPTOR_NOISE: f64 = 8.0;
@@ -44,52 +56,156 @@ const LEASE_MS: u64 = 5_000;
 const STEPS_MIN: u64 = 5;
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The resource usage of one broker.
+/// The resource usage of one process.
 #[derive(Clone, Debug, Serialize)]
-pub struct BrokerUsage {
-    /// The broker id.
-    pub broker: u32,
+pub struct ResourceUsage {
+    /// A broker, the canary, the mirror or its target.
+    pub process: &'static str,
     /// Whether the trends must be flat. A restart resets them, and a short soak is mostly warm-up.
     pub is_judged: bool,
-    /// Resident memory, in MB (10^6 bytes).
+    /// Resident anonymous memory, in MB (10^6 bytes).
     pub memory_mb: Trend,
     /// Open file descriptors.
     pub descriptors: Trend,
 }
 
 /// What a soak measured besides its rounds.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct SoakResult {
     /// The seed that selected the rows and their brokers.
     pub seed: u64,
-    /// The resource usage of each broker.
-    pub brokers: Vec<BrokerUsage>,
+    /// The resource usage of each process.
+    pub processes: Vec<ResourceUsage>,
+    /// Why the soak was too short to judge the resource usage, if it was.
+    pub too_short: Option<String>,
     /// The increase of the counters that show which features were used.
     pub features: BTreeMap<&'static str, u64>,
-    /// Resources that grew, and features that were not exercised.
+    /// The summary of `corelog canary --json`. Absent if the soak ended early.
+    pub canary: Option<Value>,
+    /// The records that were equal in the source and in the mirror at the end.
+    pub mirrored_records: u64,
+    /// Resources that grew, features that were not exercised, and findings of the canary and of the
+    /// comparison with the mirror.
     pub violations: Vec<String>,
 }
 
-/// Selects the rounds of a soak, and samples the brokers between them.
+/// Runs random rounds, and samples the processes between them.
 pub struct Soak {
-    seed: u64,
-    /// Memory and descriptors after each round, by broker.
-    samples: BTreeMap<u32, (Vec<f64>, Vec<f64>)>,
-    counters: BTreeMap<&'static str, u64>,
+    duration: Duration,
+    /// The time of the latest sample, since the start of the first round.
+    elapsed: Duration,
+    /// The memory and the descriptors of each of [`PROCESSES`] after each round.
+    samples: [(Vec<f64>, Vec<f64>); PROCESSES.len()],
+    result: SoakResult,
 }
 
 impl Soak {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(duration: Duration, seed: u64) -> Self {
         Self {
-            seed,
-            samples: BTreeMap::new(),
-            counters: BTreeMap::new(),
+            duration,
+            elapsed: Duration::ZERO,
+            samples: Default::default(),
+            result: SoakResult {
+                seed,
+                ..SoakResult::default()
+            },
         }
     }
 
+    /// Runs the soak, and adds the result of each round to `results`.
+    pub async fn run(
+        &mut self,
+        cluster: &Cluster,
+        options: &FaultOptions<'_>,
+        stop: &StopRequest,
+        results: &mut Vec<RowResult>,
+    ) -> Result<(), Error> {
+        let mut companions = Companions::start(cluster, options.log_directory, stop).await?;
+        let outcome = async {
+            Box::pin(self.run_rounds(cluster, options, &mut companions, results)).await?;
+            (options.note)("verifying the canary and the mirror");
+            self.verify_companions(cluster, &mut companions).await
+        };
+        let outcome = outcome.await;
+        outcome.and(companions.save_log(options.log_directory))
+    }
+
+    async fn run_rounds(
+        &mut self,
+        cluster: &Cluster,
+        options: &FaultOptions<'_>,
+        companions: &mut Companions,
+        results: &mut Vec<RowResult>,
+    ) -> Result<(), Error> {
+        let features = Features::create(cluster, companions.target_api.clone()).await?;
+        let (started_at, mut failures) = (Instant::now(), 0);
+        while results.is_empty() || self.elapsed < self.duration {
+            let number = results.len();
+            let (row, victim) = self.choose(number, &options.rows);
+            Companions::spread_canary(cluster).await;
+            let result = round::run(cluster, row, (number, victim), Some(&features)).await;
+            let seconds = started_at.elapsed().as_secs();
+            (options.note)(&format!(
+                "{}:{:02} round {}: {}",
+                seconds / 60,
+                seconds % 60,
+                number + 1,
+                result.summary()
+            ));
+            failures = if result.violations().is_empty() {
+                0
+            } else {
+                failures + 1
+            };
+            results.push(result);
+            cluster.restore().await?;
+            if failures == FAILED_ROUNDS_MAX {
+                return Err(Error::new(format!("{failures} consecutive rounds failed")));
+            } else if failures > 0 {
+                round::delete_topics(cluster, number).await;
+            }
+            companions.check()?;
+            (options.note)(&self.sample(cluster, companions)?);
+            self.elapsed = started_at.elapsed();
+        }
+        Ok(())
+    }
+
+    /// Stops the canary, and compares the source with its mirror.
+    async fn verify_companions(
+        &mut self,
+        cluster: &Cluster,
+        companions: &mut Companions,
+    ) -> Result<(), Error> {
+        let (result, summary) = (&mut self.result, companions.stop_canary().await?);
+        result.violations.extend(judge_canary(&summary));
+        result.canary = Some(summary);
+
+        let (source, target) = (cluster.user(1, SURVIVOR), &companions.target_api);
+        for topic in [BALANCES, ARCHIVE, CANARY] {
+            let expected = contents(&source, topic).await?;
+            let subject = format!("the mirror of {topic} to equal its source");
+            let is_equal =
+                async || Ok(contents(target, topic).await.is_ok_and(|it| it == expected));
+            match wait_until(&subject, is_equal).await {
+                Ok(()) => result.mirrored_records += expected.len() as u64,
+                Err(Error::Failed(message) | Error::Usage(message)) => {
+                    result.violations.push(message)
+                }
+            }
+        }
+        let expected = committed_offset(&source, CANARY).await?;
+        wait_until("the mirror of the canary's committed offset", async || {
+            Ok(committed_offset(target, CANARY)
+                .await
+                .is_ok_and(|it| it == expected))
+        })
+        .await
+    }
+
     /// The row and the victim of a round. `rows` is not empty.
-    pub fn choose(&self, number: usize, rows: &[&'static Row]) -> (&'static Row, u32) {
-        let random = splitmix64(splitmix64(self.seed) ^ number as u64);
+    fn choose(&self, number: usize, rows: &[&'static Row]) -> (&'static Row, u32) {
+        let random = splitmix64(splitmix64(self.result.seed) ^ number as u64);
         let row = rows[random as u32 as usize % rows.len()];
         let candidates = match row.target {
             Target::KilledLeader | Target::RestartedBroker => SURVIVOR - 1,
@@ -98,59 +214,80 @@ impl Soak {
         (row, (random >> 32) as u32 % candidates + 1)
     }
 
-    /// Samples the brokers after a round, when its clients have disconnected.
-    pub fn sample(&mut self, cluster: &Cluster) -> Result<(), Error> {
-        for broker in BROKERS {
-            let process = BrokerProcesses(vec![cluster.broker(broker).pid]);
-            let (memory, descriptors) = self.samples.entry(broker).or_default();
-            memory.push(process.rss_mb()?);
-            descriptors.push(process.descriptors()? as f64);
+    /// Samples the processes after a round, when its clients have disconnected. Returns a line of
+    /// progress.
+    fn sample(&mut self, cluster: &Cluster, companions: &Companions) -> Result<String, Error> {
+        let pids = BROKERS
+            .map(|id| cluster.broker(id).pid)
+            .into_iter()
+            .chain(companions.pids());
+        let mut line = "  MB/descriptors:".to_owned();
+        for ((name, pid), samples) in PROCESSES.iter().zip(pids).zip(&mut self.samples) {
+            let process = BrokerProcesses(vec![pid]);
+            let (memory, descriptors) = (process.anonymous_mb()?, process.descriptors()?);
+            samples.0.push(memory);
+            samples.1.push(descriptors as f64);
+            line += &format!(" {name} {memory:.0}/{descriptors},");
         }
         for name in FEATURE_COUNTERS {
-            *self.counters.entry(name).or_default() += cluster.metrics().increase(name);
+            *self.result.features.entry(name).or_default() += cluster.metrics().increase(name);
         }
-        Ok(())
+        Ok(format!("{line} disk {} MB", cluster.disk_mb()))
     }
 
     pub fn finish(self) -> SoakResult {
-        let mut result = SoakResult {
-            seed: self.seed,
-            brokers: Vec::new(),
-            features: self.counters,
-            violations: Vec::new(),
-        };
-        for (broker, (memory, descriptors)) in self.samples {
-            let usage = BrokerUsage {
-                broker,
-                is_judged: broker == SURVIVOR && memory.len() >= SOAK_ROUNDS_MIN,
+        let mut result = self.result;
+        let (minutes, rounds) = (self.elapsed.as_secs() / 60, self.samples[0].0.len());
+        let is_long_enough = minutes >= JUDGED_MINUTES_MIN && rounds >= JUDGED_ROUNDS_MIN;
+        if is_long_enough {
+            let unused = result.features.iter().filter(|(_, count)| **count == 0);
+            let unused = unused.map(|(name, _)| format!("not exercised: {name} stayed 0"));
+            result.violations.extend(unused);
+        } else {
+            result.too_short = Some(format!(
+                "memory and file descriptors were not judged: that needs {JUDGED_MINUTES_MIN} minutes \
+                 and {JUDGED_ROUNDS_MIN} rounds, but the soak reached {minutes} and {rounds}"
+            ));
+        }
+        for (position, (process, (memory, descriptors))) in
+            (1..).zip(PROCESSES.into_iter().zip(self.samples))
+        {
+            let usage = ResourceUsage {
+                process,
+                is_judged: is_long_enough && position >= SURVIVOR,
                 memory_mb: Trend::new(memory, MEMORY_NOISE_MB),
                 descriptors: Trend::new(descriptors, DESCRIPTOR_NOISE),
             };
-            if usage.is_judged {
-                for (unit, trend) in [
-                    ("MB", &usage.memory_mb),
-                    ("descriptors", &usage.descriptors),
-                ] {
+            for (unit, trend) in [
+                ("MB", &usage.memory_mb),
+                ("descriptors", &usage.descriptors),
+            ] {
+                if usage.is_judged && !trend.is_flat() {
                     let Trend { early, late, .. } = trend;
-                    let growth =
-                        format!("broker {broker} grew from {early:.0} to {late:.0} {unit}");
-                    result
-                        .violations
-                        .extend((!trend.is_flat()).then_some(growth));
+                    let growth = format!("{process} grew from {early:.0} to {late:.0} {unit}");
+                    result.violations.push(growth);
                 }
-                let unused = result.features.iter().filter(|(_, count)| **count == 0);
-                let unused = unused.map(|(name, _)| format!("not exercised: {name} stayed 0"));
-                result.violations.extend(unused);
             }
-            result.brokers.push(usage);
+            result.processes.push(usage);
         }
         result
     }
 }
 
+/// Returns a violation unless the canary has verified every acknowledged message.
+fn judge_canary(summary: &Value) -> Option<String> {
+    let mut unverified = summary["unverified"].as_object().into_iter().flatten();
+    let is_passed = summary["violations"] == 0
+        && summary["is_complete"] == true
+        && number(&summary["verified"]) > 0
+        && unverified.all(|(_, count)| count == 0);
+    (!is_passed).then(|| format!("the canary failed: {summary}"))
+}
+
 /// The state of the second tenant's workload, which lasts for the whole soak.
-#[derive(Default)]
 pub struct Features {
+    /// The API of the mirror's target.
+    target: Api,
     steps: Cell<u64>,
     /// The values that each account may have: the last committed one, and later ones whose outcome
     /// is unknown. 0 stands for no value.
@@ -166,7 +303,7 @@ fn payload(step: u64) -> String {
 
 impl Features {
     /// Sets the tenant's quotas and creates its topics.
-    pub async fn create(cluster: &Cluster) -> Result<Self, Error> {
+    pub async fn create(cluster: &Cluster, target: Api) -> Result<Self, Error> {
         let path = format!("/v1/tenants/{}/quotas", TENANTS[1]);
         let quotas = json!({"ingress_bytes_per_s": 100_000, "partitions": 100});
         cluster.operator(1).call("PATCH", &path, &quotas).await?;
@@ -181,7 +318,12 @@ impl Features {
         for topic in [compacted, tiered] {
             cluster.user(1, 1).post("/v1/topics", topic).await?;
         }
-        Ok(Self::default())
+        Ok(Self {
+            target,
+            steps: Cell::new(0),
+            balances: RefCell::default(),
+            archived: RefCell::default(),
+        })
     }
 
     /// Creates the jobs of a round. One of them is a dead letter.
@@ -222,9 +364,20 @@ impl Features {
             tokio::time::sleep(STEP_INTERVAL).await;
         }
         tasks.drain(LEASE_MS, &round.observations).await;
-        let lost = self.verify_balances(&api).await + self.verify_archive(&api, first_step).await?;
+        let verify = async |api: &Api| {
+            self.verify_balances(api).await + self.verify_archive(api, first_step).await
+        };
+        let (lost, unmirrored) = tokio::join!(verify(&api), verify(&self.target));
         round.observations.borrow_mut().lost += lost;
-        Ok(())
+        round.observations.borrow_mut().unmirrored += unmirrored;
+
+        self.archived
+            .borrow_mut()
+            .retain(|_, step| *step >= first_step);
+        let offset = self.archived.borrow().keys().next().copied();
+        let body = json!({"offsets": [{"partition": 0, "offset": offset}]});
+        let path = format!("/v1/topics/{ARCHIVE}/messages:delete");
+        api.post(&path, body).await.map(drop)
     }
 
     /// Writes to both partitions in a transaction. Every fifth one must abort, because it also
@@ -244,6 +397,14 @@ impl Features {
             body["generation"] = 1.into();
             body["offsets"] = json!([{"topic": BALANCES, "partition": 0, "offset": 0}]);
         }
+        if !is_stale {
+            // The outcome stays unknown if the round fails during the request.
+            let mut balances = self.balances.borrow_mut();
+            balances
+                .entry(account)
+                .or_insert_with(|| [0].into())
+                .insert(step);
+        }
         let reply = api.send("POST", TRANSACTION, &body).await;
         let is_unknown = reply.status == 0 || reply.json["outcome"] == "unknown";
         {
@@ -251,8 +412,8 @@ impl Features {
             let values = balances.entry(account).or_insert_with(|| [0].into());
             if reply.is_success() {
                 *values = [step].into();
-            } else if is_unknown && !is_stale {
-                values.insert(step);
+            } else if !is_unknown {
+                values.remove(&step);
             }
             let mut observations = round.observations.borrow_mut();
             observations.stale_requests += u64::from(is_stale);
@@ -272,7 +433,7 @@ impl Features {
         // A commit becomes visible shortly after its response. `wrong` reports a timeout.
         let _ = wait_until("the committed balances", async || {
             let mut latest = BTreeMap::new();
-            for message in read_committed(api, BALANCES).await? {
+            for message in read_committed(api, BALANCES).await.unwrap_or_default() {
                 let parse = |field: &str| text(&message[field]).trim().parse::<u64>().ok();
                 let key = (parse("message_key"), number(&message["partition"]));
                 latest.insert(key, parse("payload").unwrap_or(u64::MAX));
@@ -289,41 +450,64 @@ impl Features {
         wrong
     }
 
-    /// Returns the number of archived messages that are missing or changed. Deletes those from before
-    /// `first_step`, which by now are in the remote tier.
-    async fn verify_archive(&self, api: &Api, first_step: u64) -> Result<u64, Error> {
-        let archived = self.archived.take();
-        let Some((oldest, step)) = archived.first_key_value() else {
-            return Ok(0);
-        };
-        let mut missing = archived.len() as u64;
+    /// Returns the number of archived messages that are missing or changed. Also downloads the
+    /// payloads from before `first_step`, whose records by now are in the remote tier.
+    async fn verify_archive(&self, api: &Api, first_step: u64) -> u64 {
+        let mut missing = self.archived.borrow().clone();
+        // `missing` reports a timeout.
         let _ = wait_until("the archived messages", async || {
-            let mut expected = archived.clone();
-            for message in read_committed(api, ARCHIVE).await? {
+            // The read fails if the mirror advances the log start in the meantime.
+            for message in read_committed(api, ARCHIVE).await.unwrap_or_default() {
                 let offset = number(&message["offset"]);
-                if expected.get(&offset).copied() == text(&message["message_id"]).parse().ok() {
-                    expected.remove(&offset);
+                let Some(&step) = missing.get(&offset) else {
+                    continue;
+                };
+                if text(&message["message_id"]) == step.to_string()
+                    && (step >= first_step || download(api, offset).await? == payload(step))
+                {
+                    missing.remove(&offset);
                 }
             }
-            let path = format!("/v1/topics/{ARCHIVE}/partitions/0/messages/{oldest}");
-            let message = api.get(&path).await?;
-            let download = api
-                .transfer(text(&message["payload_ref"]["url"]), None)
-                .await;
-            missing = expected.len() as u64 + u64::from(download.body != payload(*step));
-            Ok(missing == 0)
+            Ok(missing.is_empty())
         })
         .await;
-        let mut kept = archived;
-        kept.retain(|_, step| *step >= first_step);
-        if let Some(offset) = kept.keys().next() {
-            let body = json!({"offsets": [{"partition": 0, "offset": offset}]});
-            api.post(&format!("/v1/topics/{ARCHIVE}/messages:delete"), body)
-                .await?;
-        }
-        self.archived.replace(kept);
-        Ok(missing)
+        missing.len() as u64
     }
+}
+
+/// The payload of an archived message, or the error of its download.
+async fn download(api: &Api, offset: u64) -> Result<String, Error> {
+    let path = format!("/v1/topics/{ARCHIVE}/partitions/0/messages/{offset}");
+    let message = api.get(&path).await?;
+    Ok(api
+        .transfer(text(&message["payload_ref"]["url"]), None)
+        .await
+        .body)
+}
+
+/// The records of a topic that its mirror must have too. Compaction may differ between the clusters,
+/// so only the last record of each key of [`BALANCES`] counts.
+async fn contents(api: &Api, topic: &str) -> Result<BTreeMap<String, Vec<Value>>, Error> {
+    let fields = [
+        "offset",
+        "timestamp_ms",
+        "message_key",
+        "payload",
+        "payload_base64",
+    ];
+    let identity = if topic == BALANCES {
+        "message_key"
+    } else {
+        "offset"
+    };
+    let messages = read_committed(api, topic).await?.into_iter();
+    let records = messages.map(|it| {
+        let key = format!("{} {}", it["partition"], it[identity]);
+        (key, fields.map(|field| it[field].clone()).into())
+    });
+    let mut contents = BTreeMap::new();
+    contents.extend(records);
+    Ok(contents)
 }
 
 /// Reads the committed messages of a topic until a fetch makes no progress.
@@ -353,7 +537,7 @@ mod tests {
 
     #[test]
     fn every_row_is_chosen_and_the_survivor_is_never_killed() {
-        let (soak, rows) = (Soak::new(7), ROWS.each_ref());
+        let (soak, rows) = (Soak::new(Duration::ZERO, 7), ROWS.each_ref());
         let mut chosen = BTreeSet::new();
         for (row, victim) in (0..500).map(|number| soak.choose(number, &rows)) {
             chosen.insert(row.name);
@@ -364,19 +548,43 @@ mod tests {
     }
 
     #[test]
-    fn growth_of_the_survivor_and_unused_features_are_violations() {
-        let violations = |broker, rounds: usize, transactions| {
-            let mut soak = Soak::new(0);
-            let growing = (0..rounds)
-                .map(|round| 100.0 + 5.0 * round as f64)
-                .collect();
-            soak.samples.insert(broker, (vec![100.0; rounds], growing));
-            soak.counters.insert(FEATURE_COUNTERS[0], transactions);
-            soak.finish().violations.len()
+    fn growth_and_unused_features_are_violations_of_a_long_soak() {
+        let judge = |process: usize, (minutes, rounds): (u64, usize), transactions| {
+            let mut soak = Soak::new(Duration::ZERO, 0);
+            soak.elapsed = Duration::from_secs(60 * minutes);
+            soak.samples
+                .fill((vec![100.0; rounds], vec![100.0; rounds]));
+            soak.samples[process].1 = (0..rounds).map(|it| 100.0 + 5.0 * it as f64).collect();
+            soak.result
+                .features
+                .insert(FEATURE_COUNTERS[0], transactions);
+            let result = soak.finish();
+            (result.violations.len(), result.too_short.is_some())
         };
-        assert_eq!(violations(SURVIVOR, SOAK_ROUNDS_MIN, 1), 1);
-        assert_eq!(violations(SURVIVOR, SOAK_ROUNDS_MIN, 0), 2);
-        assert_eq!(violations(SURVIVOR, SOAK_ROUNDS_MIN - 1, 1), 0);
-        assert_eq!(violations(1, SOAK_ROUNDS_MIN, 1), 0);
+        let (minutes, rounds) = (JUDGED_MINUTES_MIN, JUDGED_ROUNDS_MIN);
+        for (process, violations) in [0, 0, 1, 1, 1, 1].into_iter().enumerate() {
+            assert_eq!(judge(process, (minutes, rounds), 1), (violations, false));
+        }
+        assert_eq!(judge(0, (minutes, rounds), 0), (1, false));
+        assert_eq!(judge(2, (minutes - 1, rounds), 0), (0, true));
+        assert_eq!(judge(2, (minutes, rounds - 1), 0), (0, true));
+    }
+
+    #[test]
+    fn canary_must_verify_every_message() {
+        let passed = json!({
+            "violations": 0, "is_complete": true, "verified": 9, "unverified": {"expired": 0},
+        });
+        assert_eq!(judge_canary(&passed), None);
+        for (field, value) in [
+            ("violations", json!(1)),
+            ("is_complete", json!(false)),
+            ("verified", json!(0)),
+            ("unverified", json!({"expired": 1})),
+        ] {
+            let mut summary = passed.clone();
+            summary[field] = value;
+            assert!(judge_canary(&summary).is_some(), "{summary}");
+        }
     }
 }
