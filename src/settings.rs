@@ -147,6 +147,9 @@ settings! {
     /// empty for the first broker. A broker with data uses them to find members whose addresses
     /// changed.
     seed_brokers: String = String::new(), "CORELOG_SEED_BROKERS", "start";
+    /// Ignore `seed_brokers` if none of them accepts a connection at startup, so that a broker
+    /// without data creates a new cluster. Set it on one broker, for the first start only.
+    create_cluster: bool = false, "CORELOG_CREATE_CLUSTER", "start";
     /// File containing the shared secret with which brokers authenticate each other. Keep it
     /// private.
     cluster_secret_file: PathBuf = PathBuf::new(), "CORELOG_CLUSTER_SECRET_FILE", "start";
@@ -448,7 +451,7 @@ impl Settings {
         Ok(Some(ClusterOptions {
             listen: listener.bind,
             advertised_host: listener.advertised.host,
-            seed_brokers: self.seeds()?,
+            seed_brokers: self.seeds_to_join()?,
             secret: Secret::new(&secret),
             control_lease_ms: self.control_lease_ms,
         }))

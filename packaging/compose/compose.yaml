@@ -1,7 +1,7 @@
 # Three brokers in three zones on one machine, with TLS and authentication. See docs/deployment.md.
 #
 #   ./create-secrets
-#   ZONE_A_SEEDS= docker compose up --wait    # the first start only: broker-a creates the cluster
+#   CREATE_CLUSTER=true docker compose up --wait    # the first start only: broker-a creates the cluster
 #   docker compose up --wait
 name: corelog
 
@@ -60,7 +60,8 @@ services:
       CORELOG_ZONE: a
       CORELOG_ADVERTISED_HOST: broker-a
       CORELOG_EXTERNAL_ADVERTISED_PORT: 9092
-      CORELOG_SEED_BROKERS: ${ZONE_A_SEEDS-broker-b:9192,broker-c:9192}
+      CORELOG_SEED_BROKERS: broker-b:9192,broker-c:9192
+      CORELOG_CREATE_CLUSTER: ${CREATE_CLUSTER:-false}
     ports: ["127.0.0.1:9092:9094", "127.0.0.1:8080:8080"]
     volumes: ["data-a:/var/lib/corelog", "objects:/var/lib/corelog-objects"]
 

@@ -1,11 +1,17 @@
 //! Validates the address settings and resolves the addresses to bind.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::Duration;
 
 use corelog_shard::{AuthenticationMode, Endpoint, ListenerAddress, TlsMode, VirtualNodeOptions};
 
 use super::Settings;
 use crate::failure::Failure;
+
+/// How often `create_cluster` tries each seed broker. The network of a new container may not be ready at once.
+const SEED_PROBES: usize = 3;
+/// The timeout of each attempt, and the pause between attempts.
+const SEED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The key and the value of a setting.
 type Setting<'a> = (&'static str, &'a str);
@@ -73,6 +79,30 @@ impl Settings {
         let seeds = Endpoint::parse_list(&self.seed_brokers)
             .map_err(|error| Failure::usage(format!("seed_brokers: {error}")))?;
         Ok(seeds.iter().map(Endpoint::to_string).collect())
+    }
+
+    /// The seed brokers, or none if this broker may create a cluster. A broker listens on its peer address only
+    /// once it belongs to a cluster, so any connection proves that one exists.
+    pub(super) fn seeds_to_join(&self) -> Result<Vec<String>, Failure> {
+        let seeds = self.seeds()?;
+        if !self.create_cluster || seeds.is_empty() {
+            return Ok(seeds);
+        }
+        for attempt in 0..SEED_PROBES {
+            if attempt > 0 {
+                std::thread::sleep(SEED_PROBE_INTERVAL);
+            }
+            let resolved = seeds.iter().filter_map(|it| it.to_socket_addrs().ok());
+            let mut addresses = resolved.flatten();
+            if addresses.any(|it| TcpStream::connect_timeout(&it, SEED_PROBE_INTERVAL).is_ok()) {
+                return Ok(seeds.clone());
+            }
+        }
+        tracing::warn!(
+            ?seeds,
+            "ignoring seed_brokers, because none is reachable and create_cluster is set"
+        );
+        Ok(Vec::new())
     }
 
     /// Like [`advertised`], but a wildcard listener defaults to the host of the Kafka listener.

@@ -44,7 +44,7 @@ def up(project, names):
 def test():
     shutil.copytree(PACKAGING / "compose", "compose", ignore=shutil.ignore_patterns("secrets", ".env"))
     run("compose/create-secrets")
-    project = configuration(ZONE_A_SEEDS="")
+    project = configuration(CREATE_CLUSTER="true")
     for name, service in project["services"].items():
         for port in service.get("ports", []):
             publish_port(int(port["published"]), lambda name=name, port=port: (running[name].address, port["target"]))
@@ -59,12 +59,14 @@ def test():
     run(*running["broker-b"].command("corelog", "publish", "videos", "--payload-file", "payload"))
     assert any(path.is_file() and path.stat().st_size >= 3_000_000 for path in Path("objects").rglob("*"))
 
-    # Without ZONE_A_SEEDS, the first broker rejoins after the loss of its volume.
+    assert configuration()["services"]["broker-a"]["environment"]["CORELOG_CREATE_CLUSTER"] == "false"
+
+    # The first broker rejoins after the loss of its volume, even if it may still create a cluster.
     run(*running["broker-a"].command("corelog", "cluster", "wait"))
     running["broker-a"].process.terminate()
     assert running["broker-a"].process.wait() == 0
     Path("data-a").rename("lost")
-    up(configuration(), ["broker-a"])
+    up(project, ["broker-a"])
     in_container = running["broker-a"].command("corelog")
     run(*in_container, "cluster", "wait")
     check_records([*in_container, "--bootstrap", "broker-a"])

@@ -7,7 +7,7 @@ zoneLabel: topology.kubernetes.io/zone
 brokersPerZone: 1
 
 # Lets the first broker create the cluster. Use it for the first installation only: while it is set, that broker
-# creates a second cluster if it loses its volume. Changing it restarts nothing.
+# creates a second cluster if it loses its volume and cannot reach another broker. Changing it restarts nothing.
 bootstrap: false
 
 image:

@@ -23,8 +23,9 @@ data:
     broker_id = {{ .id }}
     zone = {{ toJson .zone }}
     advertised_host = {{ quote .host }}
-    {{- if not (and $.Values.bootstrap (eq (int .id) 1)) }}
     seed_brokers = {{ join "," $seeds | quote }}
+    {{- if and $.Values.bootstrap (eq (int .id) 1) }}
+    create_cluster = true
     {{- end }}
     {{- if $.Values.external.enabled }}
     external_advertised_host = "{{ .pod }}.{{ required "external.enabled requires external.domain" $.Values.external.domain }}"
