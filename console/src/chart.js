@@ -30,6 +30,12 @@ function record(id, time, values, gapS) {
   return rows;
 }
 
+/** The indexes of the samples that no line connects. They are drawn as points. */
+function isolatedSamples(plot, series) {
+  const values = plot.data[series];
+  return [...values.keys()].filter((at) => values[at] != null && values[at - 1] == null && values[at + 1] == null);
+}
+
 function options(labels, format, isBinary, floor) {
   const axis = {
     stroke: () => themeColor("muted"),
@@ -42,7 +48,7 @@ function options(labels, format, isBinary, floor) {
     width: 2,
     stroke: () => themeColor(`series-${index}`),
     fill: index === 0 ? () => `${themeColor("series-0")}18` : undefined,
-    points: { size: 4, space: 40 },
+    points: { show: false, size: 6, fill: () => themeColor(`series-${index}`), filter: isolatedSamples },
   });
   const incrs = isBinary ? Array.from({ length: 50 }, (_, exponent) => 2 ** exponent) : undefined;
   return {

@@ -16,6 +16,9 @@ export const TopicLink = ({ topic }) => html`<a href=${link("topic", { topic })}
 /** `tone` is "good", "warning", "bad" or absent. */
 export const Badge = ({ tone = "", children }) => html`<span class="badge ${tone}">${children}</span>`;
 
+/** Whether the topic belongs to a mirror and rejects publishes. It requires permission to see the topic's settings. */
+export const isMirrored = (topic) => "corelog.mirror.source" in topic.settings;
+
 export const Notice = ({ tone = "", children }) =>
   html`<div class="notice ${tone}" role=${tone === "bad" ? "alert" : "status"}>${children}</div>`;
 

@@ -121,6 +121,42 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, dialog
   await until("the redriven message", async () => (await lease()).some((message) => message.message_key === "alice"));
   await see("completed", card("Redrives"));
 
+  // At one message per second, this redrive outlasts the test.
+  const jobs = Array.from({ length: 500 }, () => ({ payload: "job" }));
+  await api("POST", "topics", { name: "jobs", partitions: 1, settings: { "corelog.on_failure": "dead-letter" } });
+  await api("POST", "topics/jobs/messages:publish", { messages: jobs });
+  await until("the failed jobs", async () => {
+    const { messages } = await api("POST", "groups/workers/messages:fetch", { topic: "jobs", lease_ms: 600_000 });
+    const failure = { receipts: messages.map((message) => message.receipt), error_class: "permanent" };
+    if (messages.length > 0) await api("POST", "groups/workers/messages:nack", failure);
+    const counted = await send("POST", "groups/workers/redrives", { topic: "jobs", dry_run: true });
+    return (await counted.json()).matched === jobs.length;
+  });
+  await follow("Dead letters");
+  await follow("workers");
+  await click("Redrive all…");
+  await fill("Messages per second", "1");
+  await click("Redrive", dialog);
+  async function expectRedrive(state) {
+    await card("Redrives").getByText(state, { exact: true }).waitFor();
+    assert.equal((await api("GET", "groups/workers/redrives")).redrives[0].state, state);
+  }
+  await click("Pause");
+  await expectRedrive("paused");
+  await click("Resume");
+  await expectRedrive("running");
+  await click("Cancel…");
+  await click("Cancel redrive", dialog);
+  await expectRedrive("canceled");
+
+  await api("POST", "topics", { name: "copy", partitions: 1, settings: { "corelog.mirror.source": "1".repeat(32) } });
+  await follow("Topics");
+  await see("read-only mirror", page.getByRole("row").filter({ hasText: "copy" }));
+  assert.equal(await page.getByText("read-only mirror").count(), 1);
+  await open("topic", { topic: "copy", tab: "publish" });
+  await see("It rejects publishes until it is promoted");
+  assert(await button("Publish").isDisabled());
+
   await open("group", { group: "billing" });
   await click("Delete group…");
   assert.equal(await committed(), 0);

@@ -25,7 +25,7 @@ fn run(command: &mut Command) {
     );
 }
 
-fn run_scenario(name: &str, input: &Value) {
+pub fn run_scenario(name: &str, input: &Value) {
     assert!(
         std::env::var_os("CORELOG_NODE_MODULES").is_some(),
         "set CORELOG_NODE_MODULES to the packages of console/package-lock.json, as ./test does"

@@ -1,6 +1,6 @@
 // One group: its lag and members, and the tabs for dead letters and resets.
 
-import { get, path, request } from "../api.js";
+import { path, request } from "../api.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -19,7 +19,7 @@ import {
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
 import { DeadLetters } from "./dead_letters.js";
-import { catchUp, shareTotal } from "./groups.js";
+import { EMPTY_NOTE, FALLING_BEHIND, catchUp, loadGroup, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
@@ -37,7 +37,7 @@ function Lag({ group, time }) {
     ["Lag", format.count(group.lag_records)],
     ["Estimated size", format.bytes(group.lag_bytes)],
     ["Oldest message", format.duration(group.lag_ms)],
-    ["Catch-up time", catchUp(group), group.lag_records > 0 && group.net_records_per_s < 0 && "warning"],
+    ["Catch-up time", catchUp(group), catchUp(group) === FALLING_BEHIND && "warning"],
     isShare ? ["Paused keys", format.count(shareTotal(group, "paused_keys"))] : ["State", group.state],
   ];
   const columns = [
@@ -57,7 +57,7 @@ function Lag({ group, time }) {
     }
     ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
     <${Stats} items=${stats} />
-    <${Card} title="Lag over time">
+    <${Card} title="Lag over time" note=${!isShare && group.state === "Empty" && EMPTY_NOTE}>
       <${Chart} id="group/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[group.lag_records]}
         format=${format.count} />
     <//>
@@ -94,7 +94,7 @@ const TABS = [
 
 export function Group({ parameters }) {
   const name = parameters.group;
-  const poll = usePoll((signal) => get(path`v1/groups/${name}`, { signal }), [name]);
+  const poll = usePoll((signal) => loadGroup(name, signal), [name]);
   const [tab, , Content] = TABS.find(([id]) => id === parameters.tab) ?? TABS[0];
   async function remove() {
     await request("DELETE", path`v1/groups/${name}`);

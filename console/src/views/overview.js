@@ -79,8 +79,8 @@ function Latency({ broker }) {
       return { title, values: [0.5, 0.99].map((fraction) => quantile(before, after, fraction)) };
     });
   };
-  // A scrape also computes the lag of all groups.
-  const poll = usePoll(load, [], 5_000);
+  // A scrape also computes the lag of all groups, so only the first ones are frequent. A line takes three.
+  const poll = usePoll(load, [], (calls) => (calls < 5 ? 1_000 : 5_000));
   const chart = ({ title, values }) => html`
     <${Chart} id="latency/${title}" title=${title} labels=${["p50", "p99"]} time=${poll.loadedAt} values=${values}
       format=${format.duration} floor=${0.1} />

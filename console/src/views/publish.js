@@ -1,7 +1,7 @@
 // The form that publishes one message.
 
 import { path, post } from "../api.js";
-import { Card, ErrorNotice, Field, Notice, html } from "../components.js";
+import { Card, ErrorNotice, Field, Notice, html, isMirrored } from "../components.js";
 import * as format from "../format.js";
 import { link, useAction, useForm } from "../state.js";
 import { parsePairs } from "./topics.js";
@@ -58,7 +58,7 @@ export function Publish({ topic }) {
         <//>
         <${ErrorNotice} error=${publish.error} isChange />
         ${publish.result && stored(publish.result)}
-        <div><button class="primary" disabled=${publish.isRunning}>Publish</button></div>
+        <div><button class="primary" disabled=${publish.isRunning || isMirrored(topic)}>Publish</button></div>
       </form>
     <//>
   `;

@@ -3,7 +3,20 @@
 import { useRef } from "../../vendor/hooks.js";
 import { get, path, request } from "../api.js";
 import { Chart } from "../chart.js";
-import { Badge, Card, ConfirmButton, Loaded, Name, Page, Stats, Table, Tabs, html } from "../components.js";
+import {
+  Badge,
+  Card,
+  ConfirmButton,
+  Loaded,
+  Name,
+  Notice,
+  Page,
+  Stats,
+  Table,
+  Tabs,
+  html,
+  isMirrored,
+} from "../components.js";
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
 import { Key } from "./message.js";
@@ -110,6 +123,9 @@ const TABS = [
   ["settings", "Settings", Settings],
 ];
 
+const MirrorNotice = () =>
+  html`<${Notice}>This topic is a read-only mirror. It rejects publishes until it is promoted.<//>`;
+
 export function Topic({ parameters }) {
   const name = parameters.topic;
   const previous = useRef();
@@ -132,6 +148,7 @@ export function Topic({ parameters }) {
   `;
   return html`
     <${Page} title=${name} parent=${{ view: "topics", label: "Topics" }} actions=${poll.data && deletion}>
+      ${poll.data && isMirrored(poll.data) && html`<${MirrorNotice} />`}
       <${Tabs} tabs=${TABS} current=${tab} href=${(tab) => link("topic", { topic: name, tab })} />
       <${Loaded} poll=${poll}>
         ${(topic) => html`<${Content} key=${topic.id} topic=${topic} time=${poll.loadedAt} parameters=${parameters} />`}

@@ -2,7 +2,20 @@
 
 import { useState } from "../../vendor/hooks.js";
 import { list, post } from "../api.js";
-import { Card, Dialog, ErrorNotice, Field, Loaded, Page, Table, TopicLink, html, useFilter } from "../components.js";
+import {
+  Badge,
+  Card,
+  Dialog,
+  ErrorNotice,
+  Field,
+  Loaded,
+  Page,
+  Table,
+  TopicLink,
+  html,
+  isMirrored,
+  useFilter,
+} from "../components.js";
 import * as format from "../format.js";
 import { link, useAction, useForm, usePoll } from "../state.js";
 
@@ -38,8 +51,10 @@ function CreateTopic({ onClose }) {
   `;
 }
 
+const mirrorBadge = (topic) => isMirrored(topic) && html`<${Badge} tone="accent">read-only mirror<//>`;
+
 const COLUMNS = [
-  ["Topic", (topic) => html`<${TopicLink} topic=${topic.name} />`],
+  ["Topic", (topic) => html`<${TopicLink} topic=${topic.name} /> ${mirrorBadge(topic)}`],
   ["Partitions", (topic) => format.count(topic.partitions), "number"],
   ["Durability", (topic) => topic.durability],
   [

@@ -16,7 +16,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::authentication::{is_served, wait_for_closed_sessions, whoami};
+use super::shop::{self, Shop};
 use super::{OPERATOR, Setup};
+use crate::console::run_scenario;
 
 fn setup(jwks: impl ToString) -> Setup {
     Setup::standalone()
@@ -143,4 +145,14 @@ fn keys_from_a_url_survive_an_outage_and_rotate() {
     wait_for_closed_sessions(&secured, "revoked", 1);
     assert!(!is_served(&mut connection));
     assert_eq!(whoami(&secured, &old), Err(401));
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_accepts_a_token() {
+    let shop = Shop::start(Setup::standalone());
+    shop.secured.create_topic("alice", "orders", 1);
+    let url = format!("https://{}", shop.secured.broker(0).http_address());
+    let token = shop::token("alice", 3_600);
+    run_scenario("token", &json!({ "url": url, "token": token }));
 }
