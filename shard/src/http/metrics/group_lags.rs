@@ -8,7 +8,7 @@
 //! 2. The number of groups queried, the number of series and the collection time are bounded.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
@@ -33,6 +33,9 @@ const LAGS_MAX: usize = 1_000;
 /// Maximum number of committed offsets exported.
 const OFFSETS_MAX: usize = 1_000;
 
+/// Smaller lags rank equally in the selection of offsets, so that a group that keeps up does not change it.
+const RANKED_LAG_MIN: u64 = 1_000;
+
 /// Lags that are not collected within this time are omitted.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,7 +51,7 @@ type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
 pub(super) struct GroupLags {
     pub series: Vec<GroupMetrics>,
     pub offsets: Vec<CommittedOffset>,
-    /// Groups that were not queried.
+    /// Groups that were not queried, or that lack the series of a topic.
     pub omitted_groups: usize,
     /// Offsets of `series` that are not in `offsets`.
     pub omitted_offsets: usize,
@@ -68,8 +71,8 @@ impl GroupLags {
         let offsets = std::mem::take(&mut self.offsets);
         let count = offsets.len();
         self.offsets = select_fairly(offsets, OFFSETS_MAX, |it| {
-            let rank = (Reverse(magnitude(it.lag)), it.series, it.partition);
-            (it.tenant, rank)
+            let lag = Reverse(magnitude(it.lag / RANKED_LAG_MIN));
+            (it.tenant, (lag, it.series, it.partition))
         });
         self.omitted_offsets += count - self.offsets.len();
     }
@@ -155,7 +158,8 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
                 positions.entry(*partition).or_default();
             }
             describe_remote_logs(service, &positions, &mut logs).await;
-            result.omitted_groups -= 1;
+            let mut missing = BTreeSet::from_iter(positions.keys().map(|it| it.topic));
+            missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
             for (id, mut series) in topic_series(&positions, &shares, &logs) {
                 service.catalog(|catalog| {
                     let Some(topic) = catalog.topic(id).ok().filter(|_| limit.fits(tenant, 1))
@@ -163,6 +167,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
                         return;
                     };
                     limit.add(tenant, 1);
+                    missing.remove(&id);
                     series.metrics.labels = vec![
                         ("tenant", topic.tenant.clone()),
                         ("group", group.clone()),
@@ -184,6 +189,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
                     collected.push(series);
                 });
             }
+            result.omitted_groups -= usize::from(missing.is_empty());
         }
     };
     // On timeout, return the values collected so far.
@@ -334,13 +340,19 @@ mod tests {
                 series,
                 partition,
                 offset: Offset(1),
-                lag: u64::from(partition == 599),
+                lag: match partition {
+                    599 => RANKED_LAG_MIN,
+                    _ => u64::from(partition),
+                },
             }));
         }
         lags.trim_offsets();
-        let behind = lags.offsets.iter().filter(|it| it.lag > 0).count();
+        let behind = lags.offsets.iter().filter(|it| it.partition == 599).count();
         let counts = (lags.offsets.len(), lags.omitted_offsets, behind);
         assert_eq!(counts, (OFFSETS_MAX, 2_000, 5));
+        // The small lags do not displace the first series.
+        let first = lags.offsets.iter().filter(|it| it.series == 0);
+        assert_eq!(first.count(), 600);
     }
 
     #[test]
