@@ -402,7 +402,7 @@ fn cpu_time_is_throttled_except_for_heartbeats(secured: &Secured) {
 }
 
 fn floods_wait_for_the_cpu_time_of_recompression(secured: &Secured) {
-    let tenant = Tenant::new(secured, "floods", json!({"request_cpu_percent": 1}));
+    let tenant = Tenant::new(secured, "floods", json!({}));
     let settings = json!({"compression.type": "zstd", "compression.zstd.level": "19"});
     assert_eq!(
         tenant
@@ -414,6 +414,8 @@ fn floods_wait_for_the_cpu_time_of_recompression(secured: &Secured) {
             .status,
         201
     );
+    // On a slow machine, the quota would reject the creation of the topic.
+    secured.set_quotas("floods", &json!({"request_cpu_percent": 1}));
     // Compressing this text takes more than ten seconds of the quota.
     let text: String = (0..120_000_u64)
         .map(|it| (it * it % 9_999_991).to_string())

@@ -58,13 +58,11 @@ fn descriptions_and_metrics_report_each_tier() {
     let local_bytes = state["log_bytes"].as_u64().unwrap();
     assert!(local_bytes <= SEGMENT_BYTES, "{state}");
     assert_eq!(state["remote"]["bytes"], remote_bytes, "{state}");
-    assert_eq!(
-        broker.counter("corelog_topic_remote_bytes").unwrap(),
-        remote_bytes
-    );
-    assert_eq!(
-        broker.counter("corelog_remote_upload_lag_bytes").unwrap(),
-        0
+    // A scrape omits a core that responds late.
+    let names = ["topic_remote_bytes", "remote_upload_lag_bytes"];
+    wait::for_state(
+        || names.map(|it| broker.counter(&format!("corelog_{it}")).unwrap()),
+        |values| *values == [remote_bytes, 0],
     );
 
     let request = DescribeLogDirsRequest { topics: None };
