@@ -314,7 +314,7 @@ impl Cluster {
         reads: &[Read],
         max_wait_ms: i32,
     ) -> Result<Responses, Failure> {
-        self.fetch_with(reads, max_wait_ms, Isolation::Committed)
+        self.fetch_with(reads, max_wait_ms, FETCH_TIMEOUT_MS, Isolation::Committed)
             .await
     }
 
@@ -322,6 +322,7 @@ impl Cluster {
         &self,
         reads: &[Read],
         max_wait_ms: i32,
+        timeout_ms: u64,
         isolation: Isolation,
     ) -> Result<Responses, Failure> {
         let mut requests = BTreeMap::<&str, Vec<FetchTopic>>::new();
@@ -353,8 +354,7 @@ impl Cluster {
                 topics,
                 ..FetchRequest::default()
             };
-            let call =
-                async |it: &mut BrokerConnection| Ok(it.call(&request, FETCH_TIMEOUT_MS).await?);
+            let call = async |it: &mut BrokerConnection| Ok(it.call(&request, timeout_ms).await?);
             let response = self.with_connection(leader, call).await?;
             check(|| "fetching".into(), response.error_code, &None)?;
             Ok::<_, Failure>(response.responses)
@@ -379,7 +379,9 @@ impl Cluster {
     ) -> Result<BTreeMap<PartitionKey, T>, Failure> {
         let mut samples = BTreeMap::new();
         loop {
-            let fetched = self.fetch_with(&reads, FETCH_WAIT_MS, isolation).await?;
+            let fetched = self
+                .fetch_with(&reads, FETCH_WAIT_MS, TIMEOUT_MS, isolation)
+                .await?;
             let count = reads.len();
             reads.retain(|read| match fetched.get(&read.key) {
                 Some(data) if !data.records.is_empty() => {

@@ -85,7 +85,9 @@ pub async fn compare(
             let (Some(Some((original, original_end))), Some(Some((copy, copy_end)))) =
                 (originals.get(key), copies.get(key))
             else {
-                outcomes.insert(key.clone(), Outcome::Unknown);
+                if !matches!(outcomes.get(key), Some(Outcome::Diverged { .. })) {
+                    outcomes.insert(key.clone(), Outcome::Unknown);
+                }
                 return false;
             };
             let (pair, end) = (&pairs[&key.0], common.end.min(*original_end).min(*copy_end));
@@ -125,7 +127,15 @@ fn has_policy(topic: &Topic, policy: &str) -> bool {
     (topic.settings.get("cleanup.policy")).is_some_and(|it| it.0.contains(policy))
 }
 
+/// The value of a retention setting, or `None` if it is unlimited.
+fn retention(topic: &Topic, setting: &str) -> Option<i64> {
+    let value = topic.settings.get(setting)?.0.parse().ok();
+    value.filter(|it| *it >= 0)
+}
+
 /// Retention can run earlier in the target, so records that are older than the source's `retention.ms` do not count as deleted.
+/// Retention uses append times, but a search uses the producer's timestamps, which may be much older. The search is therefore
+/// trusted only if the target's retention cannot delete a record that the source must keep.
 async fn subtract_expired(
     source: &Cluster,
     pairs: &BTreeMap<String, Pair>,
@@ -133,12 +143,13 @@ async fn subtract_expired(
 ) -> Result<(), Failure> {
     let mut leaders = BTreeMap::<&str, (Vec<_>, Vec<_>)>::new();
     for ((name, index), outcome) in outcomes {
-        let topic = &pairs[name].source;
-        let retention_ms = topic.settings.get("retention.ms");
+        let (topic, copy) = (&pairs[name].source, &pairs[name].target);
         if let Outcome::Prefix { deleted } = outcome
             && *deleted > 0
             && has_policy(topic, "delete")
-            && let Some(retention_ms @ 0..) = retention_ms.and_then(|it| it.0.parse::<i64>().ok())
+            && let Some(retention_ms) = retention(topic, "retention.ms")
+            && retention(copy, "retention.ms").is_none_or(|it| it >= retention_ms)
+            && retention(copy, "retention.bytes").is_none()
             && let Some(partition) = topic.partition(*index)
         {
             let (counts, requests) = leaders.entry(&partition.leader).or_default();

@@ -362,13 +362,18 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
             );
         }
         for (index, (offset, metadata)) in &mut offsets {
+            let is_switching = source.role == Role::Frozen;
             let partitions = source.partition(*index).zip(target.partition(*index));
             let (source, target) =
                 partitions.ok_or(format!("partition {index} of topic {name} has no leader"))?;
             if (*offset).max(source.log.log_start_offset) < target.log.log_start_offset {
-                return Err(format!(
-                    "the mirror of topic {name} has deleted records that it has not read; raise retention.bytes of the topic, or exclude the group"
-                ));
+                if !is_switching {
+                    return Err(format!(
+                        "the mirror of topic {name} has deleted records that it has not read; raise retention.bytes of the topic, or exclude the group"
+                    ));
+                }
+                // The switchover verifies that these records have expired, or that their loss is accepted.
+                (*offset, *metadata) = (target.log.log_start_offset, String::new());
             }
             if *offset > target.log.high_watermark {
                 (*offset, *metadata) = (target.log.high_watermark, String::new());

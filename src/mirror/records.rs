@@ -110,6 +110,8 @@ pub struct Copier {
     requests: VecDeque<Request>,
     /// The number of requests so far.
     sent: usize,
+    /// Whether the converted records include a payload.
+    has_payloads: bool,
 }
 
 impl Copier {
@@ -121,6 +123,7 @@ impl Copier {
             failed: BTreeMap::new(),
             requests: VecDeque::new(),
             sent: 0,
+            has_payloads: false,
         }
     }
 
@@ -386,7 +389,9 @@ impl Copier {
             tokio::task::yield_now().await;
             let bytes: usize = appends.values().map(|it| it.converted.bytes).sum();
             let has_arrived = (self.requests.front()).is_some_and(|it| it.response.is_finished());
-            if !has_arrived || bytes >= CONVERTED_BYTES_MAX {
+            // A broker limits the payloads of one append, so no other response may add to them.
+            let has_payloads = std::mem::take(&mut self.has_payloads);
+            if !has_arrived || has_payloads || bytes >= CONVERTED_BYTES_MAX {
                 break;
             }
         }
@@ -454,6 +459,7 @@ impl Copier {
             } else if let Some(payloads) = payloads.take() {
                 copies = copy_payloads(payloads, &read.key.0, &fetched, converter.end).await?;
                 self.mirror.metrics.count_payloads(&read.key.0, &copies);
+                self.has_payloads = true;
             } else {
                 progress.has_payload_backlog = true;
                 break;

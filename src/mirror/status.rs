@@ -111,7 +111,7 @@ pub(super) fn assess(name: &str, outcomes: &Outcomes) -> (&'static str, Option<S
         ))),
         Outcome::Prefix { deleted: 0 } => None,
         Outcome::Prefix { deleted } => Some((2, "incomplete", format!(
-            "the mirror of partition {index} has deleted {deleted} offsets that the source retains; delete the mirror to copy the topic again, or give them up with `corelog mirror switchover --accept-deleted`"
+            "the mirror of partition {index} has deleted {deleted} offsets that the source retains; give the mirror a longer retention than its source and wait until the source deletes them, or give them up with `corelog mirror switchover --accept-deleted`"
         ))),
     });
     let worst = problems.min_by_key(|it| it.0);

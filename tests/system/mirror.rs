@@ -658,8 +658,13 @@ fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
     let (east, west) = (Fixture::standalone(), Fixture::standalone());
     for topic in ["expired", "orders"] {
         east.create_topic(topic, 1, json!({}));
-        east.publish(topic, &[("a", "deleted"), ("a", "kept")]);
     }
+    east.publish("orders", &[("a", "deleted"), ("a", "kept")]);
+    let old = json!({ "payload": "old", "created_at_ms": 1_000 });
+    let messages = json!({ "messages": [old, old] });
+    east.post("/v1/topics/expired/messages:publish", messages);
+    let commit = json!({ "topic": "orders", "offsets": [{ "partition": 0, "offset": 0 }] });
+    east.post("/v1/groups/abandoned/offsets:commit", commit);
     let mirror = start(&east, &west);
     wait_until_copied(&east, &west);
     drop(mirror);
@@ -671,12 +676,14 @@ fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
         let path = format!("/v1/topics/{topic}");
         fixture.call("PATCH", &path, &json!({ "settings": settings }));
     };
-    set(&east, "expired", json!({ "retention.ms": "1" }));
     wait::for_state(
         || status(&east, &west),
         |it| it.len() == 2 && it[0]["state"] == "mirroring" && it[1]["state"] == "incomplete",
     );
     assert!(fail("switchover orders", &east, &west).contains("--accept-deleted"));
+    // Old timestamps do not prove that the source's retention covers what a size limit has deleted.
+    set(&west, "expired", json!({ "retention.bytes": "1000000000" }));
+    wait::for_state(|| status(&east, &west), |it| it[0]["state"] == "incomplete");
 
     west.publish("corelog-promotions", &[("junk", "junk")]);
     set(
@@ -697,6 +704,7 @@ fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
     );
     let _mirror = start(&east, &west);
     succeed("switchover orders --accept-deleted", Some(&east), &west);
+    wait::for_state(|| committed(&west, "abandoned"), |it| *it == 1);
 }
 
 #[test]
