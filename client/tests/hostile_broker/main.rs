@@ -496,7 +496,8 @@ async fn consumer_joins_despite_infrequent_polls<R: Runtime>() {
     let mut consumer = member::<R>(&address, ClientSettings::default()).await;
     let mut polls = 0;
     while consumer.positions().next().is_none() {
-        assert!(polls < 60, "{consumer:?}");
+        // A poll without a timeout advances only if its I/O is ready, so a busy machine needs many.
+        assert!(polls < 400, "{consumer:?}");
         assert!(consumer.next(0).await.unwrap().is_none());
         // Sleep past the coordinator timeout.
         R::sleep_until(Instant::now() + Duration::from_millis(1_100)).await;
