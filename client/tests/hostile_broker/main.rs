@@ -496,7 +496,7 @@ async fn consumer_joins_despite_infrequent_polls<R: Runtime>() {
     let mut consumer = member::<R>(&address, ClientSettings::default()).await;
     let mut polls = 0;
     while consumer.positions().next().is_none() {
-        // A poll without a timeout advances only if its I/O is ready, so a busy machine needs many.
+        // The number of polls varies widely. It is usually about 20, and sometimes above 60.
         assert!(polls < 400, "{consumer:?}");
         assert!(consumer.next(0).await.unwrap().is_none());
         // Sleep past the coordinator timeout.
