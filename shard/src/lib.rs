@@ -42,6 +42,7 @@ pub use corelog_engine::partition::compaction::CompactionSettings;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_engine::store::StoreSettings;
 pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
+pub use corelog_runtime::cost::count_into as count_costs_into;
 pub use corelog_runtime::{IoBackend, MachineShare, check_io_uring};
 pub use corelog_store::{StoreOptions, directory_url};
 pub use io_limits::IoLimits;

@@ -125,6 +125,9 @@ pub struct ServeArguments {
     /// Stop when standard input closes. For brokers that run as child processes.
     #[arg(long, hide = true)]
     stop_on_stdin_close: bool,
+    /// Count allocations and work in this new file. For tests, because it slows the broker down.
+    #[arg(long, hide = true)]
+    cost_file: Option<PathBuf>,
     /// This broker's share of the machine's CPUs, such as "1/3" for the first of three local
     /// brokers.
     #[arg(long, hide = true, value_parser = parse_machine_share)]
@@ -226,6 +229,11 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     report_calibrated_settings(&settings, output);
     if arguments.stop_on_stdin_close {
         stop_on_stdin_close();
+    }
+    if let Some(path) = &arguments.cost_file {
+        corelog_shard::count_costs_into(path).map_err(|error| {
+            Failure::usage(format!("cannot count costs in {}: {error}", path.display()))
+        })?;
     }
     run(
         BrokerOptions {

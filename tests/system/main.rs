@@ -36,6 +36,7 @@ mod planning;
 mod power_cut;
 mod readme;
 mod real_clients;
+mod request_costs;
 mod restore;
 mod scenarios;
 mod security;

@@ -43,6 +43,9 @@ impl FeatureLevel {
 
     /// Read-only topics that mirror a topic of another cluster.
     pub const MIRRORS: Self = Self(8);
+
+    /// The `monitor` role.
+    pub const HARDENING: Self = Self(9);
 }
 
 impl Default for FeatureLevel {
@@ -72,7 +75,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::MIRRORS,
+        max: FeatureLevel::HARDENING,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.

@@ -6,6 +6,8 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 
+use crate::cost;
+
 /// Allocations of at least this size are treated as I/O memory if they are aligned for direct I/O.
 const BLOCK_BYTES_MIN: usize = 8 << 20;
 
@@ -40,6 +42,7 @@ impl<A> IoAllocator<A> {
 #[allow(unsafe_code)]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        cost::count_allocation(layout.size());
         // SAFETY: the caller's guarantees also hold for the more strictly aligned layout.
         let block = unsafe { self.0.alloc(Self::layout(layout)) };
         if Self::is_io_memory(layout) && !block.is_null() {
@@ -51,11 +54,13 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        cost::count_release(layout.size());
         // SAFETY: the block was allocated with this layout.
         unsafe { self.0.dealloc(block, Self::layout(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        cost::count_allocation(layout.size());
         // SAFETY: as in `alloc`.
         unsafe { self.0.alloc_zeroed(Self::layout(layout)) }
     }
@@ -63,6 +68,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let new = Layout::from_size_align(size, layout.align()).unwrap_or(layout);
         if Self::layout(layout).align() == Self::layout(new).align() {
+            cost::count_release(layout.size());
+            cost::count_allocation(size);
             // SAFETY: the block was allocated with this layout, and will be deallocated with the
             // same alignment.
             return unsafe { self.0.realloc(block, Self::layout(layout), size) };

@@ -23,6 +23,7 @@ mod blocking_pool;
 pub mod channel;
 pub mod clock;
 pub mod core;
+pub mod cost;
 mod direct_io;
 pub mod directory;
 pub mod directory_sync;

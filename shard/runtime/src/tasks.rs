@@ -24,7 +24,7 @@ use pin_project_lite::pin_project;
 use slab::Slab;
 
 use crate::core::ThreadBound;
-use crate::{clock, ring, tenants};
+use crate::{clock, cost, ring, tenants};
 
 /// While foreground tasks are ready, background work pauses for this multiple of its last run time.
 const BACKGROUND_PAUSE_FACTOR: u64 = 9;
@@ -314,7 +314,8 @@ fn run_foreground() -> Option<()> {
         Some((owner_of(&scheduler.live_tasks, &ready), ready, slice_end_ns))
     })?;
     let key = ready.metadata().key;
-    let (new_owner, payer) = tenants::run_as(owner, slice_end_ns, || ready.run());
+    let poll = || cost::count_poll(|| ready.run());
+    let (new_owner, payer) = tenants::run_as(owner, slice_end_ns, poll);
     SCHEDULER.with_borrow_mut(|scheduler| {
         let scheduler = scheduler.as_mut()?;
         if new_owner != owner
@@ -348,7 +349,7 @@ pub(super) fn run_ready() {
         let start_us = clock::monotonic().0;
         let ready =
             SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.background.pop_front());
-        ready.map(ReadyTask::run);
+        cost::count_poll(|| ready.map(ReadyTask::run));
         let end_us = clock::monotonic().0;
         SCHEDULER.with_borrow_mut(|scheduler| {
             if let Some(scheduler) = scheduler {

@@ -15,6 +15,14 @@ use corelog_engine::tenant::{
 use super::Service;
 use crate::counters::AdmissionRejection;
 
+/// The work units that one authorization counts as. With many ACLs, it takes several searches.
+const CHECK_WORK: usize = 16;
+
+fn check(authorizer: Authorizer<'_>, action: Action<'_>) -> Result<(), Rejection> {
+    corelog_runtime::cost::count_work(CHECK_WORK);
+    authorizer.check(action)
+}
+
 impl Service {
     /// The identity of the client.
     pub fn principal(&self) -> &Principal {
@@ -28,7 +36,7 @@ impl Service {
 
     /// Whether the principal may perform `action`. For filtering, so a denial is not recorded.
     pub fn permits(&self, action: Action<'_>) -> bool {
-        self.with_authorizer(|authorizer, _| authorizer.check(action).is_ok())
+        self.with_authorizer(|authorizer, _| check(authorizer, action).is_ok())
     }
 
     /// Like [`Self::permits`], for a topic id.
@@ -45,7 +53,7 @@ impl Service {
 
     /// Checks that the principal may perform `action`. A denial is counted and audited.
     pub fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
-        self.with_authorizer(|authorizer, _| authorizer.check(action))
+        self.with_authorizer(|authorizer, _| check(authorizer, action))
             .inspect_err(|rejection| self.record_denial(action, *rejection))
     }
 
@@ -68,7 +76,7 @@ impl Service {
     /// core's state is borrowed while it runs.
     pub fn catalog<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
         self.with_authorizer(|authorizer, image| {
-            let check = |access, name: &str| authorizer.check(Action::Topic(access, name));
+            let check = |access, name: &str| check(authorizer, Action::Topic(access, name));
             let record = |action: Action<'_>, rejection| self.record_denial(action, rejection);
             let catalog = Catalog::new(image, &self.principal.tenant, &check);
             read(

@@ -256,7 +256,7 @@ impl Secured {
 
     /// Sends a request that must succeed, retrying while the cluster is unavailable.
     #[track_caller]
-    fn call(&self, user: &str, method: &str, path: &str, body: &Value) -> Value {
+    pub fn call(&self, user: &str, method: &str, path: &str, body: &Value) -> Value {
         let response = wait::for_value(path, || {
             let response =
                 self.request(self.running().next()?, &self.user(user), method, path, body);
