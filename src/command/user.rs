@@ -45,7 +45,8 @@ pub struct CreateArguments {
 #[derive(Args, Debug)]
 pub struct ChangeArguments {
     /// A user (the default) needs ACLs, an admin manages its tenant, and an operator the cluster.
-    #[arg(long, group = "roles", value_parser = ["user", "admin", "operator"])]
+    /// A monitor reads health and metrics, and describes topics and groups.
+    #[arg(long, group = "roles", value_parser = ["user", "admin", "operator", "monitor"])]
     role: Option<String>,
     /// Shorthand for --role admin.
     #[arg(long, group = "roles")]

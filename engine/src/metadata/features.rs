@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 
 use super::{Applied, ApplyError, Image, MetadataRecord, Partitioner};
 use crate::ids::BrokerId;
-use crate::tenant::RegistryChange;
+use crate::tenant::{RegistryChange, Role, UserPatch};
 
 /// A version of the set of metadata records and their fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -113,6 +113,22 @@ impl MetadataRecord {
             Self::TopicRestored(it) => {
                 FeatureLevel::OBJECTS.max(it.topic.settings.min_feature_level())
             }
+            Self::RegistryChanged {
+                change:
+                    RegistryChange::CreateUser {
+                        role: Role::Monitor,
+                        ..
+                    }
+                    | RegistryChange::AlterUser {
+                        patch:
+                            UserPatch {
+                                role: Some(Role::Monitor),
+                                ..
+                            },
+                        ..
+                    },
+                ..
+            } => FeatureLevel::HARDENING,
             Self::RegistryChanged {
                 change:
                     RegistryChange::CreateTenant {

@@ -39,11 +39,7 @@ pub struct RequiredRole(#[n(0)] pub Role);
 
 impl fmt::Display for RequiredRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let role = match self.0 {
-            Role::User => "user",
-            Role::Admin => "admin",
-            Role::Operator => "operator",
-        };
+        let role = self.0.name();
         write!(
             f,
             "the principal is not authorized for this operation, which requires the role {role}"

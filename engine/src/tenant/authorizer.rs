@@ -5,6 +5,7 @@
 //! 2. A principal whose credentials were revoked is denied everything.
 //! 3. No ACL grants access to another tenant, to users' credentials or to an operator's actions.
 //! 4. A decision does not depend on whether the resource exists.
+//! 5. A monitor can neither read records nor change anything, whatever the ACLs allow.
 
 use alloc::collections::BTreeSet;
 
@@ -73,15 +74,20 @@ impl<'a> Authorizer<'a> {
         self.role == Some(Role::Operator)
     }
 
+    /// Whether the principal may see state that covers all tenants.
+    pub fn sees_all_tenants(&self) -> bool {
+        self.role.is_some_and(Role::is_cluster_wide)
+    }
+
     /// Checks whether the principal may perform `action`.
     ///
     /// # Errors
     /// The authorization failure of the resource type, [`Rejection::CredentialsStale`] after the
     /// control lease, or [`Rejection::InvalidTopic`] for a change to an internal topic.
     pub fn check(&self, action: Action<'_>) -> Result<(), Rejection> {
-        // An operator may have been revoked too, and can only find the brokers and read their health.
+        // An operator or a monitor may have been revoked too, and can only find the brokers and read their health.
         let is_diagnostic = matches!(action, Action::DescribeBrokers | Action::DescribeCluster);
-        if self.is_stale && !(is_diagnostic && self.is_operator()) {
+        if self.is_stale && !(is_diagnostic && self.sees_all_tenants()) {
             return Err(Rejection::CredentialsStale);
         }
         match (self.allows(action), action) {
@@ -143,6 +149,15 @@ impl<'a> Authorizer<'a> {
         let Some(role) = self.role else {
             return false;
         };
+        if role == Role::Monitor {
+            return matches!(
+                action,
+                Action::DescribeBrokers
+                    | Action::DescribeCluster
+                    | Action::Topic(TopicAccess::Describe, _)
+                    | Action::Group(GroupAccess::Describe, _)
+            );
+        }
         match action {
             // The offsets topic stores the groups of all tenants.
             Action::Topic(_, OFFSETS_TOPIC) if self.principal.tenant_id == TenantId::ZERO => {
@@ -176,7 +191,7 @@ impl<'a> Authorizer<'a> {
                 }
                 TenantAccess::AlterAcls => self.has_on_cluster(AclOperation::Alter),
                 // A user who could set an admin's password would be an admin.
-                TenantAccess::AlterUsers => role >= Role::Admin,
+                TenantAccess::AlterUsers => matches!(role, Role::Admin | Role::Operator),
             },
             Action::AlterTenants | Action::DescribeCluster | Action::AlterCluster => {
                 self.is_operator()
@@ -187,7 +202,7 @@ impl<'a> Authorizer<'a> {
     /// ACLs do not restrict admins and operators, like Kafka's super users.
     fn has(&self, operation: AclOperation, kind: ResourceType, name: &str) -> bool {
         match self.role {
-            None => false,
+            None | Some(Role::Monitor) => false,
             Some(Role::User) => self.acls.allows(operation, kind, name),
             Some(Role::Admin | Role::Operator) => true,
         }

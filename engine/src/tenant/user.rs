@@ -23,6 +23,27 @@ pub enum Role {
     /// Administers the cluster and every tenant. Operators belong to the tenant `default`.
     #[n(2)]
     Operator = 2,
+    /// Reads the cluster's health and metrics, and describes topics and groups. ACLs do not apply,
+    /// so it can neither read records nor change anything. Monitors belong to the tenant `default`.
+    #[n(3)]
+    Monitor = 3,
+}
+
+impl Role {
+    /// The name in the HTTP API and in messages.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Admin => "admin",
+            Self::Operator => "operator",
+            Self::Monitor => "monitor",
+        }
+    }
+
+    /// Whether the role sees the state of all tenants. Only operators manage such users.
+    pub const fn is_cluster_wide(self) -> bool {
+        matches!(self, Self::Operator | Self::Monitor)
+    }
 }
 
 /// The hash of a SCRAM credential. The discriminants are those of KIP-554.

@@ -112,9 +112,10 @@ pub(super) fn check_user(
             "user name {name} is reserved for the tenant default"
         )));
     }
-    if role == Role::Operator && tenant != TenantId::ZERO {
+    if role.is_cluster_wide() && tenant != TenantId::ZERO {
+        let role = role.name();
         return Err(invalid(format!(
-            "user {name} cannot be an operator: operators belong to the tenant default"
+            "user {name} cannot have the role {role}: {role}s belong to the tenant default"
         )));
     }
     check_distinct(credentials.iter().map(|it| it.mechanism))?;

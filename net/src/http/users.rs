@@ -9,7 +9,7 @@ use super::body::{Field, json_enum};
 use super::openapi::schema;
 use super::{HttpResponse, Page};
 
-json_enum!(RoleName: Role { User, Admin, Operator });
+json_enum!(RoleName: Role { User, Admin, Operator, Monitor });
 
 /// The body of `POST /v1/users`.
 #[derive(Deserialize)]

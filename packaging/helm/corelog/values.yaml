@@ -86,7 +86,7 @@ monitoring:
   dashboard: false
   # Labels by which your Prometheus selects the resources.
   labels: {}
-  # A Secret with the keys `username` and `password` of an operator; empty for `admin`.
+  # A Secret with the keys `username` and `password` of a user with the role `monitor`; empty for `admin`.
   credentialsSecret: ""
 
 # RuntimeDefault usually forbids io_uring, and the broker then uses epoll.

@@ -51,11 +51,12 @@ impl Login {
         })
     }
 
-    /// Whether the broker may have missed a revocation. Operators can still log in to diagnose the outage.
+    /// Whether the broker may have missed a revocation. Operators and monitors can still log in to diagnose the outage.
     pub(super) fn is_stale(&self, shard: &Shard) -> bool {
         shard.has_stale_credentials()
-            && shard.image(|image| Some(image.registry().user(&self.user)?.role))
-                != Some(Role::Operator)
+            && !shard
+                .image(|image| Some(image.registry().user(&self.user)?.role))
+                .is_some_and(Role::is_cluster_wide)
     }
 
     /// Whether the user was deleted, its credentials changed, or the signing key was withdrawn.

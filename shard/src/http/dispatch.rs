@@ -14,7 +14,7 @@ use corelog_runtime::Stream;
 use hyper::body::Incoming;
 use hyper::header::{
     ALLOW, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, EXPECT, HeaderMap,
-    HeaderName, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING,
+    HeaderName, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
@@ -347,6 +347,8 @@ fn build_response(
         StatusCode::from_u16(api_response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = response.headers_mut();
     headers.insert(REQUEST_ID, id);
+    // A browser must not run a tenant's payload as a page of the console's origin.
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if let Some(content_type) = api_response.content_type {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     }

@@ -13,7 +13,7 @@ use crate::semaphore::Semaphore;
 use crate::service::Service;
 use crate::shard::Shard;
 
-/// How long the result of a readiness check is reused for clients other than operators. A check visits
+/// How long the result of a readiness check is reused for clients other than operators and monitors. A check visits
 /// every partition, and needs no credentials.
 const READINESS_CACHE_MS: u64 = 200;
 
@@ -35,7 +35,7 @@ pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
             "the cluster has no operator; set initial_operator_password_file",
         ));
     }
-    if service.is_operator() {
+    if service.sees_all_tenants() {
         let problem = readiness_problem(shard, service).await;
         return health_response(problem.as_deref().map_or(Ok(()), Err));
     }

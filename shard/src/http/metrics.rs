@@ -73,8 +73,13 @@ struct Snapshot {
 
 /// Collects and encodes the metrics of all cores.
 pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResponse, Problem> {
-    // The first call rejects other principals than operators before the cores do any work.
-    let recoveries = service.describe_cluster(|image| image.recoveries().len() as u64)?;
+    // The first call rejects other principals than operators and monitors before the cores do any work.
+    let recoveries = service.describe_cluster(|image| image.recoveries().len() as u64);
+    let recoveries = recoveries.map_err(|rejection| match rejection {
+        Rejection::ClusterAuthorizationFailed(_) => Problem::rejected(rejection)
+            .with_detail("reading the metrics requires the role monitor or operator"),
+        _ => Problem::rejected(rejection),
+    })?;
     let cores = service.core_reports().await;
     let health = HealthMetrics::collect(shard, service).await?;
     let (logs, partition_sums) = service.describe_cluster(|image| {

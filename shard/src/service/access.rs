@@ -34,6 +34,11 @@ impl Service {
         self.with_authorizer(|authorizer, _| authorizer.is_operator())
     }
 
+    /// Whether the principal is an operator or a monitor.
+    pub fn sees_all_tenants(&self) -> bool {
+        self.with_authorizer(|authorizer, _| authorizer.sees_all_tenants())
+    }
+
     /// Whether the principal may perform `action`. For filtering, so a denial is not recorded.
     pub fn permits(&self, action: Action<'_>) -> bool {
         self.with_authorizer(|authorizer, _| check(authorizer, action).is_ok())
@@ -82,7 +87,7 @@ impl Service {
             read(
                 catalog
                     .on_denial(&record)
-                    .with_other_tenants(authorizer.is_operator()),
+                    .with_other_tenants(authorizer.sees_all_tenants()),
             )
         })
     }

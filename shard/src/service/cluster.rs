@@ -42,7 +42,7 @@ impl Service {
         self.shard.settings().peers.is_none()
     }
 
-    /// Reads the metadata of all tenants, which only operators may do.
+    /// Reads the metadata of all tenants, which only operators and monitors may do.
     pub fn describe_cluster<T>(&self, read: impl FnOnce(&Image) -> T) -> Result<T, Rejection> {
         self.authorize(Action::DescribeCluster)?;
         Ok(self.shard.image(read))

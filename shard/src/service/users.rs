@@ -191,11 +191,15 @@ impl Service {
         self.authorize_user_change(name, role)
     }
 
-    /// Only an operator may change a user who is or becomes an operator.
+    /// Only an operator may change a user who is or becomes an operator or a monitor.
     fn authorize_user_change(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
         self.authorize_tenant(TenantAccess::AlterUsers, None)?;
         let current = self.registry(|it| Some(it.require_user(name, self.user_scope()).ok()?.role));
-        if [current, role].contains(&Some(Role::Operator)) {
+        if [current, role]
+            .into_iter()
+            .flatten()
+            .any(Role::is_cluster_wide)
+        {
             self.authorize(Action::AlterTenants)?;
         }
         Ok(())

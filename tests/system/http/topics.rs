@@ -107,6 +107,7 @@ fn binary_payload_round_trips() {
         response.header("content-type"),
         Some("application/octet-stream")
     );
+    assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
     assert_eq!(response.body, payload);
     assert_eq!(get_raw(1).status, 204, "a tombstone");
     let past_end = get_raw(2);

@@ -1,8 +1,10 @@
 //! Tenant namespaces, revocation, the control lease and the audit log.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, thread};
 
+use corelog_tests::access::Access;
 use corelog_tests::{kafka, wait};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, DeleteTopicState, DeleteTopicsRequest,
@@ -583,4 +585,121 @@ fn errors_name_the_required_role_and_the_topics_to_delete() {
         let problem = response.json().unwrap().to_string();
         assert!(problem.contains(expected), "{problem}");
     }
+}
+
+#[test]
+fn monitor_scrapes_what_an_operator_does_and_changes_nothing() {
+    let secured = Setup::zones().start();
+    secured.create_tenant("shop");
+    secured.create_user("shop", "owner", "admin");
+    let admin = secured.create_user("default", "deputy", "admin");
+    let monitor = secured.create_user("default", "prometheus", "monitor");
+    let messages = json!({ "messages": [{ "payload": "a" }, { "payload": "b" }] });
+    let commit = json!({ "topic": "orders", "offsets": [{ "partition": 0, "offset": 1 }] });
+    let lease = json!({ "topic": "orders", "lease_ms": 600_000, "max_messages": 1 });
+    for user in ["owner", OPERATOR] {
+        secured.create_topic(user, "orders", 1);
+        secured.call(
+            user,
+            "POST",
+            "/v1/topics/orders/messages:publish",
+            &messages,
+        );
+        secured.call(user, "POST", "/v1/groups/billing/offsets:commit", &commit);
+        secured.call(user, "POST", "/v1/groups/workers/messages:fetch", &lease);
+    }
+    for kind in ["topic", "group", "transactional_id"] {
+        secured.allow("default", "*", "all", kind, "*");
+    }
+    secured.allow("default", "*", "all", "cluster", "kafka-cluster");
+
+    let group_series = |access: &Access| {
+        let mut series = BTreeSet::new();
+        for broker in secured.running() {
+            let response = secured.request(broker, access, "GET", "/metrics", &Null);
+            assert_eq!(response.status, 200);
+            let text = String::from_utf8(response.body).unwrap();
+            let lines = text.lines().filter(|line| line.contains("group=\""));
+            series.extend(lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()));
+        }
+        series
+    };
+    wait::for_state(
+        || {
+            (
+                group_series(&monitor),
+                group_series(&secured.user(OPERATOR)),
+            )
+        },
+        |(seen, expected)| {
+            let lags = seen.iter();
+            let lags = lags.filter(|series| series.starts_with("corelog_group_lag_records"));
+            lags.count() == 4 && seen == expected
+        },
+    );
+    secured.get("prometheus", "/v1/cluster/health");
+
+    let user = json!({ "name": "other", "role": "monitor", "password": password("other") });
+    let acl =
+        json!({ "user": "*", "operation": "read", "resource_type": "topic", "resource": "x" });
+    for (access, method, path, body) in [
+        (
+            &monitor,
+            "GET",
+            "/v1/topics/orders/partitions/0/messages/0",
+            &Null,
+        ),
+        (&monitor, "GET", "/v1/users", &Null),
+        (
+            &monitor,
+            "POST",
+            "/v1/topics/orders/messages:publish",
+            &messages,
+        ),
+        (
+            &monitor,
+            "POST",
+            "/v1/groups/billing/offsets:commit",
+            &commit,
+        ),
+        (
+            &monitor,
+            "POST",
+            "/v1/groups/workers/messages:fetch",
+            &lease,
+        ),
+        (&monitor, "POST", "/v1/producers", &Null),
+        (&monitor, "POST", "/v1/topics", &json!({ "name": "new" })),
+        (&monitor, "POST", "/v1/users", &user),
+        (
+            &monitor,
+            "POST",
+            "/v1/tenants/default/acls",
+            &json!({ "acls": [acl] }),
+        ),
+        (&monitor, "DELETE", "/v1/topics/orders", &Null),
+        (&monitor, "DELETE", "/v1/topics/shop%2Forders", &Null),
+        (&monitor, "DELETE", "/v1/tenants/shop", &Null),
+        // An admin who could manage a monitor would see the other tenants.
+        (&admin, "POST", "/v1/users", &user),
+        (
+            &admin,
+            "PATCH",
+            "/v1/users/deputy",
+            &json!({ "role": "monitor" }),
+        ),
+        (
+            &admin,
+            "PATCH",
+            "/v1/users/prometheus",
+            &json!({ "password": password("new") }),
+        ),
+        (&admin, "DELETE", "/v1/users/prometheus", &Null),
+    ] {
+        let response = secured.request(0, access, method, path, body);
+        assert_eq!(response.status, 403, "{method} {path}");
+    }
+    let produced = secured.kafka(0, &monitor).produce("orders", 0, batch(1, 1));
+    let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+    assert_eq!(produced.unwrap().error_code, denied);
 }

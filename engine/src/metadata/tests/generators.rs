@@ -193,7 +193,8 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
 
 fn registry_change() -> impl Strategy<Value = RegistryChange> {
     use super::tenants::*;
-    let role = proptest::sample::select(vec![Role::User, Role::Admin, Role::Operator]);
+    let role =
+        proptest::sample::select(vec![Role::User, Role::Admin, Role::Operator, Role::Monitor]);
     let values = (
         (0_u32..3).prop_map(TenantId),
         "[xy]",

@@ -107,31 +107,35 @@ impl Registry {
             return false;
         };
         let administers = |tenant: &TenantId| user.role == Role::Admin && *tenant == user.tenant;
-        let is_operator = |name: &str| {
+        let is_cluster_wide = |name: &str| {
             let target = self.user(name).filter(|it| it.tenant == user.tenant);
-            target.is_some_and(|it| it.role == Role::Operator)
+            target.is_some_and(|target| target.role.is_cluster_wide())
         };
         match change {
             _ if user.role == Role::Operator => true,
             RegistryChange::CreateUser { tenant, role, .. } => {
-                administers(tenant) && *role != Role::Operator
+                administers(tenant) && !role.is_cluster_wide()
             }
             RegistryChange::AlterUser {
                 name,
                 tenant,
                 patch,
-            } if administers(tenant) => !is_operator(name) && patch.role != Some(Role::Operator),
+            } if administers(tenant) => {
+                !is_cluster_wide(name) && !patch.role.is_some_and(Role::is_cluster_wide)
+            }
             // A user without a password must not turn an expiring token into a permanent credential.
             RegistryChange::AlterUser { name, patch, .. } => {
                 *name == author.name && patch.role.is_none() && !user.credentials.is_empty()
             }
             RegistryChange::DeleteUser { name, tenant } => {
-                administers(tenant) && !is_operator(name)
+                administers(tenant) && !is_cluster_wide(name)
             }
             RegistryChange::CreateAcls { tenant, .. }
             | RegistryChange::DeleteAcls { tenant, .. } => {
                 administers(tenant)
-                    || (*tenant == user.tenant && self.may_alter_acls(author, *tenant))
+                    || (user.role == Role::User
+                        && *tenant == user.tenant
+                        && self.may_alter_acls(author, *tenant))
             }
             RegistryChange::CreateTenant { .. }
             | RegistryChange::AlterTenant { .. }
