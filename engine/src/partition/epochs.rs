@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. No record of an epoch, or of an older one, follows the end offset reported for it.
-//! 2. An end offset that the epoch history does not determine is reported as unknown.
+//! 2. An epoch that may have readable records has an end offset. Where the history does not determine
+//!    it, that is an upper bound, which suffices because a consumer has read only committed records.
 
 use super::store::Store;
 use crate::ids::{LeaderEpoch, Offset};
@@ -16,9 +17,12 @@ pub(super) struct EpochHistory {
     newest: LeaderEpoch,
     /// The newest epoch in the history at or below the requested one, and its end offset.
     found: Option<EpochEnd>,
-    /// Whether the history covers `start`. The oldest entries are dropped when it is full.
-    reaches_start: bool,
-    /// The log start offset.
+    /// The first readable offset, in either tier.
+    readable_from: Offset,
+    /// The first local offset that the history covers. It is above `start` if a full history has
+    /// evicted entries, or if they were pruned for a new log start that is not durable yet.
+    covered_from: Offset,
+    /// The start offset of the local log.
     start: Offset,
     /// The epoch of the record before `start`.
     before_start: Option<LeaderEpoch>,
@@ -30,13 +34,15 @@ impl EpochHistory {
         let log = &store.log;
         let start = log.start();
         let before_start = start.get().checked_sub(1).map(Offset);
+        let oldest = log.history().next();
         Self {
             // The leader's own epoch may be missing from the history until its first append.
             newest: store.epoch.max(log.epoch().unwrap_or_default()),
             found: log
                 .end_of_epoch(epoch)
                 .map(|(epoch, end)| EpochEnd { epoch, end }),
-            reaches_start: start == log.end() || log.epoch_of(start).is_some(),
+            readable_from: store.log_start(),
+            covered_from: oldest.map_or(log.end(), |entry| entry.first_offset.max(start)),
             start,
             before_start: before_start.and_then(|offset| log.epoch_of(offset)),
         }
@@ -51,17 +57,16 @@ impl EpochHistory {
         if self.found.is_some() {
             return self.found;
         }
-        if !self.reaches_start {
-            return None;
-        }
-        let end = self.start;
+        let end = self.covered_from;
         match self.before_start {
             // The record at `start` has a newer epoch, so this epoch ends exactly there.
-            Some(before) if before <= epoch => Some(EpochEnd { epoch: before, end }),
+            Some(before) if end == self.start && before <= epoch => {
+                Some(EpochEnd { epoch: before, end })
+            }
+            // Either the history does not cover all readable records, or the log never had the epoch.
+            _ if self.readable_from < end || end == Offset::ZERO => Some(EpochEnd { epoch, end }),
             // The epoch ended within the range that retention removed.
-            Some(_) => None,
-            // Nothing was removed: this log never had records of the epoch.
-            None => (end == Offset::ZERO).then_some(EpochEnd { epoch, end }),
+            _ => None,
         }
     }
 }
@@ -90,7 +95,8 @@ mod tests {
         EpochHistory {
             newest: LeaderEpoch(7),
             found: found.map(|(epoch, end)| epoch_end(epoch, end)),
-            reaches_start: true,
+            readable_from: Offset(10),
+            covered_from: Offset(10),
             start: Offset(10),
             before_start: Some(LeaderEpoch(3)),
         }
@@ -128,17 +134,31 @@ mod tests {
     }
 
     #[test]
-    fn epoch_trimmed_from_history_is_unknown() {
+    fn epoch_trimmed_from_history_ends_at_its_oldest_entry() {
         let trimmed = EpochHistory {
-            reaches_start: false,
+            covered_from: Offset(14),
             ..history(None)
         };
-        assert_eq!(trimmed.end_of(LeaderEpoch(3)), None);
+        assert_eq!(trimmed.end_of(LeaderEpoch(3)), Some(epoch_end(3, 14)));
+    }
+
+    #[test]
+    fn epoch_of_the_remote_tier_ends_at_the_local_start() {
+        for before_start in [Some(LeaderEpoch(3)), None] {
+            let tiered = EpochHistory {
+                readable_from: Offset(4),
+                before_start,
+                ..history(None)
+            };
+            assert_eq!(tiered.end_of(LeaderEpoch(2)), Some(epoch_end(2, 10)));
+        }
     }
 
     #[test]
     fn epoch_older_than_complete_log_ends_at_zero() {
         let complete = EpochHistory {
+            readable_from: Offset::ZERO,
+            covered_from: Offset::ZERO,
             start: Offset::ZERO,
             before_start: None,
             ..history(None)

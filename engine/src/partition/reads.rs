@@ -137,14 +137,7 @@ impl Store {
 
     /// The newest epoch at or below `epoch` and its end offset, or `None` if unknown.
     pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        let exact = EpochHistory::new(self, epoch).end_of(epoch);
-        // The history covers only the local tier. A consumer has read only committed records, so an upper
-        // bound suffices to continue in the remote tier.
-        let is_remote = self.log_start() < self.log.start() && epoch < self.epoch;
-
-        let end = self.log.start();
-        exact.or((is_remote && self.preceding(end).epoch > Some(epoch))
-            .then_some(EpochEnd { epoch, end }))
+        EpochHistory::new(self, epoch).end_of(epoch)
     }
 }
 

@@ -4,14 +4,15 @@ use std::vec::Vec;
 
 use corelog_batch::BatchHeader;
 
-use super::cluster::{Cluster, log_of, orders};
+use super::cluster::{Cluster, fetch, log_of, orders};
 use super::compaction::{batches, put, set, settle};
 use super::harness::ORDERS;
 use crate::effect::Report;
-use crate::ids::{BrokerId, CoreIndex, Offset};
+use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset};
 use crate::limits::HISTORY_ENTRIES_MAX;
 use crate::metadata::{FeatureRange, MetadataRecord, ReplicaAssignment};
-use crate::request::Request;
+use crate::request::{Request, Response};
+use crate::time::Monotonic;
 
 /// Starts a new epoch in which broker 1 leads.
 fn reelect(cluster: &mut Cluster) {
@@ -59,6 +60,41 @@ fn assert_catches_up(cluster: &mut Cluster, broker: u32) {
     assert_eq!(epochs(cluster, broker, start), epochs(cluster, 1, start));
 }
 
+/// Fetches from broker 1 as a consumer that has read the record before `offset` in `last_epoch`.
+#[track_caller]
+fn assert_resumes(cluster: &mut Cluster, offset: u64, last_epoch: Option<LeaderEpoch>) {
+    let mut request = fetch(offset, None, Monotonic(0));
+    if let Request::Fetch(fetch) = &mut request {
+        fetch.partitions[0].last_fetched_epoch = last_epoch;
+    }
+    let Ok(Response::Fetched(mut partitions)) = cluster.call(1, request) else {
+        panic!("the fetch failed");
+    };
+    let fetched = partitions.remove(0).result.unwrap();
+    assert_eq!(fetched.diverging, None);
+    assert!(!fetched.batches.is_empty());
+}
+
+#[test]
+fn consumer_resumes_while_a_new_log_start_is_not_durable() {
+    let mut cluster = Cluster::new();
+    for sequence in 0..5 {
+        cluster.publish(1, sequence).unwrap();
+        cluster.auto_assign_leaders = false;
+        reelect(&mut cluster);
+    }
+    cluster.advance_ms(1_000);
+    let first_epoch = cluster.replica(1, orders()).log().epoch_of(Offset(0));
+    assert!(first_epoch.is_some());
+
+    cluster.stall(1, true);
+    cluster.send(1, Request::DeleteRecords(orders(), Some(Offset(5))));
+    cluster.run();
+    let log = cluster.replica(1, orders()).log();
+    assert_eq!((log.start(), log.epoch_of(Offset(0))), (Offset(0), None));
+    assert_resumes(&mut cluster, 1, first_epoch);
+}
+
 /// The cases share one cluster, because filling the history takes most of the time.
 #[test]
 fn replicas_copy_records_of_evicted_epochs() {
@@ -74,6 +110,7 @@ fn replicas_copy_records_of_evicted_epochs() {
 
     // Broker 4 stops at offset 2, inside a run of batches that compaction will replace.
     put(&mut cluster, &[(1, 1)]);
+    let first_epoch = cluster.replica(1, orders()).log().epoch_of(Offset(0));
     reelect(&mut cluster);
     put(&mut cluster, &[(1, 2)]);
     cluster.isolate(4, true);
@@ -113,6 +150,7 @@ fn replicas_copy_records_of_evicted_epochs() {
         cluster.replica(1, orders()).log().epoch_of(Offset(end + 9)),
         None
     );
+    assert_resumes(&mut cluster, 1, first_epoch);
 
     // A voter that lags, a replica that has diverged, and a new replica.
     assert_catches_up(&mut cluster, 3);
