@@ -32,6 +32,20 @@ fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) -> BTreeSet<&'stat
     coverage.into_inner().unwrap()
 }
 
+/// The part of the sweeps that `./test quick` runs.
+#[test]
+fn first_seeds_of_every_workload_pass() {
+    let workloads = [
+        STANDALONE,
+        Workload::Replicated(3),
+        Workload::Delivery(3),
+        Workload::Cutovers(3),
+        Workload::Objects(3),
+        Workload::Transactions(3),
+    ];
+    sweep(&workloads, 5, 5);
+}
+
 #[test]
 fn one_broker_survives_random_faults() {
     sweep(&[STANDALONE], 2_000, 200_000);
