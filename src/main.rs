@@ -89,7 +89,7 @@ enum Command {
     Quota(command::quota::QuotaCommand),
     /// Show the user, role and tenant of the configured credentials.
     Whoami(command::http_client::ConnectionArguments),
-    /// Read segment files without a broker.
+    /// Read segment files, or accept their loss, without a broker.
     #[command(subcommand)]
     Log(command::log::LogCommand),
     /// Check a cluster end to end for lost, duplicated and delayed messages.

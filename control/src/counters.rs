@@ -11,6 +11,8 @@ pub struct FaultCounters {
     pub rollbacks: AtomicU64,
     /// Rebuilds of the metadata store because it was corrupt.
     pub corruptions: AtomicU64,
+    /// Journals that were missing or damaged at startup, so that the broker's replicas were marked as lost.
+    pub lost_journals: AtomicU64,
     /// Requests and responses of other members that were rejected as invalid.
     pub rejected_messages: AtomicU64,
     /// Incoming and outgoing handshakes, indexed by [`Outcome`].

@@ -54,6 +54,8 @@ pub enum ControlError {
     Decode(DecodeError),
     /// The metadata store cannot be read or written.
     Storage(String),
+    /// Other files of the data directory are lost. The message names them and the remedy.
+    DataLost(String),
 }
 
 impl fmt::Display for ControlError {
@@ -107,6 +109,7 @@ impl fmt::Display for ControlError {
                  it with its own data directory"
             ),
             Self::Decode(error) => error.fmt(f),
+            Self::DataLost(message) => f.write_str(message),
             Self::Storage(reason) => write!(f, "the metadata store failed: {reason}"),
         }
     }

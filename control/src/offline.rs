@@ -48,6 +48,14 @@ impl OfflineStore {
         Database::open(path).map(Self)
     }
 
+    /// Checks every entry, as a starting broker does.
+    ///
+    /// # Errors
+    /// [`ControlError::Corrupt`], [`ControlError::Storage`].
+    pub fn verify(&self) -> Result<(), ControlError> {
+        self.0.verify()
+    }
+
     /// Replays the whole log in memory. Entries past the local commit index are included, because the lost leader may
     /// have committed them.
     ///

@@ -42,6 +42,9 @@ pub enum LogFile {
     StagedSeal(Offset),
     /// One of the two files in a [`journal_directory`].
     Journal(u8),
+    /// Exists while the files of a [`journal_directory`] must exist. It is stored in
+    /// [`CONTROL_NAME`], so that it outlives the loss of that directory.
+    JournalMarker,
 }
 
 /// Identifies a file in the data directory. Its path contains the topic id and partition, and is
@@ -67,6 +70,7 @@ impl LogFile {
             Self::StagedSegment(offset) => alloc::format!("{:020}.log.staged", offset.get()),
             Self::StagedSeal(offset) => alloc::format!("{:020}.seal.staged", offset.get()),
             Self::Journal(index) => alloc::format!("{index}.journal"),
+            Self::JournalMarker => String::from(JOURNAL_MARKER_EXTENSION),
         }
     }
 
@@ -109,6 +113,12 @@ pub fn directory_path(partition: &PartitionId) -> String {
 /// The directory of all journals, relative to the data directory.
 pub const JOURNALS_NAME: &str = "journal";
 
+/// The directory of the metadata store and the journal markers, relative to the data directory.
+pub const CONTROL_NAME: &str = "control";
+
+/// The extension of a [`LogFile::JournalMarker`], which is named after its core.
+pub const JOURNAL_MARKER_EXTENSION: &str = "journal-marker";
+
 /// Identifies the directory of a core's journal in disk requests. No topic has the zero id.
 pub fn journal_directory(core: CoreIndex) -> PartitionId {
     PartitionId {
@@ -125,7 +135,13 @@ pub fn is_journal_directory(id: &PartitionId) -> bool {
 impl FileId {
     /// The path, relative to the data directory.
     pub fn path(&self) -> String {
-        alloc::format!("{}/{}", directory_path(&self.partition), self.file.name())
+        let name = self.file.name();
+        match self.file {
+            LogFile::JournalMarker => {
+                alloc::format!("{CONTROL_NAME}/{}.{name}", self.partition.partition)
+            }
+            _ => alloc::format!("{}/{name}", directory_path(&self.partition)),
+        }
     }
 }
 

@@ -159,6 +159,8 @@ pub enum Effect {
 pub enum Report {
     /// A partition's log has stopped, for the given reason.
     LogStopped(PartitionId, alloc::string::String),
+    /// Follows [`Report::LogStopped`] if recovery has found a loss that no other replica can repair.
+    DataLost(PartitionId, alloc::string::String),
     /// The corrupt batch at this offset was repaired from another replica.
     BatchRepaired(PartitionId, Offset),
     /// A partition's producer snapshot was unusable for the given reason, and the producer table

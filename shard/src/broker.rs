@@ -36,7 +36,7 @@ use crate::authentication::{
     sweep_sessions,
 };
 use crate::counters::{AdmissionRejection, Counter};
-use crate::data_directory::DataDirectory;
+use crate::data_directory::{DataDirectory, Peers};
 use crate::disk::Disk;
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
@@ -215,7 +215,7 @@ pub struct Broker {
     support: SupportThread,
     to_support: Sender<ToSupport>,
     _audit_writers: AuditWriters,
-    _directory: DataDirectory,
+    directory: DataDirectory,
     _certificates: CertificateReloader,
 }
 
@@ -422,7 +422,7 @@ impl Broker {
             support,
             to_support,
             _audit_writers: audit_writers,
-            _directory: directory,
+            directory,
             _certificates: certificates,
         })
     }
@@ -464,6 +464,19 @@ impl Broker {
         self.support.is_finished() || self.cores.iter().any(CoreHandle::is_finished)
     }
 
+    /// The cause after [`Broker::has_failed`]. The remaining threads keep running.
+    pub fn into_failure(self) -> BrokerError {
+        if self.support.is_finished()
+            && let Err(error) = self.support.join()
+        {
+            return BrokerError::new("the broker stopped", error);
+        }
+        let message = "a broker thread exited unexpectedly; see the log above. Acknowledged records are safe; restart the broker";
+        BrokerError {
+            message: message.into(),
+        }
+    }
+
     /// Shuts down gracefully: rejects new connections and publishes, then checkpoints every log and
     /// marks it clean.
     ///
@@ -496,6 +509,11 @@ impl Broker {
         let _ = futures_lite::future::block_on(self.to_support.send(ToSupport::Stop));
         if let Err(error) = self.support.join() {
             outcome = Err(BrokerError::new("failed to stop the support thread", error));
+        }
+        if outcome.is_ok()
+            && let Err(error) = self.directory.close()
+        {
+            tracing::warn!(%error, "failed to remove the journals; the next start replays them");
         }
         outcome
     }
@@ -647,7 +665,18 @@ fn open_directory(
         }
         _ => None,
     };
-    let directory = DataDirectory::open(&options.data_dir, broker, joined_cluster, clock::wall());
+    let peers = match &options.cluster {
+        None => Peers::None,
+        Some(cluster) if cluster.seed_brokers.is_empty() => Peers::InMetadata,
+        Some(_) => Peers::Seeded,
+    };
+    let directory = DataDirectory::open(
+        &options.data_dir,
+        broker,
+        joined_cluster,
+        peers,
+        clock::wall(),
+    );
     directory.map_err(|error| {
         let path = options.data_dir.display();
         BrokerError::new(&format!("failed to open the data directory {path}"), error)
@@ -712,6 +741,8 @@ fn support_options(
         control_faults: Arc::default(),
         peers,
         data_dir: options.data_dir.clone(),
+        identity: directory.identity(),
+        losses: directory.losses().clone(),
         start: BrokerStart {
             broker,
             incarnation,

@@ -5,6 +5,8 @@
 //! [`corelog_engine::broker`] decides when markers and directories are removed.
 
 mod journal;
+pub mod loss;
+mod metadata_store;
 pub mod recovery;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -12,12 +14,17 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_engine::broker::DeletionRecovery;
+use corelog_engine::corruption::Corruption;
+use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
 
 use crate::randomness::random_id;
-pub use journal::has_journal_records;
+pub use journal::{discard_journals, has_journal_records};
+use loss::{LossList, remedy};
+pub use metadata_store::update_identity;
 
 /// Name of the identity file.
 const IDENTITY_NAME: &str = "corelog.identity";
@@ -37,11 +44,32 @@ const REMOVED_NAME: &str = "removed";
 /// Maximum size of the identity file, in bytes.
 const IDENTITY_BYTES_MAX: u64 = 4096;
 
+/// Where a broker could get lost data from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peers {
+    /// The broker is standalone.
+    None,
+    /// The broker knows other brokers only from its metadata store.
+    InMetadata,
+    /// The broker has `seed_brokers`.
+    Seeded,
+}
+
+/// The losses that the metadata must record before any log opens.
+#[derive(Clone, Debug, Default)]
+pub struct Losses {
+    /// The defect of each journal that could not be replayed.
+    pub journals: Vec<Corruption>,
+    /// The result of `corelog log accept-loss`.
+    pub accepted: LossList,
+}
+
 /// An open data directory; the lock is held until it is dropped.
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
     identity: DataDirectoryIdentity,
+    losses: Losses,
     _lock: File,
 }
 
@@ -70,17 +98,19 @@ impl DataDirectory {
     ///
     /// # Errors
     /// If the directory is locked by another process, belongs to another broker or format version,
-    /// has an unreadable identity file, or the file system fails. An unreadable directory is never
-    /// reinitialized.
+    /// has lost a file that its `peers` cannot restore, or the file system fails. An unreadable
+    /// directory is never reinitialized.
     pub fn open(
         path: &Path,
         broker: BrokerId,
         joined_cluster: Option<ClusterId>,
+        peers: Peers,
         now: Wall,
     ) -> io::Result<Self> {
         create_all(path)?;
         let lock = lock(path)?;
         recovery::reject_interrupted(path)?;
+        let accepted = LossList::read_accepted(path)?;
         let identity = read_or_create_identity(path, broker, joined_cluster, now)?;
         if identity.broker != broker {
             return Err(io::Error::new(
@@ -92,11 +122,19 @@ impl DataDirectory {
                 ),
             ));
         }
-        reject_missing_metadata(path)?;
-        journal::replay(path)?;
+        metadata_store::check(path, &identity, peers == Peers::Seeded)?;
+        let journals = journal::replay_intact(path)?;
+        if let Some(loss) = journals.first().filter(|_| peers == Peers::None) {
+            let message = format!(
+                "{loss}. The journal may have held acknowledged records. {}",
+                remedy(path)
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
         Ok(Self {
             path: path.to_path_buf(),
             identity,
+            losses: Losses { journals, accepted },
             _lock: lock,
         })
     }
@@ -110,12 +148,35 @@ impl DataDirectory {
     pub fn cluster(&self) -> ClusterId {
         self.identity.cluster
     }
+
+    /// The contents of the identity file when the directory was opened.
+    pub fn identity(&self) -> DataDirectoryIdentity {
+        self.identity
+    }
+
+    /// The losses that were found when the directory was opened.
+    pub fn losses(&self) -> &Losses {
+        &self.losses
+    }
+
+    /// Removes the journals after the cores have exited, so that the next start does not need them.
+    ///
+    /// # Errors
+    /// File system errors. The next start replays the journals.
+    pub fn close(self) -> io::Result<()> {
+        journal::replay_intact(&self.path).map(drop)
+    }
 }
 
 /// Takes the exclusive lock on the directory.
 fn lock(path: &Path) -> io::Result<File> {
     // A directory of an unsupported version must stay untouched, so it does not get a lock file.
     read_identity(path)?;
+    lock_unchecked(path)
+}
+
+/// Like [`lock`], for a directory whose identity file may be corrupt.
+fn lock_unchecked(path: &Path) -> io::Result<File> {
     let lock = OpenOptions::new()
         .create(true)
         .truncate(false)
@@ -145,79 +206,50 @@ fn read_or_create_identity(
         cluster: joined_cluster.unwrap_or_else(|| ClusterId(random_id())),
         broker,
         created_at_ms: now.0,
+        store: None,
     };
     write_durably(path, IDENTITY_NAME, &identity.encode())?;
     Ok(identity)
 }
 
+/// Fails with [`io::ErrorKind::InvalidData`] only if the file is corrupt.
 fn read_identity(path: &Path) -> io::Result<Option<DataDirectoryIdentity>> {
     let name = path.join(IDENTITY_NAME);
-    match fs::metadata(&name) {
+    let problem = match fs::metadata(&name) {
         Ok(metadata) if metadata.len() <= IDENTITY_BYTES_MAX => {
-            let bytes = fs::read(&name)?;
-            DataDirectoryIdentity::decode(&bytes)
-                .map(Some)
-                .map_err(|error| {
-                    io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        format!("{}: {error}", name.display()),
-                    )
-                })
+            match DataDirectoryIdentity::decode(&fs::read(&name)?) {
+                Ok(identity) => return Ok(Some(identity)),
+                Err(error @ DecodeError::UnsupportedVersion { .. }) => {
+                    let message = format!("{}: {error}", name.display());
+                    return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+                }
+                Err(error) => error.to_string(),
+            }
         }
-        Ok(_) => Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!(
-                "{} is not an identity file: it exceeds {IDENTITY_BYTES_MAX} bytes",
-                name.display()
-            ),
-        )),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+        Ok(_) => format!("the file exceeds {IDENTITY_BYTES_MAX} bytes"),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    Err(lost_identity(
+        path,
+        &format!("{}: {problem}", name.display()),
+    ))
+}
+
+fn lost_identity(path: &Path, problem: &str) -> io::Error {
+    let message = format!(
+        "{problem}. In a cluster, move the directory away and start with `seed_brokers` to rebuild this broker. {}",
+        remedy(path)
+    );
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// Fails if the directory has logs or metadata: its identity file was lost and must not be
 /// regenerated.
 fn reject_missing_identity(path: &Path) -> io::Result<()> {
-    for name in [TOPICS_NAME, "control"] {
-        if path.join(name).exists() {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!(
-                    "{} has data but no {IDENTITY_NAME}: restore that file, or move the \
-                     directory away to start empty",
-                    path.display()
-                ),
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Fails if logs exist without metadata. A new metadata store would not contain their topics.
-fn reject_missing_metadata(path: &Path) -> io::Result<()> {
-    let metadata = path
-        .join("control")
-        .join(corelog_control::METADATA_FILE_NAME);
-    let exists = match fs::metadata(&metadata) {
-        Ok(stat) => stat.len() > 0,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-        Err(error) => return Err(error),
-    };
-    let has_topics = match fs::read_dir(path.join(TOPICS_NAME)) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-        Err(error) => return Err(error),
-    };
-    if has_topics && !exists {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!(
-                "{} is missing or empty, but there are topics. On a single broker, restore that file. In a cluster, \
-                 move the data directory away and start with `seed_brokers` to rebuild this broker from the others",
-                metadata.display()
-            ),
-        ));
+    if path.join(TOPICS_NAME).exists() || path.join(CONTROL_NAME).exists() {
+        let problem = format!("{} has data but no {IDENTITY_NAME}", path.display());
+        return Err(lost_identity(path, &problem));
     }
     Ok(())
 }

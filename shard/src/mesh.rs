@@ -211,6 +211,8 @@ impl fmt::Debug for Proposal {
 /// A message to the support thread.
 #[derive(Debug)]
 pub enum ToSupport {
+    /// Stops a standalone broker that has lost acknowledged data, with this message.
+    DataLost(String),
     /// Records the first append to a log. There is no reply: the core receives the metadata record.
     InitializeLog {
         /// The partition.

@@ -47,7 +47,6 @@ use crate::semaphore::Semaphore;
 use crate::service::Service;
 use crate::stop_signal::{StopSignal, StopWait};
 use crate::tls::CoreTls;
-use reports::log_report;
 
 mod calls;
 mod intake;
@@ -318,7 +317,7 @@ impl Shard {
                         .support
                         .try_send(ToSupport::Report(partition, log_id, report));
                 }
-                Effect::Report(report) => log_report(&report),
+                Effect::Report(report) => self.on_report(&report),
             }
         }
         self.start_disk_operations();
@@ -497,8 +496,10 @@ impl Shard {
             state.budget().limit_bytes(),
         );
         let load = state.load();
+        let is_exiting =
+            self.settings.peers.is_none() && state.counters().last_replicas_damaged > 0;
         CoreReport {
-            is_ready: state.is_ready() && !self.is_stopping(),
+            is_ready: state.is_ready() && !self.is_stopping() && !is_exiting,
             io_backend: corelog_runtime::active_backend(),
             opened: state.open_progress(),
             counters: state.counters().clone(),

@@ -8,6 +8,7 @@ mod controller;
 mod disk_monitor;
 mod health_monitor;
 mod initial_operator;
+mod losses;
 mod metadata_events;
 mod quotas;
 mod registry;
@@ -33,10 +34,11 @@ use corelog_engine::broker::{ProducerIdAllocator, TopicDeletions};
 use corelog_engine::controller::{
     self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
 };
-use corelog_engine::disk::DiskLevel;
+use corelog_engine::disk::{CONTROL_NAME, DiskLevel};
 use corelog_engine::ids::{
     BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, TenantId,
 };
+use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
@@ -51,7 +53,7 @@ use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
 pub use self::initial_operator::InitialOperator;
 use self::quotas::QuotaDriver;
-use crate::data_directory::DeletionScan;
+use crate::data_directory::{DeletionScan, Losses};
 use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, Proposal, ToCore, ToSupport};
 use crate::randomness::random_id;
@@ -75,6 +77,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub struct SupportOptions {
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The contents of its identity file at startup.
+    pub identity: DataDirectoryIdentity,
+    /// The losses that were found in it.
+    pub losses: Losses,
     /// The registration of this broker incarnation.
     pub start: BrokerStart,
     /// The first operator, if one is configured.
@@ -153,14 +159,22 @@ pub fn start(
             let runtime = runtime.map_err(|error| ControlError::Storage(error.to_string()))?;
             runtime.block_on(async move {
                 match open(&options).await {
-                    Ok((control, subscription, inbound_receiver)) => {
+                    Ok(Opened {
+                        control,
+                        subscription,
+                        inbound_receiver,
+                        registered,
+                    }) => {
                         let scan = scan_data_directory(
                             &options,
                             &subscription.image,
                             &control.take_deleted_topics(),
                         );
                         let _ = image_sender.send(Ok(subscription.image));
-                        let records = subscription.records;
+                        let records = Records {
+                            receiver: subscription.records,
+                            after: registered,
+                        };
                         let broker = options.start.broker;
                         let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
                         tokio::spawn(metadata_events::log_events(control.subscribe()));
@@ -196,10 +210,17 @@ pub fn start(
     Ok((SupportThread { thread }, image))
 }
 
-async fn open(
-    options: &SupportOptions,
-) -> Result<(Control, Subscription, mpsc::Receiver<Inbound>), ControlError> {
-    let directory = options.data_dir.join("control");
+/// The control plane of a registered broker.
+struct Opened {
+    control: Control,
+    subscription: Subscription,
+    inbound_receiver: mpsc::Receiver<Inbound>,
+    /// The entry of the registration.
+    registered: AppliedIndex,
+}
+
+async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
+    let directory = options.data_dir.join(CONTROL_NAME);
     crate::data_directory::create_all(&directory)
         .map_err(|error| ControlError::Storage(error.to_string()))?;
     let (inbound, inbound_receiver) = mpsc::channel(INBOUND_MAX);
@@ -219,26 +240,18 @@ async fn open(
     });
     let control = Control::open(control_options).await?;
     let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
-    let start = options.start.clone();
-    decide_with_retry(&control, None, move |image| {
-        Ok((decisions::start_broker(image, &start)?, ()))
+    let (start, loss) = (
+        options.start.clone(),
+        options.losses.accepted.accepted_loss(),
+    );
+    let (registered, ()) = decide_with_retry(&control, None, move |image| {
+        let mut records = decisions::accept_loss(image, start.broker, &loss);
+        records.extend(decisions::start_broker(image, &start)?);
+        Ok((records, ()))
     })
     .await?;
     // The image is current after the proposal above, and no core has opened a log yet.
-    if control.has_stale_replicas() {
-        let broker = options.start.broker;
-        let mark = move |image: &Image| {
-            let records = decisions::mark_replicas_lost(image, broker);
-            let count = records.len();
-            Ok((records, count))
-        };
-        let (_, replicas) = decide_with_retry(&control, None, mark).await?;
-        tracing::warn!(
-            replicas,
-            "discarded rolled-back replicas; copying them again from their leaders"
-        );
-        control.clear_stale_replicas().await?;
-    }
+    losses::discard_stale_replicas(&control, options).await?;
     let defaults = options.defaults.clone();
     decide_with_retry(&control, None, move |image| {
         let mut records = decisions::ensure_offsets_topic(image, &defaults, &mut random_id)?;
@@ -261,7 +274,12 @@ async fn open(
             "this cluster was rebuilt after losing its quorum"
         );
     }
-    Ok((control, subscription, inbound_receiver))
+    Ok(Opened {
+        control,
+        subscription,
+        inbound_receiver,
+        registered,
+    })
 }
 
 /// Commits the records that `decision` returns. Retries until `timeout` after a conflicting change
@@ -336,9 +354,16 @@ struct Support {
     initializing: Mutex<HashSet<(LogId, IncarnationId)>>,
 }
 
+/// The metadata records that the cores have yet to receive.
+struct Records {
+    receiver: mpsc::Receiver<AppliedRecord>,
+    /// An entry that precedes them.
+    after: AppliedIndex,
+}
+
 async fn run(
     control: Control,
-    records: mpsc::Receiver<AppliedRecord>,
+    records: Records,
     options: SupportOptions,
     scan: DeletionScan,
     inbox: Receiver<ToSupport>,
@@ -346,7 +371,15 @@ async fn run(
     health: HealthMonitor,
 ) -> Result<(), ControlError> {
     let quotas = health.quotas.clone();
-    let (progress, distributed) = watch::channel(AppliedIndex(0));
+    let (progress, distributed) = watch::channel(records.after);
+    let (stop_tracking, stopped) = oneshot::channel();
+    let tracking = losses::track_store(
+        control.clone(),
+        options.clone(),
+        distributed.clone(),
+        stopped,
+    );
+    let tracking = tokio::spawn(tracking);
     let (flushes, flush_requests) = mpsc::channel(1);
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
     tokio::spawn(watch_space(
@@ -373,7 +406,7 @@ async fn run(
     let support = Arc::new(support);
     tokio::spawn(Arc::clone(&support).delete_former_replicas());
     tokio::spawn(distribute(
-        records,
+        records.receiver,
         Arc::clone(&support),
         progress,
         flush_requests,
@@ -398,9 +431,17 @@ async fn run(
         };
         match message {
             Ok(ToSupport::Stop) | Err(_) => break,
+            Ok(ToSupport::DataLost(message)) => {
+                return control
+                    .shutdown()
+                    .await
+                    .and(Err(ControlError::DataLost(message)));
+            }
             Ok(message) => drop(tokio::spawn(Arc::clone(&support).serve(message))),
         }
     }
+    drop(stop_tracking);
+    let _ = tracking.await;
     control.shutdown().await
 }
 
@@ -513,7 +554,7 @@ impl Support {
                 );
             }
             ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
-            ToSupport::Stop => {}
+            ToSupport::Stop | ToSupport::DataLost(_) => {}
         }
     }
 

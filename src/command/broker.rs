@@ -391,10 +391,7 @@ fn run(
             ));
         }
         if broker.has_failed() {
-            return Err(Failure::new(
-                "a broker thread exited unexpectedly; see the log above. Acknowledged records are \
-             safe; restart the broker",
-            ));
+            return Err(Failure::new(broker.into_failure().to_string()));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

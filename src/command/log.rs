@@ -1,5 +1,7 @@
 //! `log verify|inspect`: reads segment files without a broker.
 
+mod accept_loss;
+
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,7 @@ use corelog_batch::{
     BatchError, BatchHeader, Codec, HEADER_BYTES, decompress, peek_batch_bytes, scan_records,
     verify_stored_batch,
 };
+use corelog_shard::data_directory::loss::LOST_NAME;
 use corelog_shard::data_directory::{DataDirectory, has_journal_records};
 use serde::Serialize;
 
@@ -35,6 +38,9 @@ pub enum LogCommand {
     /// Print the header of every batch.
     #[command(visible_alias = "dump")]
     Inspect(LogArguments),
+    /// Let a stopped broker start without missing or replaced files that no other broker has, and
+    /// print what is lost.
+    AcceptLoss(accept_loss::AcceptLossArguments),
 }
 
 /// Arguments of `verify` and `inspect`.
@@ -83,7 +89,10 @@ struct BatchRow {
 
 /// Runs the command.
 pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
-    let (LogCommand::Verify(arguments) | LogCommand::Inspect(arguments)) = command;
+    let arguments = match command {
+        LogCommand::Verify(arguments) | LogCommand::Inspect(arguments) => arguments,
+        LogCommand::AcceptLoss(arguments) => return accept_loss::run(arguments, output),
+    };
     let is_inspecting = matches!(command, LogCommand::Inspect(_));
     let mut segments = Vec::new();
     for path in &arguments.paths {
@@ -177,7 +186,10 @@ fn find_segments(path: &Path, found: &mut Vec<(PathBuf, u64)>) -> Result<(), Fai
     for entry in fs::read_dir(path).map_err(io_error)? {
         let entry = entry.map_err(io_error)?;
         let kind = entry.file_type().map_err(io_error)?;
-        if kind.is_dir() || (kind.is_file() && is_segment(&entry.path())) {
+        // The segments that `accept-loss` has replaced are known to be damaged.
+        let is_replaced = entry.file_name() == LOST_NAME && DataDirectory::exists(path);
+        let is_log_directory = kind.is_dir() && !is_replaced;
+        if is_log_directory || (kind.is_file() && is_segment(&entry.path())) {
             entries.push(entry.path());
         }
     }

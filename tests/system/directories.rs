@@ -227,7 +227,12 @@ fn start(data: &Path) -> Broker {
     Broker::start(Options {
         data_directory: Some(data.to_owned()),
         is_cluster_member: true,
-        arguments: vec![String::from("--journal-partitions-min=1")],
+        arguments: [
+            "--journal-partitions-min=1",
+            "--journal-bytes-per-core=1MiB",
+        ]
+        .map(String::from)
+        .into(),
         ..Options::default()
     })
     .unwrap()

@@ -54,6 +54,8 @@ pub struct Counters {
     pub leaderships_lost: u64,
     /// Logs discarded because they lost a promise or acknowledged records.
     pub replicas_lost: u64,
+    /// Logs that stay stopped because they lost acknowledged data that no other replica has.
+    pub last_replicas_damaged: u64,
     /// Disk reads for lagging followers.
     pub catch_up_reads: u64,
     /// Appends that a follower dropped for lack of buffer space.
@@ -103,6 +105,7 @@ impl Default for Counters {
             leaderships_acquired: 0,
             leaderships_lost: 0,
             replicas_lost: 0,
+            last_replicas_damaged: 0,
             catch_up_reads: 0,
             appends_dropped: 0,
             peer_messages_rejected: 0,

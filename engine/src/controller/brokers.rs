@@ -1,6 +1,6 @@
 //! Broker registration, producer ids and log initialization.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -8,12 +8,14 @@ use alloc::vec::Vec;
 use super::TopicDefaults;
 use super::retry_logs::source_of;
 use crate::ids::{
-    BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch, TenantId,
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer,
+    ProducerEpoch, TenantId,
 };
-use crate::metadata::record::{Address, BrokerRegistered, MetadataRecord};
+use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataRecord};
+use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FeatureRange, Image, Partition,
+    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FeatureRange, Image, Partition, Replica,
     STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::Rejection;
@@ -91,18 +93,14 @@ pub(super) fn start_broker_with_levels(
     Ok(records)
 }
 
-/// Marks the replicas of a broker whose data directory was rolled back as lost. They may lack acknowledged records, so
-/// they must not count in an election. The last voter of a partition is kept: no better copy exists.
+/// Marks the replicas of a broker that was rolled back or has lost a journal as lost. They may lack acknowledged records,
+/// so they must not count in an election. The last voter of a partition is kept: no better copy exists.
 pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord> {
     let mark = |(id, partition): (PartitionId, &Partition)| {
         let replica = partition
             .replica_on(broker)
             .filter(|replica| replica.initialized)?;
-        let mut others = partition
-            .replicas
-            .iter()
-            .filter(|other| other.broker != broker);
-        let has_other_voter = others.any(|other| other.votes.any() && !other.marked_lost);
+        let has_other_voter = partition.has_voter_besides(broker);
         has_other_voter.then_some(MetadataRecord::LogMarkedLost {
             partition: id,
             log_id: replica.log_id,
@@ -113,6 +111,55 @@ pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord
         .flat_map(Topic::iter)
         .filter_map(mark)
         .collect()
+}
+
+/// The initialized logs on `broker` that no other broker could replace.
+pub fn last_replicas(
+    image: &Image,
+    broker: BrokerId,
+) -> impl Iterator<Item = (PartitionId, &Partition, &Replica)> {
+    image
+        .replicas_on(broker)
+        .filter(move |(_, partition, replica)| {
+            replica.initialized && !partition.has_voter_besides(broker)
+        })
+}
+
+/// A loss of data that an operator has accepted while its broker was stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AcceptedLoss {
+    /// The partitions that continue from what the broker still has.
+    pub partitions: BTreeSet<PartitionId>,
+    /// Whether the metadata store is an older copy.
+    pub is_rolled_back: bool,
+}
+
+/// Returns the records that mark the partitions as after an unsafe recovery. They must directly precede those of
+/// [`start_broker`], which gives each partition its leader. After a rollback, they also skip the leader epochs and producer
+/// ids that the logs may already contain.
+pub fn accept_loss(image: &Image, broker: BrokerId, loss: &AcceptedLoss) -> Vec<MetadataRecord> {
+    let epochs = if loss.is_rolled_back {
+        LEADER_EPOCH_GAP
+    } else {
+        1
+    };
+    let affected = image.replicas_on(broker).filter(|(id, partition, _)| {
+        (loss.is_rolled_back || loss.partitions.contains(id))
+            && !partition.has_voter_besides(broker)
+    });
+    let records = affected.map(|(id, partition, replica)| {
+        MetadataRecord::LossAccepted(LossAccepted {
+            partition: id,
+            epoch: LeaderEpoch(partition.leader_epoch.0.saturating_add(epochs)),
+            voters: alloc::vec![replica.log_id],
+            accept_loss_from: Offset::ZERO,
+        })
+    });
+    let mut records = Vec::from_iter(records);
+    if loss.is_rolled_back {
+        records.extend(grant_producer_ids(image, broker, PRODUCER_ID_GAP).unwrap_or_default());
+    }
+    records
 }
 
 /// Whether a log on `broker` that is marked as lost may still be the best remaining copy of its partition: it has not

@@ -61,8 +61,9 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Decoder, Encode, decode};
 
 pub use brokers::{
-    BrokerSettings, BrokerStart, bump_producer_epoch, describe_broker, grant_producer_ids,
-    initialize_log, mark_replicas_lost, may_be_last_replica, missing_replicas, start_broker,
+    AcceptedLoss, BrokerSettings, BrokerStart, accept_loss, bump_producer_epoch, describe_broker,
+    grant_producer_ids, initialize_log, last_replicas, mark_replicas_lost, may_be_last_replica,
+    missing_replicas, start_broker,
 };
 pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;

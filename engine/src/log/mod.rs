@@ -59,6 +59,7 @@ mod repair;
 mod reset;
 mod retention;
 mod rewrite;
+mod salvage;
 mod sealer;
 mod truncation;
 mod writer;
@@ -93,6 +94,7 @@ pub use progress::{
     Recovered, TimeQuery,
 };
 pub use retention::RetentionLimits;
+pub use salvage::{OfflineLog, Salvaged};
 pub use settings::LogSettings;
 
 pub(crate) use facade::ClosedSegment;

@@ -218,6 +218,13 @@ impl StateFile {
         }
     }
 
+    /// Makes a write due, unless one is already, because each write records the durable end.
+    pub fn record_durable_end(&mut self) {
+        if self.is_settled() && !self.state.clean {
+            self.update(|_| {});
+        }
+    }
+
     /// Raises the promise to `epoch`, or else reports the durable promise again.
     pub fn promise(&mut self, epoch: LeaderEpoch, status: &mut Status) {
         self.is_required = true;

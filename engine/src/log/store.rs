@@ -18,6 +18,8 @@ pub(super) struct Store {
     pub state: StateFile,
     pub segments: SegmentSet,
     pub obsolete: ObsoleteFiles,
+    /// Whether the directory had a segment file when the log was opened.
+    pub has_found_segments: bool,
 }
 
 impl Store {

@@ -19,7 +19,7 @@ use super::store::Store;
 use super::{Appended, DiskQueue, LogError, LogProgress, LogSettings, PreallocationBudget};
 use crate::batch_validation::{VerifiedBatch, VerifiedBatches};
 use crate::ids::{LeaderEpoch, Offset};
-use crate::time::Now;
+use crate::time::{Monotonic, Now};
 
 /// Caps the configured segment size so that positions fit in an index entry.
 const SEGMENT_BYTES_CEILING: u64 = u32::MAX as u64 / 2;
@@ -29,8 +29,13 @@ const SEGMENT_OFFSETS_CEILING: u64 = u32::MAX as u64 / 2;
 /// Smaller batches are copied, because the tail cache and the journal would otherwise keep their whole request in memory.
 const IN_PLACE_BYTES_MIN: usize = 64 << 10;
 
+/// A new durable end is recorded in the state file after one to two times this many milliseconds.
+const RECORD_DELAY_MS: u64 = 30_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Writer {
+    /// When to record the durable end, if the state file has an older one.
+    record_at: Option<Monotonic>,
     /// Whether a batch was appended since the last tick.
     was_active: bool,
     /// Bytes that the budget lets this log preallocate. `None` means unlimited.
@@ -107,10 +112,27 @@ impl Writer {
         if active.is_some_and(|active| !active.is_empty() && is_too_old(active, now, store)) {
             store.roll();
         }
+        self.record_durable_end_if_due(now.monotonic, store);
         if !core::mem::take(&mut self.was_active)
             && let Some(appender) = store.segments.flushing()
         {
             appender.release_buffers();
+        }
+    }
+
+    /// Bounds the records whose loss recovery would take for a torn write.
+    fn record_durable_end_if_due(&mut self, now: Monotonic, store: &mut Store) {
+        let state = store.state.latest();
+        if state.durable_end >= store.segments.durable_end() {
+            self.record_at = None;
+            return;
+        }
+        // The logs of a core must not all write at once.
+        let jitter_ms = u64::from(crc32c::crc32c(&state.log_id.0)) % RECORD_DELAY_MS;
+        let due = now.plus_ms(RECORD_DELAY_MS + jitter_ms);
+        if *self.record_at.get_or_insert(due) <= now {
+            self.record_at = None;
+            store.state.record_durable_end();
         }
     }
 
@@ -158,6 +180,10 @@ impl Writer {
             AppendTask::Write(position) => {
                 if let Some(end) = appender.on_written(position, reply.is_journaled()) {
                     store.status.report(LogProgress::DurableEnd(end));
+                    // Otherwise no other file would show that this segment has records.
+                    if store.state.latest().durable_end <= appender.base() {
+                        store.state.record_durable_end();
+                    }
                 }
             }
             AppendTask::Extend => appender.on_extended(true),

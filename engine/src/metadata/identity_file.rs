@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::frame::{DecodeError, Format};
-use crate::ids::{BrokerId, ClusterId};
+use crate::ids::{BrokerId, ClusterId, TopicId};
 
 /// The format version of the data directory. Version 1 has an incompatible metadata encoding.
 const VERSION: u32 = 2;
@@ -31,6 +31,20 @@ pub struct DataDirectoryIdentity {
     /// The creation time in milliseconds since the Unix epoch. Informational only.
     #[n(2)]
     pub created_at_ms: u64,
+    /// The metadata store that belongs to the directory. `None` until the first start has completed.
+    #[n(3)]
+    pub store: Option<StoreIdentity>,
+}
+
+/// Distinguishes a metadata store from those of other clusters, and from its older copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoreIdentity {
+    /// The id of the offsets topic, which is random and never changes.
+    #[n(0)]
+    pub offsets_topic: TopicId,
+    /// The index of an entry that the store has durably. `None` if other brokers have the metadata too.
+    #[n(1)]
+    pub index: Option<u64>,
 }
 
 impl DataDirectoryIdentity {

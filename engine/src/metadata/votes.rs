@@ -166,6 +166,12 @@ impl Partition {
             .find(|replica| replica.log_id == log_id)
     }
 
+    /// Whether another broker than `broker` has a voter that is not marked as lost.
+    pub fn has_voter_besides(&self, broker: BrokerId) -> bool {
+        let mut others = self.replicas.iter().filter(|other| other.broker != broker);
+        others.any(|other| other.votes.any() && !other.marked_lost)
+    }
+
     /// Whether the partition's only voter is on `broker`.
     pub fn has_sole_voter_on(&self, broker: BrokerId) -> bool {
         self.sole_voter_on(broker).is_some()

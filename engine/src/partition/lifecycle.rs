@@ -133,6 +133,16 @@ impl Replica {
         matches!(error, LogError::Corruption(_)) && !metadata.has_sole_voter_on(env.settings.broker)
     }
 
+    /// Whether recovery has failed because acknowledged data is lost that no other replica has. What
+    /// remains of the log is then kept for an operator.
+    pub(super) fn has_lost_last_copy(&self, error: &LogError, env: &Environment) -> bool {
+        let (metadata, broker) = (self.store.metadata(env), env.settings.broker);
+        matches!(error, LogError::Corruption(_))
+            && self.store.is_initialized()
+            && !metadata.has_voter_besides(broker)
+            && (metadata.has_sole_voter_on(broker) || self.store.log.has_found_segments())
+    }
+
     /// Handles a log failure, which lasts until the log is reopened. Pending requests fail, and
     /// reads continue where possible.
     pub(super) fn on_log_failed(&mut self, error: &LogError, cx: &mut Context) {

@@ -390,7 +390,8 @@ impl Partitions {
         let was_recovering = self.recovering.remove(&id);
         self.moving.take_if(|it| it.partition == id);
         let replica = self.expect_open(id);
-        let is_replaceable = replica.is_replaceable(error, cx.env);
+        let is_last_copy = was_recovering && replica.has_lost_last_copy(error, cx.env);
+        let is_replaceable = replica.is_replaceable(error, cx.env) && !is_last_copy;
         if is_replaceable && was_recovering && !replica.store.is_initialized() {
             // The files belong to a log that was removed while the broker was down, or to an
             // interrupted initialization. The log has not promised or acknowledged anything, so it
@@ -398,6 +399,10 @@ impl Partitions {
             return self.discard(id, cx);
         }
         report_failure(id, error, cx);
+        if is_last_copy {
+            cx.counters.last_replicas_damaged += 1;
+            cx.report(Report::DataLost(id, error.to_string()));
+        }
         if is_replaceable && !replica.store.is_marked_corrupt() {
             // Recovery does not detect corruption at a truncation point, so reopening would hit it
             // every time.

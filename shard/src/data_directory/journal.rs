@@ -1,35 +1,79 @@
 //! Replays the journals of the previous process into the segments.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_engine::disk::{FileId, JOURNALS_NAME, LogFile, directory_path, journal_directory};
+use corelog_engine::corruption::Corruption;
+use corelog_engine::disk::{
+    CONTROL_NAME, FileId, JOURNAL_MARKER_EXTENSION, JOURNALS_NAME, LogFile, journal_directory,
+};
 use corelog_engine::ids::{CoreIndex, Position};
 use corelog_engine::log::Replay;
 
 use super::list_names;
 
-/// Replays and removes the journal of each core. No core may be running.
-pub(super) fn replay(root: &Path) -> io::Result<()> {
-    cores(root)?.try_for_each(|core| replay_core(root, core))
+/// Replays and removes the intact journals, and returns the defect of each other one. Those stay
+/// in place, so that every start finds the loss until it is repaired or accepted. No core may be running.
+pub(super) fn replay_intact(root: &Path) -> io::Result<Vec<Corruption>> {
+    let mut losses = Vec::new();
+    for core in cores(root)? {
+        let replay = read(root, core)?;
+        match replay.loss {
+            Some(loss) => losses.push(loss),
+            None => apply(root, core, &replay)?,
+        }
+    }
+    Ok(losses)
+}
+
+/// Replays what remains of the damaged journals and removes them. `preserve` is first called with each of their files.
+pub(super) fn replay_damaged(
+    root: &Path,
+    preserve: impl Fn(FileId) -> io::Result<()>,
+) -> io::Result<()> {
+    for core in cores(root)? {
+        let replay = read(root, core)?;
+        replay.files.iter().copied().try_for_each(&preserve)?;
+        apply(root, core, &replay)?;
+    }
+    Ok(())
+}
+
+/// Removes the damaged journals, once the logs that depend on them are marked as lost.
+///
+/// # Errors
+/// File system errors.
+pub fn discard_journals(root: &Path) -> io::Result<()> {
+    replay_damaged(root, |_| Ok(()))
 }
 
 /// Whether the journals of the data directory `root` have records, which its segments may lack.
 ///
 /// # Errors
-/// If a journal is unreadable or corrupt.
+/// If a journal is unreadable.
 pub fn has_journal_records(root: &Path) -> io::Result<bool> {
-    cores(root)?.try_fold(false, |found, core| {
-        Ok(found || !read(root, core)?.writes.is_empty())
+    cores(root)?.into_iter().try_fold(false, |found, core| {
+        let replay = read(root, core)?;
+        Ok(found || !replay.writes.is_empty() || replay.loss.is_some())
     })
 }
 
-fn cores(root: &Path) -> io::Result<impl Iterator<Item = CoreIndex>> {
-    let names = list_names(&root.join(JOURNALS_NAME))?.into_iter();
-    Ok(names.filter_map(|name| name.parse().ok().map(CoreIndex)))
+/// The cores that have a journal directory or a marker.
+fn cores(root: &Path) -> io::Result<BTreeSet<CoreIndex>> {
+    let directories = list_names(&root.join(JOURNALS_NAME))?;
+    let control = list_names(&root.join(CONTROL_NAME))?;
+    let markers = control.iter().filter_map(|name| {
+        name.strip_suffix(JOURNAL_MARKER_EXTENSION)?
+            .strip_suffix('.')
+    });
+    let names = directories.iter().map(String::as_str).chain(markers);
+    Ok(names
+        .filter_map(|name| name.parse().ok().map(CoreIndex))
+        .collect())
 }
 
 fn failed(operation: &str, file: FileId, error: io::Error) -> io::Error {
@@ -42,7 +86,11 @@ fn failed(operation: &str, file: FileId, error: io::Error) -> io::Error {
 fn read(root: &Path, core: CoreIndex) -> io::Result<Replay> {
     let partition = journal_directory(core);
     let mut files = Vec::new();
-    for file in [0, 1].map(LogFile::Journal) {
+    for file in [
+        LogFile::JournalMarker,
+        LogFile::Journal(0),
+        LogFile::Journal(1),
+    ] {
         let file = FileId { partition, file };
         match fs::read(root.join(file.path())) {
             Ok(bytes) => files.push((file, Bytes::from(bytes))),
@@ -50,22 +98,10 @@ fn read(root: &Path, core: CoreIndex) -> io::Result<Replay> {
             Err(error) => return Err(failed("read", file, error)),
         }
     }
-    let directory = root.join(directory_path(&partition));
-    Replay::new(files).map_err(|corruption| {
-        let message = format!(
-            "{corruption}. The journal may hold acknowledged records. In a cluster, move the data directory away and start \
-             with `seed_brokers` to rebuild this broker from the others. On a single broker, remove {} to start without them",
-            directory.display()
-        );
-        io::Error::new(io::ErrorKind::InvalidData, message)
-    })
+    Ok(Replay::new(files))
 }
 
-fn replay_core(root: &Path, core: CoreIndex) -> io::Result<()> {
-    let (replay, directory) = (
-        read(root, core)?,
-        root.join(directory_path(&journal_directory(core))),
-    );
+fn apply(root: &Path, core: CoreIndex, replay: &Replay) -> io::Result<()> {
     for (file, writes) in &replay.writes {
         match write_segment(&root.join(file.path()), writes) {
             // The recovery of that log reports a segment that should exist.
@@ -76,9 +112,10 @@ fn replay_core(root: &Path, core: CoreIndex) -> io::Result<()> {
     if !replay.writes.is_empty() {
         tracing::info!(%core, segments = replay.writes.len(), "replayed the journal");
     }
-    for file in replay.files {
-        fs::remove_file(root.join(file.path()))
-            .and_then(|()| File::open(&directory)?.sync_all())
+    for &file in &replay.files {
+        let path = root.join(file.path());
+        fs::remove_file(&path)
+            .and_then(|()| File::open(path.parent().unwrap_or(root))?.sync_all())
             .map_err(|error| failed("remove", file, error))?;
     }
     Ok(())

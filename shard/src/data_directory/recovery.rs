@@ -20,7 +20,9 @@ use corelog_engine::metadata::recovery::RecoveryRequest;
 pub use corelog_net::http::cluster::RecoveryRecord;
 use corelog_runtime::clock;
 
-use super::{DataDirectory, IDENTITY_NAME, lock, read_or_create_identity, write_durably};
+use super::{
+    DataDirectory, IDENTITY_NAME, lock, metadata_store, read_or_create_identity, write_durably,
+};
 use crate::randomness::random_id;
 
 /// An empty file that exists while the store and the identity file may disagree.
@@ -53,7 +55,7 @@ impl Survivor {
     /// # Errors
     /// If the broker is running, or the identity file or the store is missing or unreadable.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let store = path.join("control").join(METADATA_FILE_NAME);
+        let store = metadata_store::path(path);
         if !DataDirectory::exists(path) || !store.try_exists()? {
             return Err(io::Error::other(format!(
                 "{IDENTITY_NAME} or control/{METADATA_FILE_NAME} is missing: pass the data directory of a surviving broker"
@@ -142,7 +144,7 @@ impl Survivor {
             let backup = self
                 .path
                 .join(format!("metadata-{}.backup", self.identity.cluster));
-            fs::copy(self.path.join("control").join(METADATA_FILE_NAME), &backup)?;
+            fs::copy(metadata_store::path(&self.path), &backup)?;
             File::open(&backup)?.sync_all()?;
             write_durably(
                 &self.path,

@@ -1,15 +1,39 @@
 //! Log messages for the engine's reports.
 
 use corelog_engine::effect::Report;
+use corelog_runtime::spawn_local;
+
+use super::Shard;
+use crate::data_directory::loss::remedy;
+use crate::mesh::ToSupport;
+
+impl Shard {
+    /// Logs a report. A loss of data stops a standalone broker. In a cluster it stops only its
+    /// partition, because the other partitions need this broker for their quorums.
+    pub(super) fn on_report(&self, report: &Report) {
+        let Report::DataLost(partition, cause) = report else {
+            return log_report(report);
+        };
+        let remedy = remedy(&self.settings.data_dir);
+        let message = format!("acknowledged data is lost: {cause}. {remedy}");
+        tracing::error!(%partition, "{message}");
+        if self.settings.peers.is_none() {
+            let support = self.support.clone();
+            spawn_local(async move { support.send(ToSupport::DataLost(message)).await.is_ok() })
+                .detach();
+        }
+    }
+}
 
 /// Logs a report at the level that matches its severity.
-pub(super) fn log_report(report: &Report) {
+fn log_report(report: &Report) {
     match report {
         Report::LogStopped(partition, reason) => {
             tracing::error!(%partition, reason, "partition log stopped: it reopens automatically after a disk error; corruption is \
              repaired from another replica if one exists, and otherwise needs an operator \
              (docs/operations.md)");
         }
+        Report::DataLost(..) => {}
         Report::CompactionFailed(partition, reason) => {
             tracing::warn!(%partition, %reason, "compaction failed");
         }

@@ -145,6 +145,7 @@ fn identity_sample() -> Vec<u8> {
         cluster: ClusterId([3; 16]),
         broker: BrokerId(1),
         created_at_ms: 1_700_000_000_000,
+        store: None,
     };
     identity.encode()
 }

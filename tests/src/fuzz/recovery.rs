@@ -375,7 +375,9 @@ fn renamed(name: LogFile, value: u64) -> LogFile {
         _ => Offset(9 * (value >> 12)),
     };
     match name {
-        LogFile::State | LogFile::Segment(_) | LogFile::Journal(_) => LogFile::Segment(offset),
+        LogFile::State | LogFile::Segment(_) | LogFile::Journal(_) | LogFile::JournalMarker => {
+            LogFile::Segment(offset)
+        }
         LogFile::OffsetIndex(_) => LogFile::OffsetIndex(offset),
         LogFile::TimeIndex(_) => LogFile::TimeIndex(offset),
         LogFile::Seal(_) => LogFile::Seal(offset),

@@ -83,7 +83,9 @@ impl Volume {
             let files = disk.files.iter().flatten();
             files.map(move |(&file, it)| (FileId { partition, file }, it.bytes.clone().into()))
         });
-        Replay::new(files).expect("the journal should be intact")
+        let replay = Replay::new(files);
+        assert_eq!(replay.loss, None, "the journal should be intact");
+        replay
     }
 
     /// Applies and removes the journal, as a broker does before its cores start.

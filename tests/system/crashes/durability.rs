@@ -162,7 +162,7 @@ fn journal_is_replayed_with_another_core_count_and_its_corruption_stops_the_brok
     fs::write(&file, vec![0; original.len()]).unwrap();
     let error = Broker::start(with_cores(1)).unwrap_err().to_string();
     assert!(
-        error.contains("0.journal") && error.contains("seed_brokers"),
+        error.contains("0.journal") && error.contains("corelog log accept-loss"),
         "{error}"
     );
 

@@ -7,6 +7,7 @@
 
 mod damaged_disks;
 mod durability;
+mod lost_files;
 mod malformed_frames;
 mod resource_limits;
 mod restarts;

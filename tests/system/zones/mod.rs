@@ -578,9 +578,7 @@ fn rolled_back_and_corrupt_brokers_are_rebuilt_under_load() {
         broker.restart().unwrap();
         assert_eq!(rebuilds(broker), 1);
         let log = std::fs::read_to_string(broker.log_path()).unwrap();
-        let discarded = log
-            .lines()
-            .find(|line| line.contains("discarded rolled-back replicas"));
+        let discarded = log.lines().find(|line| line.contains("discarded replicas"));
         assert!(
             discarded.is_some_and(|line| !line.contains("replicas=0")),
             "{log}"

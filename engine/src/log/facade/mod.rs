@@ -82,6 +82,7 @@ impl Log {
                 state: StateFile::new(DurableState::new(partition, log_id)),
                 segments: SegmentSet::default(),
                 obsolete: ObsoleteFiles::default(),
+                has_found_segments: false,
             },
             writer: Writer::default(),
             reader: Reader::default(),
@@ -120,6 +121,11 @@ impl Log {
     /// The broker incarnation that created or will create the log.
     pub fn creator(&self) -> IncarnationId {
         self.store.state.latest().creator
+    }
+
+    /// Whether recovery has found a segment file, even if it then failed.
+    pub fn has_found_segments(&self) -> bool {
+        self.store.has_found_segments
     }
 
     /// The partition.

@@ -13,10 +13,16 @@ use crate::ids::{Offset, PartitionId, PartitionIndex, Position, TopicId};
 use crate::limits::BLOCK_BYTES;
 use crate::log::frame::{self, Format};
 
+/// Version 2 has a [`Marker`]. A build that does not know about it must not remove the files.
 const FORMAT: Format = Format {
     magic: *b"corelogJ",
-    version: 1,
+    version: 2,
     name: "journal",
+};
+const MARKER_FORMAT: Format = Format {
+    magic: *b"corelogK",
+    version: 1,
+    name: "journal marker",
 };
 
 /// Tag (8), CRC-32C (4), length of the records (4), sequence number (8).
@@ -65,6 +71,45 @@ impl Header {
     }
 }
 
+/// States that both files of a journal exist.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Marker {
+    pub salt: u64,
+    /// The minimum size of each file.
+    pub file_bytes: u64,
+}
+
+impl Marker {
+    pub fn encode(self) -> Bytes {
+        let body = [self.salt, self.file_bytes].map(u64::to_be_bytes);
+        frame::encode(&MARKER_FORMAT, body.as_flattened()).into()
+    }
+
+    /// Returns `None` for a corrupt marker, which holds no records.
+    fn decode(file: &[u8]) -> Option<Self> {
+        let mut body = frame::decode(&MARKER_FORMAT, file).ok()?;
+        Some(Self {
+            salt: body.try_get_u64().ok()?,
+            file_bytes: body.try_get_u64().ok()?,
+        })
+    }
+}
+
+/// A journal file with a valid header.
+struct JournalFile {
+    id: FileId,
+    header: Header,
+    bytes: Bytes,
+}
+
+fn corrupt(file: FileId, position: usize, reason: impl Into<String>) -> Corruption {
+    Corruption {
+        file,
+        position: Position(position as u64),
+        reason: reason.into(),
+    }
+}
+
 /// Encodes the records of one durable write.
 pub(super) struct GroupBuilder(Vec<u8>);
 
@@ -103,53 +148,108 @@ impl GroupBuilder {
 pub struct Replay {
     /// The bytes to write at each position, without padding. Each segment is then synced. A missing one is skipped.
     pub writes: BTreeMap<FileId, Vec<(Position, Bytes)>>,
-    /// The journal files, which are then removed durably, one after the other.
+    /// The marker and the journal files, which are then removed durably, one after the other.
     pub files: Vec<FileId>,
+    /// The first proof that records may be lost, if there is one. `writes` then has those that remain.
+    pub loss: Option<Corruption>,
 }
 
 impl Replay {
-    /// Decodes the files of a journal directory.
+    /// Decodes the files of a journal directory and its marker.
     ///
-    /// # Errors
-    /// If a header is invalid, or an invalid group is not the last one and therefore was not torn by a crash.
-    pub fn new(files: impl IntoIterator<Item = (FileId, Bytes)>) -> Result<Self, Corruption> {
-        let corrupt = |file, position: usize, reason| Corruption {
-            file,
-            position: Position(position as u64),
-            reason,
-        };
-        let mut decoded = Vec::new();
-        for (file, bytes) in files {
-            let header = Header::decode(&bytes).map_err(|reason| corrupt(file, 0, reason))?;
-            decoded.push((header, file, bytes));
-        }
-        decoded.sort_by_key(|it| it.0.generation);
-        let (mut replay, mut previous) = (Self::default(), None::<u64>);
-        for (header, file, bytes) in decoded {
-            let mut position = BLOCK_BYTES;
-            while let Some((sequence, records)) = header.group(&bytes, position) {
-                // The number of a failed write is used again.
-                if let Some(last) = previous.replace(sequence)
-                    && sequence.wrapping_sub(last) > 1
-                {
-                    let reason = format!("journal group {sequence} follows group {last}");
-                    return Err(corrupt(file, position, reason));
+    /// Records may be lost if a file does not match the marker or the other file, if a header is invalid, or if an invalid
+    /// group is not the last one and therefore was not torn by a crash.
+    pub fn new(files: impl IntoIterator<Item = (FileId, Bytes)>) -> Self {
+        let mut replay = Self::default();
+        let is_marker = |(id, _): &(FileId, Bytes)| id.file == LogFile::JournalMarker;
+        let (markers, files): (Vec<_>, Vec<_>) = files.into_iter().partition(is_marker);
+        let marker = markers.first().and_then(|(_, bytes)| Marker::decode(bytes));
+        for (id, _) in &markers {
+            replay.files.push(*id);
+            for file in [0, 1].map(LogFile::Journal) {
+                if files.iter().all(|(found, _)| found.file != file) {
+                    replay.report(corrupt(
+                        FileId { file, ..*id },
+                        0,
+                        "journal file is missing",
+                    ));
                 }
-                let length = GROUP_HEADER_BYTES + records.len();
-                let reason = || String::from("journal record is truncated");
-                replay
-                    .apply(records)
-                    .ok_or_else(|| corrupt(file, position, reason()))?;
-                position += length.next_multiple_of(BLOCK_BYTES);
             }
-            let mut rest = (position..bytes.len()).step_by(BLOCK_BYTES);
-            if let Some(next) = rest.find(|it| header.group(&bytes, *it).is_some()) {
-                let reason = format!("journal group is invalid, but the one at {next} is valid");
-                return Err(corrupt(file, position, reason));
-            }
-            replay.files.push(file);
         }
-        Ok(replay)
+        let mut decoded = Vec::new();
+        for (id, bytes) in files {
+            match Header::decode(&bytes) {
+                Ok(header) if marker.is_none_or(|marker| marker.salt == header.salt) => {
+                    decoded.push(JournalFile { id, header, bytes });
+                }
+                Ok(_) => replay.reject(id, String::from("file belongs to another journal")),
+                Err(reason) => replay.reject(id, reason),
+            }
+        }
+        decoded.sort_by_key(|file| file.header.generation);
+        if let [older, newer] = &decoded[..]
+            && (older.header.salt != newer.header.salt
+                || newer.header.generation - older.header.generation != 1)
+        {
+            let (older, newer) = (decoded.remove(0), decoded[0].header.generation);
+            let generation = older.header.generation;
+            let reason = format!(
+                "generation {generation} does not precede generation {newer} of this journal"
+            );
+            replay.reject(older.id, reason);
+        }
+        let mut previous = None;
+        for file in decoded {
+            let found = file.bytes.len();
+            if let Some(marker) = marker.filter(|marker| (found as u64) < marker.file_bytes) {
+                let reason = format!("journal file has {found} of {} bytes", marker.file_bytes);
+                replay.report(corrupt(file.id, found, reason));
+            }
+            if let Err(corruption) = replay.apply_groups(&file, &mut previous) {
+                replay.report(corruption);
+            }
+            replay.files.push(file.id);
+        }
+        replay
+    }
+
+    fn report(&mut self, loss: Corruption) {
+        self.loss.get_or_insert(loss);
+    }
+
+    /// Skips a whole file.
+    fn reject(&mut self, file: FileId, reason: String) {
+        self.files.push(file);
+        self.report(corrupt(file, 0, reason));
+    }
+
+    /// `previous` is the sequence number of the last group.
+    fn apply_groups(
+        &mut self,
+        file: &JournalFile,
+        previous: &mut Option<u64>,
+    ) -> Result<(), Corruption> {
+        let JournalFile { id, header, bytes } = file;
+        let mut position = BLOCK_BYTES;
+        while let Some((sequence, records)) = header.group(bytes, position) {
+            // The number of a failed write is used again.
+            if let Some(last) = previous.replace(sequence)
+                && sequence.wrapping_sub(last) > 1
+            {
+                let reason = format!("journal group {sequence} follows group {last}");
+                return Err(corrupt(*id, position, reason));
+            }
+            let length = GROUP_HEADER_BYTES + records.len();
+            self.apply(records)
+                .ok_or_else(|| corrupt(*id, position, "journal record is truncated"))?;
+            position += length.next_multiple_of(BLOCK_BYTES);
+        }
+        let mut rest = (position..bytes.len()).step_by(BLOCK_BYTES);
+        if let Some(next) = rest.find(|next| header.group(bytes, *next).is_some()) {
+            let reason = format!("journal group is invalid, but the one at {next} is valid");
+            return Err(corrupt(*id, position, reason));
+        }
+        Ok(())
     }
 
     fn apply(&mut self, mut records: Bytes) -> Option<()> {

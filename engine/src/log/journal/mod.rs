@@ -16,6 +16,8 @@
 //!    and replay.
 //! 5. A failed flush fails the log: through a request that waits for it, or else its next write. The tail is kept, and
 //!    written again in full.
+//! 6. No record is written before both files have their full size and a marker outside their directory names them. A replay
+//!    therefore notices a file that is missing, truncated or from another journal.
 
 mod format;
 mod partition;
@@ -40,7 +42,7 @@ use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition_map::PartitionMap;
 use crate::time::Monotonic;
 pub use format::Replay;
-use format::{GroupBuilder, Header, RECORD_HEADER_BYTES};
+use format::{GroupBuilder, Header, Marker, RECORD_HEADER_BYTES};
 use partition::{Blocked, JournaledPartition};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -105,6 +107,14 @@ struct Record {
     bytes: usize,
 }
 
+/// The next step after the first two headers (invariant 6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Setup {
+    Resize(u8),
+    WriteMarker,
+    Done,
+}
+
 /// The purpose of one of the journal's own requests.
 #[derive(Debug)]
 enum Task {
@@ -116,6 +126,8 @@ enum Task {
         records: Vec<Record>,
     },
     Header,
+    /// One step of [`Setup`], and the step that follows it.
+    Setup(Setup),
     Flush {
         partition: PartitionId,
         generation: u64,
@@ -150,7 +162,9 @@ pub(crate) struct Journal {
     has_data: bool,
     /// The number of generations whose headers are durable.
     headers: u64,
+    setup: Setup,
     is_writing_group: bool,
+    /// Whether a header or a step of the setup is in flight.
     is_writing_header: bool,
     /// The partitions whose tails may have bytes of the previous generation.
     draining: BTreeSet<PartitionId>,
@@ -180,6 +194,7 @@ impl Journal {
             sequence: 0,
             has_data: false,
             headers: 0,
+            setup: Setup::Resize(0),
             is_writing_group: false,
             is_writing_header: false,
             draining: BTreeSet::new(),
@@ -293,7 +308,7 @@ impl Journal {
         if self.appends.len() >= self.settings.partitions_min {
             self.in_use_until = now.plus_ms(HOLD_MS);
         }
-        if now >= self.in_use_until || self.headers < 2 {
+        if now >= self.in_use_until || self.setup != Setup::Done {
             return false;
         }
         let end = position.get() + parts.iter().map(Bytes::len).sum::<usize>() as u64;
@@ -463,13 +478,16 @@ impl Journal {
                 self.flush(id, queue);
             }
         }
+        if self.is_writing_header || self.retry_at.is_some() {
+            return;
+        }
         if !self.can_rotate()
             && (is_in_use || self.headers >= 2)
             && (self.draining.is_empty() || !holds(Rule::FlushedBeforeRetired))
-            && !self.is_writing_header
-            && self.retry_at.is_none()
         {
             self.write_header(queue);
+        } else if is_in_use && self.headers >= 2 {
+            self.advance_setup(queue);
         }
     }
 
@@ -511,6 +529,33 @@ impl Journal {
         };
         self.is_writing_header = true;
         self.submit(Task::Header, request, queue);
+    }
+
+    fn advance_setup(&mut self, queue: &mut DiskQueue<'_>) {
+        let (partition, file_bytes) = (self.directory, self.file_bytes());
+        let (request, next) = match self.setup {
+            Setup::Resize(index) => {
+                let request = DiskRequest::Truncate {
+                    file: self.file(index.into()).0,
+                    length_bytes: file_bytes,
+                };
+                match index {
+                    0 => (request, Setup::Resize(1)),
+                    _ => (request, Setup::WriteMarker),
+                }
+            }
+            Setup::WriteMarker => {
+                let (file, salt) = (LogFile::JournalMarker, self.settings.salt);
+                let request = DiskRequest::Replace {
+                    file: FileId { partition, file },
+                    content: Marker { salt, file_bytes }.encode(),
+                };
+                (request, Setup::Done)
+            }
+            Setup::Done => return,
+        };
+        self.is_writing_header = true;
+        self.submit(Task::Setup(next), request, queue);
     }
 
     fn write_group(&mut self, queue: &mut DiskQueue<'_>) {
@@ -588,7 +633,8 @@ impl Journal {
                 self.on_group_failed(records, queue);
             }
             (Task::Header, Ok(_)) => self.on_header_written(queue),
-            (Task::Header, Err(_)) => {
+            (Task::Setup(next), Ok(_)) => (self.setup, self.is_writing_header) = (next, false),
+            (Task::Header | Task::Setup(_), Err(_)) => {
                 self.is_writing_header = false;
                 self.retry_at = Some(now.plus_ms(HOLD_MS));
             }

@@ -196,7 +196,8 @@ impl Core {
         self.disks
             .values_mut()
             .for_each(|it| it.crash(&mut self.rng));
-        let replay = Replay::new(self.journal_files()).unwrap();
+        let replay = Replay::new(self.journal_files());
+        assert_eq!(replay.loss, None);
         for (log, model) in self.logs.iter().enumerate() {
             let id = segment(log);
             let file = self.disks.get_mut(&id.partition).unwrap().file_mut(SEGMENT);
@@ -297,7 +298,7 @@ fn corruption_before_the_last_group_is_not_taken_for_a_torn_write() {
         let mut bytes = files[0].1.to_vec();
         bytes[at] ^= 1;
         let replay = Replay::new([(files[0].0, bytes.into()), files[1].clone()]);
-        replay.map(drop).map_err(|it| it.position.0)
+        replay.loss.map_or(Ok(()), |loss| Err(loss.position.0))
     };
     let files = core.journal_files();
     assert_eq!(corrupt(&files, 25), Err(0));
@@ -311,4 +312,43 @@ fn corruption_before_the_last_group_is_not_taken_for_a_torn_write() {
         corrupt(&core.journal_files(), 15 * BLOCK_BYTES + 99),
         Err(BLOCK)
     );
+}
+
+#[test]
+fn missing_or_replaced_file_is_a_loss() {
+    let journal = |seed, rounds| {
+        let mut core = Core::new(20, 8, seed);
+        core.append_rounds(rounds);
+        core.journal_files()
+    };
+    let (files, older, foreign) = (journal(1, 100), journal(1, 4), journal(2, 100));
+    for index in 0..2 {
+        let (id, bytes) = files[index].clone();
+        let replacements = [
+            None,
+            Some(Bytes::new()),
+            Some(vec![0; bytes.len()].into()),
+            Some(bytes.slice(..2 * BLOCK_BYTES)),
+            Some(older[index].1.clone()),
+            Some(foreign[index].1.clone()),
+        ];
+        for (case, replacement) in replacements.into_iter().enumerate() {
+            let others = files.iter().filter(|file| file.0 != id).cloned();
+            let replay = Replay::new(others.chain(replacement.map(|bytes| (id, bytes))));
+            assert_eq!(replay.loss.map(|loss| loss.file), Some(id), "case {case}");
+        }
+    }
+    assert!(Replay::new([files[2].clone()]).loss.is_some());
+}
+
+#[test]
+fn crash_during_the_removal_of_a_replayed_journal_is_no_loss() {
+    let mut core = Core::new(20, 8, 1);
+    core.append_rounds(100);
+    let mut files = core.journal_files();
+    for removed in Replay::new(files.clone()).files {
+        files.retain(|file| file.0 != removed);
+        assert_eq!(Replay::new(files.clone()).loss, None);
+    }
+    assert!(files.is_empty());
 }

@@ -89,7 +89,8 @@ impl Listing {
         let find = |base: &Offset| segments.binary_search_by_key(base, |(base, _)| *base);
         let is_kept = |file: &LogFile| match file {
             LogFile::State => true,
-            LogFile::StagedSegment(_) | LogFile::StagedSeal(_) | LogFile::Journal(_) => false,
+            LogFile::StagedSegment(_) | LogFile::StagedSeal(_) => false,
+            LogFile::Journal(_) | LogFile::JournalMarker => false,
             LogFile::Producers(_) => state.checkpoint.snapshot_file() == Some(*file),
             LogFile::Segment(base) | LogFile::OffsetIndex(base) | LogFile::TimeIndex(base) => {
                 find(base).is_ok()

@@ -2,7 +2,7 @@
 //!
 //! 1. List the directory, then read the state file and the producer snapshot. If the snapshot is
 //!    lost, `producer_rebuild` reads the batches below the checkpoint instead. Before that, complete
-//!    the swap of a committed rewrite.
+//!    the swap of a committed rewrite, and check the segments below the checkpoint (`verify`).
 //! 2. Validate the batches above the checkpoint, segment by segment (`scan`).
 //! 3. Truncate the stale tail, and sync the recovered files before treating them as durable.
 //!
@@ -15,6 +15,7 @@
 mod listing;
 mod producer_rebuild;
 mod scan;
+mod verify;
 
 use alloc::format;
 use alloc::string::String;
@@ -43,6 +44,7 @@ use crate::time::Now;
 use listing::Listing;
 use producer_rebuild::ProducerRebuild;
 use scan::TailScan;
+use verify::SegmentCheck;
 
 /// The purpose of a recovery request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +61,8 @@ pub(super) enum RecoveryTask {
     ReadStagedSeal(Offset),
     /// Perform one step of an interrupted swap.
     Swap,
+    /// Probe a segment below the checkpoint.
+    Verify,
     ReadSnapshot,
     /// Read batches below the checkpoint to rebuild the producer table.
     Rebuild,
@@ -82,6 +86,7 @@ pub(super) struct Recovery {
     listing: Listing,
     /// The remaining requests of an interrupted swap, in reverse order.
     swap: Vec<DiskRequest>,
+    check: Option<SegmentCheck>,
     snapshot: Option<Bytes>,
     /// Set if the producer table must be rebuilt from the log.
     rebuild: Option<ProducerRebuild>,
@@ -124,6 +129,7 @@ impl Recovery {
             (RecoveryTask::ReadState, Err(error)) if error.is_missing_file() => {
                 return corrupt_state("state file is missing", store);
             }
+            (RecoveryTask::Verify, Err(_)) => return self.verify_next(store, queue),
             (_, result) => result?,
         };
         match task {
@@ -143,6 +149,14 @@ impl Recovery {
                 self.finish_swap(store, queue)
             }
             RecoveryTask::Swap => self.finish_swap(store, queue),
+            RecoveryTask::Verify => {
+                let check = self.check.as_mut().expect("no check in progress");
+                if !check.on_chunk(&reply.into_chunk(), store)? {
+                    return self.verify_next(store, queue);
+                }
+                check.read(store, queue);
+                Ok(None)
+            }
             RecoveryTask::ReadSnapshot => self.on_snapshot(&reply.into_chunk().bytes, store, queue),
             RecoveryTask::Rebuild => {
                 let rebuild = self.rebuild.as_mut().expect("no rebuild in progress");
@@ -173,6 +187,7 @@ impl Recovery {
             return corrupt_state("partition directory is missing", store);
         }
         self.listing = Listing::new(files.unwrap_or_default());
+        store.has_found_segments = !self.listing.segments().is_empty();
         match self.listing.size(LogFile::State) {
             None if self.requires_state() => corrupt_state("state file is missing", store),
             None if self.listing.is_empty() => self.finish(true, store),
@@ -290,7 +305,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Separates retained segments from obsolete files, then reads the producer snapshot.
+    /// Separates retained segments from obsolete files, then verifies them.
     fn load_segments(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) -> Outcome {
         let state = store.state.latest();
         let segments = self.listing.retained_segments(state);
@@ -298,7 +313,21 @@ impl Recovery {
         listing::check_segments(self.initialized, store)?;
         let obsolete = self.listing.take_unreferenced(state, &segments);
         store.obsolete.extend(obsolete);
-        let Some(file) = state.checkpoint.snapshot_file() else {
+        self.verify_next(store, queue)
+    }
+
+    /// Starts the check of the next segment. After the last one, reads the producer snapshot.
+    fn verify_next(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) -> Outcome {
+        let base = match &self.check {
+            Some(previous) => store.segments.after(previous.base()),
+            None => store.segments.first_base(),
+        };
+        self.check = base.and_then(|base| SegmentCheck::new(base, &self.listing, store));
+        if let Some(check) = &self.check {
+            check.read(store, queue);
+            return Ok(None);
+        }
+        let Some(file) = store.state.latest().checkpoint.snapshot_file() else {
             return self.read_batches(store, queue);
         };
         let reason = match self.listing.size(file) {

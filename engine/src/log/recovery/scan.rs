@@ -3,7 +3,8 @@
 //! The log ends at the first invalid batch even if valid ones follow, because a power loss during
 //! concurrent writes leaves such holes. It counts as data loss only if a later write proves that
 //! the batch was durable: either the next segment, which is created once its predecessor is
-//! durable, or the durable end in the state file.
+//! durable, or the durable end in the state file. An intact batch of an epoch that was never promised
+//! proves that the state file is older than the segment.
 
 use alloc::format;
 
@@ -11,7 +12,7 @@ use corelog_batch::BatchHeader;
 
 use super::RecoveryTask;
 use super::listing::Listing;
-use crate::ids::Offset;
+use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::SCAN_READ_BYTES;
 use crate::log::DiskQueue;
 use crate::log::appender::SegmentAppender;
@@ -100,6 +101,9 @@ impl TailScan {
             }
             Some(next) => format!("the next segment starts at {next}"),
             None if end.offset < durable_end => format!("the log was durable up to {durable_end}"),
+            None if has_epoch_above(state.promised, chunk, end) => {
+                format!("the next batch has an epoch above {}", state.promised)
+            }
             None => return Ok(Some(end)),
         };
         let reason = format!("valid batches end at offset {}, but {evidence}", end.offset);
@@ -118,4 +122,9 @@ impl TailScan {
         };
         Some(SegmentAppender::new(end, file_bytes, self.crc, first_ms))
     }
+}
+
+fn has_epoch_above(promised: LeaderEpoch, chunk: &Chunk, at: Cursor) -> bool {
+    let checked = chunk.check(at, None, u64::MAX);
+    matches!(checked, BatchCheck::Valid(header, _) if header.leader_epoch > promised.to_wire())
 }

@@ -9,6 +9,7 @@ mod faults;
 mod follower;
 mod formats;
 mod harness;
+mod lost_files;
 mod preallocation;
 #[allow(dead_code, reason = "shared with the simulator")]
 pub(crate) mod rng;

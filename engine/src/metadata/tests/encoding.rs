@@ -216,6 +216,7 @@ fn identity() -> DataDirectoryIdentity {
         cluster: ClusterId([7; 16]),
         broker: BrokerId(3),
         created_at_ms: 1_700_000_000_000,
+        store: None,
     }
 }
 

@@ -31,6 +31,11 @@ impl Snapshot {
             }),
         )?;
         out.counters(
+            "corelog_journals_lost",
+            "Journals that were missing or damaged at startup, so that the broker copies its replicas again",
+            [(Vec::new(), faults.lost_journals.load(Ordering::Relaxed))],
+        )?;
+        out.counters(
             "corelog_control_messages_rejected",
             "Invalid control-plane requests and responses from other brokers",
             [(Vec::new(), faults.rejected_messages.load(Ordering::Relaxed))],
@@ -59,7 +64,7 @@ impl Snapshot {
             "Requests rejected by the core, by the error label returned to clients",
             summed,
         )?;
-        let counters: [CounterDefinition; 15] = [
+        let counters: [CounterDefinition; 16] = [
             (
                 "corelog_group_rebalances_started",
                 "Group rebalances started",
@@ -99,6 +104,11 @@ impl Snapshot {
                 "corelog_replicas_lost",
                 "Logs that lost durable data and were discarded to be rebuilt from other replicas",
                 |core| core.replicas_lost,
+            ),
+            (
+                "corelog_last_replicas_damaged",
+                "Logs that stay stopped because they lost acknowledged data that no other replica has",
+                |core| core.last_replicas_damaged,
             ),
             (
                 "corelog_batches_repaired",

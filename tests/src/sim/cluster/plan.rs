@@ -435,6 +435,8 @@ fn core_settings() -> CoreSettings {
     core.producer_expiry_ms = u64::MAX;
     core.log.extend_bytes = (4 << 10, 16 << 10);
     core.log.reserve_bytes = core.log.extend_bytes;
+    // The virtual disk has no sparse files.
+    core.journal.bytes = 1 << 20;
     core
 }
 

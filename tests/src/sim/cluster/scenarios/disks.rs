@@ -48,6 +48,13 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: journaled,
         run: journaled_tail_is_truncated,
     },
+    Scenario {
+        name: "segment-is-lost",
+        description: "a follower restarts with a missing, empty or zeroed middle segment and is replaced",
+        variants: 3,
+        plan: large_segments,
+        run: segment_is_lost,
+    },
 ];
 
 fn large_segments() -> Plan {
@@ -309,4 +316,41 @@ fn log_failure_before_leader_assignment(world: &mut World, variant: u64) -> Chec
     })?;
     world.run_for_ms(15_000)?;
     world.publish_batches(2)
+}
+
+fn segment_is_lost(world: &mut World, variant: u64) -> CheckResult {
+    let (partition, follower) = (world.first_partition(), world.voters()?[1]);
+    let is_sealed = |world: &World, base| {
+        let files = world.broker(follower).disks[0].files(partition);
+        files.is_some_and(|files| files.contains_key(&LogFile::Seal(Offset(base))))
+    };
+    let base = loop {
+        world.publish_batches(20)?;
+        if let Some(base) = second_segment(world, follower).filter(|base| is_sealed(world, *base)) {
+            break Offset(base);
+        }
+    };
+    world.run_for_ms(3_000)?;
+    let log_id = |world: &World| {
+        let replica = world.consensus.image.replica(partition, follower);
+        replica.map(|replica| replica.log_id)
+    };
+    let damaged = log_id(world);
+    world.kill(follower);
+    let volume = disk(world, follower);
+    volume.corrupted.insert(partition);
+    let directory = volume
+        .directories
+        .get_mut(&partition)
+        .expect("the log exists");
+    let segment = LogFile::Segment(base);
+    match variant {
+        0 => directory.remove_files(|file| *file == segment),
+        1 => directory.file_mut(segment).bytes.clear(),
+        _ => directory.file_mut(segment).bytes.fill(0),
+    }
+    world.run_until("a new log replaces the damaged one", |world| {
+        log_id(world) != damaged && world.is_in_sync(follower)
+    })?;
+    world.move_leader(follower)
 }

@@ -1,0 +1,182 @@
+//! Checks that no segment below the checkpoint is missing or was replaced, without reading it all.
+//!
+//! A closed segment must match its seal and start with data. The checkpoint's segment must have
+//! data up to the checkpoint. If a probe fails, the batches of that segment decide, because a seal
+//! may be lost too.
+//!
+//! A read error or a corrupt batch proves no loss. It is left to reads and to the repair.
+
+use alloc::format;
+use alloc::string::String;
+
+use corelog_batch::HEADER_BYTES;
+
+use super::RecoveryTask;
+use super::listing::Listing;
+use crate::disk::LogFile;
+use crate::ids::Offset;
+use crate::limits::SCAN_READ_BYTES;
+use crate::log::DiskQueue;
+use crate::log::batch_check::{BatchCheck, check_header};
+use crate::log::cursor::{Chunk, Cursor};
+use crate::log::progress::LogResult;
+use crate::log::seal::{SEAL_FILE_BYTES, Seal};
+use crate::log::store::Store;
+use crate::log::task::Task;
+
+/// The check of one segment.
+#[derive(Debug)]
+pub(super) struct SegmentCheck {
+    base: Offset,
+    /// The offset that the batches must reach.
+    end: Offset,
+    /// The position of `end`, according to the seal or the checkpoint.
+    end_position: Option<u64>,
+    step: Step,
+}
+
+/// The next read.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Seal,
+    /// The bytes on both sides of the checkpoint.
+    Checkpoint,
+    FirstHeader,
+    Batches(Cursor),
+}
+
+impl SegmentCheck {
+    /// Returns `None` if the segment at `base` is left to the recovery scan.
+    pub fn new(base: Offset, listing: &Listing, store: &Store) -> Option<Self> {
+        let state = store.state.latest();
+        let checkpoint = state.checkpoint;
+        if base >= checkpoint.segment {
+            let is_unscanned =
+                base == checkpoint.segment && (state.clean || checkpoint.position > 0);
+            return is_unscanned.then_some(Self {
+                base,
+                end: checkpoint.offset,
+                end_position: Some(checkpoint.position),
+                step: Step::Checkpoint,
+            });
+        }
+        let step = match listing.size(LogFile::Seal(base)) {
+            Some(_) => Step::Seal,
+            None => Step::Batches(Cursor::start_of(base)),
+        };
+        Some(Self {
+            base,
+            end: store.segments.after(base)?,
+            end_position: None,
+            step,
+        })
+    }
+
+    pub fn base(&self) -> Offset {
+        self.base
+    }
+
+    pub fn read(&self, store: &mut Store, queue: &mut DiskQueue<'_>) {
+        let segment = LogFile::Segment(self.base);
+        let (file, position, length) = match self.step {
+            Step::Seal => (LogFile::Seal(self.base), 0, SEAL_FILE_BYTES),
+            Step::Checkpoint => {
+                let checkpoint = store.state.latest().checkpoint.position;
+                let position = checkpoint.saturating_sub(HEADER_BYTES as u64);
+                (segment, position, 2 * HEADER_BYTES)
+            }
+            Step::FirstHeader => (segment, 0, HEADER_BYTES),
+            Step::Batches(cursor) => (segment, cursor.position, SCAN_READ_BYTES),
+        };
+        let task = Task::Recovery(RecoveryTask::Verify);
+        store.io.read(queue, task, file, position, length);
+    }
+
+    /// Handles the result of [`SegmentCheck::read`]. Returns whether another read is needed.
+    pub fn on_chunk(&mut self, chunk: &Chunk, store: &Store) -> LogResult<bool> {
+        let next = match self.step {
+            Step::Seal => Some(self.on_seal(&chunk.bytes, store)?),
+            Step::Checkpoint => self.on_checkpoint(chunk, store)?,
+            Step::FirstHeader => is_blank(&chunk.bytes).then(|| self.first_batch()),
+            Step::Batches(cursor) => self.on_batches(cursor, chunk, store)?,
+        };
+        self.step = next.unwrap_or(self.step);
+        Ok(next.is_some())
+    }
+
+    fn first_batch(&self) -> Step {
+        Step::Batches(Cursor::start_of(self.base))
+    }
+
+    fn on_seal(&mut self, file: &[u8], store: &Store) -> LogResult<Step> {
+        let seal = Seal::decode(file).filter(|seal| (seal.base, seal.end) == (self.base, self.end));
+        self.end_position = seal.map(|seal| seal.length_bytes);
+        let bytes = store.segments[self.base].bytes();
+        match self.end_position {
+            Some(sealed) if bytes < sealed => {
+                let reason = format!("segment has {bytes} bytes, but was sealed with {sealed}");
+                let end_of_file = Cursor::new(self.base, self.base, bytes);
+                Err(store.io.corrupt_batch(end_of_file, reason))
+            }
+            Some(sealed) if bytes == sealed => Ok(Step::FirstHeader),
+            _ => Ok(self.first_batch()),
+        }
+    }
+
+    fn on_checkpoint(&self, chunk: &Chunk, store: &Store) -> LogResult<Option<Step>> {
+        let state = store.state.latest();
+        let checkpoint = state.checkpoint.cursor();
+        let after = chunk.at(checkpoint);
+        let before = &chunk.bytes[..chunk.bytes.len() - after.len()];
+        let continues = matches!(check_header(after, self.end), BatchCheck::Valid(..));
+        if continues && state.clean {
+            let reason = "batch after the clean-shutdown checkpoint: the state file is older than the segment";
+            return Err(store.io.corrupt_batch(checkpoint, reason));
+        }
+        if continues || checkpoint.position == 0 || (is_blank(after) && !is_blank(before)) {
+            return Ok(None);
+        }
+        // A record may end with zeros, which must not make every start read a whole segment.
+        if checkpoint.position > store.settings.checkpoint_bytes {
+            return Ok(Some(Step::FirstHeader));
+        }
+        Ok(Some(self.first_batch()))
+    }
+
+    fn on_batches(&self, start: Cursor, chunk: &Chunk, store: &Store) -> LogResult<Option<Step>> {
+        let (mut cursor, file_bytes) = (start, store.segments[self.base].bytes());
+        while cursor.offset < self.end && cursor.position < file_bytes {
+            match check_header(chunk.at(cursor), cursor.offset) {
+                BatchCheck::Valid(header, _) => cursor.skip(&header),
+                _ if cursor != start => return Ok(Some(Step::Batches(cursor))),
+                BatchCheck::Invalid(_) if !is_blank(&chunk.bytes) => return Ok(None),
+                _ => break,
+            }
+        }
+        self.compare(cursor, file_bytes).map_or(Ok(None), |reason| {
+            Err(store.io.corrupt_batch(cursor, reason))
+        })
+    }
+
+    /// Describes the loss, if there is one, in a segment whose batches end at `found`.
+    fn compare(&self, found: Cursor, file_bytes: u64) -> Option<String> {
+        let (offset, end) = (found.offset, self.end);
+        if offset < end {
+            return Some(format!(
+                "offsets {offset} up to {end} are missing: this file is incomplete, or {} is missing",
+                LogFile::Segment(offset).name()
+            ));
+        }
+        let is_misplaced = self.end_position.is_some_and(|end| end != found.position);
+        if offset > end || is_misplaced || found.position > file_bytes {
+            return Some(format!(
+                "segment was truncated or replaced: its batches do not end as recorded for offset {end}"
+            ));
+        }
+        None
+    }
+}
+
+fn is_blank(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}

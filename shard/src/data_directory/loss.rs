@@ -1,0 +1,454 @@
+//! Accepts the loss of files that no other broker has, so that the broker starts with the rest.
+//!
+//! The command works on the directory of a stopped broker. It lists the affected partitions in a file, which the next
+//! start turns into metadata records.
+//!
+//! Invariants:
+//! 1. The list is durable before any evidence of the loss is removed.
+//! 2. A broker does not start while the list is pending, and repeating the command completes it.
+//! 3. A segment, state file or journal is kept in `lost/` before it is changed.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use corelog_control::StoredState;
+use corelog_engine::catalog::qualified_name;
+use corelog_engine::controller::{AcceptedLoss, last_replicas};
+use corelog_engine::disk::{
+    CONTROL_NAME, DiskError, DiskRequest, DiskResult, FileId, JOURNALS_NAME, LogFile,
+};
+use corelog_engine::ids::{ClusterId, LeaderEpoch, Offset, PartitionId};
+use corelog_engine::log::{LogError, OfflineLog, Salvaged};
+use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
+use corelog_engine::metadata::{Image, Replica};
+use corelog_runtime::channel::{Reply, Sender, bounded, reply};
+use corelog_runtime::{CoreOptions, clock, run_core};
+use serde::{Deserialize, Serialize};
+
+use super::metadata_store::{self, StoreFile};
+use super::{
+    DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, ignore_not_found, journal,
+    list_names, lock_unchecked, parse_partition_index, parse_topic_id, read_identity, recovery,
+    write_durably,
+};
+use crate::disk::Disk;
+use crate::object_store::DEFAULT_DIRECTORY;
+use crate::randomness::random_id;
+
+/// The [`LossList`] while the command runs.
+const PENDING_NAME: &str = "loss.pending";
+/// The [`LossList`] until the next start has recorded it in the metadata.
+const ACCEPTED_NAME: &str = "loss.accepted";
+/// The directory of the files that the command has replaced, with a subdirectory for each run.
+pub const LOST_NAME: &str = "lost";
+
+const OPEN_FILES_MAX: usize = 16;
+
+/// The sentence that ends every report of lost data.
+pub(crate) fn remedy(root: &Path) -> String {
+    format!(
+        "If no other broker has the data, restore the file, or stop the broker and accept the loss with \
+         `corelog log accept-loss --data-dir {}`",
+        root.display()
+    )
+}
+
+/// The losses that an operator has accepted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossList {
+    /// Each is `TOPIC_ID/PARTITION`.
+    partitions: BTreeSet<String>,
+    /// Whether the logs that have other replicas may lack records too.
+    pub has_lost_journal: bool,
+    is_rolled_back: bool,
+}
+
+impl LossList {
+    /// Reads the list that awaits a start. It is empty if there is none.
+    pub(super) fn read_accepted(root: &Path) -> io::Result<Self> {
+        if root.join(PENDING_NAME).try_exists()? {
+            return Err(io::Error::other(
+                "`corelog log accept-loss` was interrupted: run it again",
+            ));
+        }
+        Ok(Self::read(&root.join(ACCEPTED_NAME))?.unwrap_or_default())
+    }
+
+    fn read(path: &Path) -> io::Result<Option<Self>> {
+        match fs::read(path) {
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map_err(|error| io::Error::other(format!("{}: {error}", path.display()))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Removes the list once the metadata has it.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn remove(root: &Path) -> io::Result<()> {
+        ignore_not_found(fs::remove_file(root.join(ACCEPTED_NAME)))?;
+        File::open(root)?.sync_all()
+    }
+
+    /// Whether no loss was accepted.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The part that the metadata records.
+    pub fn accepted_loss(&self) -> AcceptedLoss {
+        let parse = |name: &String| {
+            let (topic, partition) = name.split_once('/')?;
+            Some(PartitionId {
+                topic: parse_topic_id(topic)?,
+                partition: parse_partition_index(partition)?,
+            })
+        };
+        AcceptedLoss {
+            partitions: self.partitions.iter().filter_map(parse).collect(),
+            is_rolled_back: self.is_rolled_back,
+        }
+    }
+}
+
+fn list_entry(id: PartitionId) -> String {
+    format!("{}/{}", id.topic, id.partition)
+}
+
+/// What [`accept`] has found.
+#[derive(Debug, Default, Serialize)]
+pub struct LossReport {
+    /// The lost files other than those of partitions, each with its consequence.
+    pub files: Vec<String>,
+    /// The partitions that have lost records, or may have.
+    pub partitions: Vec<PartitionLoss>,
+    /// The directory of the replaced files, if there are any.
+    pub kept_in: Option<PathBuf>,
+}
+
+/// The loss of one partition.
+#[derive(Debug, Serialize)]
+pub struct PartitionLoss {
+    /// The topic, with its tenant unless that is `default`.
+    pub topic: String,
+    /// The partition index.
+    pub partition: u32,
+    /// The file that showed the loss, unless it was a journal.
+    pub cause: Option<String>,
+    /// The first offset and the exclusive end of each range that is lost. These offsets are not used again.
+    pub lost_offsets: Vec<(u64, u64)>,
+    /// The next offset. Records from here on, if there were any, are lost, and their offsets are used again.
+    pub end_offset: u64,
+}
+
+/// Makes the data directory at `root` start with the data that remains, and reports what is lost.
+/// Logs that have another replica are left to the broker, which copies them.
+///
+/// # Errors
+/// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or the disk fails.
+pub fn accept(root: &Path) -> io::Result<LossReport> {
+    let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
+    if !names.iter().any(|name| root.join(name).exists()) {
+        return Err(io::Error::other("it is not a data directory"));
+    }
+    let identity = match read_identity(root) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
+        result => result?,
+    };
+    let _lock = lock_unchecked(root)?;
+    recovery::reject_interrupted(root)?;
+    let mut acceptance = Acceptance {
+        root,
+        lost: root.join(LOST_NAME).join(clock::wall().0.to_string()),
+        report: LossReport::default(),
+    };
+    match metadata_store::read(root)? {
+        StoreFile::Intact(stored) => acceptance.keep_metadata(&stored, identity)?,
+        StoreFile::Missing => acceptance.start_over("is missing or empty", identity)?,
+        StoreFile::Corrupt(_) => acceptance.start_over("is corrupt", identity)?,
+    }
+    let Acceptance {
+        lost, mut report, ..
+    } = acceptance;
+    report.kept_in = lost.exists().then_some(lost);
+    Ok(report)
+}
+
+/// One run of the command.
+struct Acceptance<'a> {
+    root: &'a Path,
+    lost: PathBuf,
+    report: LossReport,
+}
+
+impl Acceptance<'_> {
+    /// Empties the directory, because its logs have no names or settings without the metadata.
+    fn start_over(
+        &mut self,
+        problem: &str,
+        identity: Option<DataDirectoryIdentity>,
+    ) -> io::Result<()> {
+        let store = identity.and_then(|identity| identity.store);
+        if store.is_some_and(|store| store.index.is_none()) {
+            return Err(io::Error::other(format!(
+                "the metadata store {problem}, but other brokers have it: start this one with `seed_brokers`"
+            )));
+        }
+        create_all(&self.lost)?;
+        // The files that make a start fail are moved last.
+        let lists = [PENDING_NAME, ACCEPTED_NAME];
+        let data = [
+            JOURNALS_NAME,
+            DELETING_NAME,
+            REMOVED_NAME,
+            DEFAULT_DIRECTORY,
+            TOPICS_NAME,
+        ];
+        for name in lists
+            .into_iter()
+            .chain(data)
+            .chain([CONTROL_NAME, IDENTITY_NAME])
+        {
+            ignore_not_found(fs::rename(self.root.join(name), self.lost.join(name)))?;
+            File::open(&self.lost)?.sync_all()?;
+            File::open(self.root)?.sync_all()?;
+        }
+        self.report.files.push(format!(
+            "{} {problem}: all topics, groups, tenants and users are lost, and the broker starts as a new cluster",
+            metadata_store::path(self.root).display()
+        ));
+        Ok(())
+    }
+
+    fn keep_metadata(
+        &mut self,
+        stored: &StoredState,
+        identity: Option<DataDirectoryIdentity>,
+    ) -> io::Result<()> {
+        let (root, image) = (self.root, &stored.image);
+        let is_foreign = |identity: &_| metadata_store::is_foreign(stored, identity);
+        let has_logs = image
+            .topics()
+            .any(|topic| metadata_store::has_directory(root, topic.id));
+        let mut identity = match identity {
+            Some(identity) if !is_foreign(&identity) => identity,
+            Some(_) if !has_logs => return self.start_over("belongs to another cluster", identity),
+            _ => self.recreate_identity(image)?,
+        };
+        let pending = LossList::read(&root.join(PENDING_NAME))?;
+        let mut list = pending.map_or_else(|| LossList::read_accepted(root), Ok)?;
+        list.is_rolled_back |= metadata_store::is_rolled_back(stored, &identity);
+        if list.is_rolled_back {
+            self.report_rollback(image)?;
+        }
+        for loss in journal::replay_intact(root)? {
+            list.has_lost_journal = true;
+            let consequence = "any partition may lack its newest records";
+            self.report.files.push(format!("{loss}: {consequence}"));
+        }
+        let write_list =
+            |list: &LossList| write_durably(root, PENDING_NAME, &serde_json::to_vec(list)?);
+        let logs = Vec::from_iter(last_replicas(image, identity.broker));
+        if list.has_lost_journal {
+            list.partitions
+                .extend(logs.iter().map(|(id, ..)| list_entry(*id)));
+            write_list(&list)?;
+            journal::replay_damaged(root, |file| self.preserve(file))?;
+        }
+        let disk = BlockingDisk::start(root)?;
+        let mut outcomes = Vec::new();
+        for (id, _, replica) in &logs {
+            let mut perform = |request| disk.perform(request);
+            outcomes.push(match offline_log(*id, replica, &mut perform).recover() {
+                Ok(end) => Ok(end),
+                Err(LogError::Corruption(cause)) => {
+                    list.partitions.insert(list_entry(*id));
+                    Err(cause.to_string())
+                }
+                Err(error) => return Err(io::Error::other(error.to_string())),
+            });
+        }
+        if list.is_empty() {
+            return Ok(());
+        }
+        write_list(&list)?;
+        for ((id, partition, replica), outcome) in logs.into_iter().zip(outcomes) {
+            if list.partitions.contains(&list_entry(id)) {
+                let epoch_max = (!list.is_rolled_back).then_some(partition.leader_epoch);
+                let salvaged = match outcome {
+                    Ok(end) => Salvaged {
+                        lost: Vec::new(),
+                        end,
+                    },
+                    Err(_) => self.rebuild(id, replica, epoch_max, &disk)?,
+                };
+                self.report_partition(image, id, outcome.err(), &salvaged);
+            }
+        }
+        if let Some(store) = identity.store.as_mut().filter(|_| list.is_rolled_back) {
+            store.index = Some(stored.last_index());
+            metadata_store::update_identity(root, &identity)?;
+        }
+        fs::rename(root.join(PENDING_NAME), root.join(ACCEPTED_NAME))?;
+        File::open(root)?.sync_all()
+    }
+
+    /// Only the cluster id cannot be derived from the metadata. It is the name of the default object store's directory.
+    fn recreate_identity(&mut self, image: &Image) -> io::Result<DataDirectoryIdentity> {
+        let brokers = Vec::from_iter(image.brokers().map(|(id, _)| id));
+        let [broker] = brokers[..] else {
+            return Err(io::Error::other(format!(
+                "{IDENTITY_NAME} is lost, and this is not the only broker: move the data directory away and start \
+                 with `seed_brokers` to rebuild it from the others"
+            )));
+        };
+        let known = match &list_names(&self.root.join(DEFAULT_DIRECTORY))?[..] {
+            [name] => u128::from_str_radix(name, 16).ok().map(u128::to_be_bytes),
+            _ => None,
+        };
+        let identity = DataDirectoryIdentity {
+            cluster: ClusterId(known.unwrap_or_else(random_id)),
+            broker,
+            created_at_ms: clock::wall().0,
+            store: None,
+        };
+        self.preserve_path(IDENTITY_NAME)?;
+        write_durably(self.root, IDENTITY_NAME, &identity.encode())?;
+        let consequence = match known {
+            Some(_) => "it was written again with the same cluster id",
+            None => {
+                "the cluster has a new id, and objects that are stored under the old one are out of reach"
+            }
+        };
+        let finding = format!("{IDENTITY_NAME} is missing or was replaced: {consequence}");
+        self.report.files.push(finding);
+        Ok(identity)
+    }
+
+    fn report_rollback(&mut self, image: &Image) -> io::Result<()> {
+        let mut unknown = list_names(&self.root.join(TOPICS_NAME))?;
+        unknown.retain(|name| parse_topic_id(name).is_some_and(|id| image.topic(id).is_none()));
+        self.report.files.push(format!(
+            "{} is an older copy: later changes to topics, users and settings are lost. \
+             These directories in {TOPICS_NAME}/ are no longer served: {unknown:?}",
+            metadata_store::path(self.root).display()
+        ));
+        Ok(())
+    }
+
+    fn report_partition(
+        &mut self,
+        image: &Image,
+        id: PartitionId,
+        cause: Option<String>,
+        salvaged: &Salvaged,
+    ) {
+        let name = image.topic(id.topic).map(qualified_name);
+        let bounds = |range: &std::ops::Range<Offset>| (range.start.get(), range.end.get());
+        self.report.partitions.push(PartitionLoss {
+            topic: name.unwrap_or_default().into_owned(),
+            partition: id.partition.get(),
+            cause,
+            lost_offsets: salvaged.lost.iter().map(bounds).collect(),
+            end_offset: salvaged.end.get(),
+        });
+    }
+
+    fn rebuild(
+        &self,
+        id: PartitionId,
+        replica: &Replica,
+        epoch_max: Option<LeaderEpoch>,
+        disk: &BlockingDisk,
+    ) -> io::Result<Salvaged> {
+        let mut perform = |request: DiskRequest| {
+            let changed = match &request {
+                DiskRequest::Remove { files, .. } => files.clone(),
+                DiskRequest::Replace { file, .. } | DiskRequest::Truncate { file, .. } => {
+                    vec![file.file]
+                }
+                _ => Vec::new(),
+            };
+            for file in changed {
+                if matches!(
+                    file,
+                    LogFile::Segment(_) | LogFile::StagedSegment(_) | LogFile::State
+                ) {
+                    let preserved = self.preserve(FileId {
+                        partition: id,
+                        file,
+                    });
+                    preserved.map_err(|error| DiskError::Failed(error.to_string()))?;
+                }
+            }
+            disk.perform(request)
+        };
+        let mut log = offline_log(id, replica, &mut perform);
+        log.epoch_max = epoch_max.unwrap_or(log.epoch_max);
+        let failed = |error: String| io::Error::other(format!("failed to rebuild {id}: {error}"));
+        let salvaged = log.rebuild().map_err(|error| failed(error.to_string()))?;
+        log.recover().map_err(|error| failed(error.to_string()))?;
+        Ok(salvaged)
+    }
+
+    fn preserve(&self, file: FileId) -> io::Result<()> {
+        self.preserve_path(&file.path())
+    }
+
+    /// Durably copies a file to `lost/`, if it exists and has no copy yet.
+    fn preserve_path(&self, relative: &str) -> io::Result<()> {
+        let (original, copy) = (self.root.join(relative), self.lost.join(relative));
+        if !original.try_exists()? || copy.try_exists()? {
+            return Ok(());
+        }
+        let directory = copy.parent().unwrap_or(&self.lost);
+        create_all(directory)?;
+        fs::copy(&original, &copy)?;
+        File::open(&copy)?.sync_all()?;
+        File::open(directory)?.sync_all()
+    }
+}
+
+fn offline_log<'a>(
+    partition: PartitionId,
+    replica: &Replica,
+    disk: &'a mut dyn FnMut(DiskRequest) -> DiskResult,
+) -> OfflineLog<'a> {
+    OfflineLog {
+        partition,
+        log_id: replica.log_id,
+        creator: replica.creator,
+        epoch_max: LeaderEpoch(i32::MAX as u32),
+        now: clock::now(),
+        disk,
+    }
+}
+
+/// Performs disk requests on a core of its own, which exits when this is dropped.
+struct BlockingDisk(Sender<(DiskRequest, Reply<DiskResult>)>);
+
+impl BlockingDisk {
+    fn start(root: &Path) -> io::Result<Self> {
+        let (sender, requests) = bounded::<(DiskRequest, Reply<DiskResult>)>(1);
+        let root = root.to_owned();
+        run_core(CoreOptions::default(), move || async move {
+            let disk = Disk::new(&root, OPEN_FILES_MAX);
+            while let Ok((request, result)) = requests.recv().await {
+                let _ = result.send(disk.perform(request).await);
+            }
+        })?;
+        Ok(Self(sender))
+    }
+
+    fn perform(&self, request: DiskRequest) -> DiskResult {
+        let (result, receiver) = reply();
+        // If the core has exited, the dropped request closes `receiver`.
+        drop(self.0.try_send((request, result)));
+        let result = futures_lite::future::block_on(receiver);
+        result.unwrap_or_else(|_| Err(DiskError::Failed(String::from("the I/O thread has exited"))))
+    }
+}

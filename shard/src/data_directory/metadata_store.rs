@@ -1,0 +1,132 @@
+//! Compares the metadata store with the identity file, which records what the store must contain.
+//!
+//! The check precedes Raft, because Raft's own writes would make an older store look current.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use corelog_control::{ControlError, METADATA_FILE_NAME, OfflineStore, StoredState};
+use corelog_engine::disk::CONTROL_NAME;
+use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::DecodeError;
+use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
+
+use super::loss::remedy;
+use super::{DataDirectory, IDENTITY_NAME, TOPICS_NAME, list_names, write_durably};
+
+/// The contents of the store's file.
+pub(super) enum StoreFile {
+    /// The file does not exist or is empty.
+    Missing,
+    Corrupt(String),
+    Intact(Box<StoredState>),
+}
+
+pub(super) fn path(root: &Path) -> PathBuf {
+    root.join(CONTROL_NAME).join(METADATA_FILE_NAME)
+}
+
+/// Reads the store.
+///
+/// # Errors
+/// If the device fails, or a newer build wrote the store.
+pub(super) fn read(root: &Path) -> io::Result<StoreFile> {
+    let path = path(root);
+    match fs::metadata(&path) {
+        Ok(metadata) if metadata.len() > 0 => {}
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => return Ok(StoreFile::Missing),
+    }
+    // redb can panic on a corrupt page.
+    let replay = std::thread::spawn(move || {
+        let store = OfflineStore::open(&path)?;
+        store.verify()?;
+        store.replay()
+    });
+    match replay.join() {
+        Ok(Ok(stored)) => Ok(StoreFile::Intact(Box::new(stored))),
+        Ok(Err(ControlError::Corrupt(reason))) => Ok(StoreFile::Corrupt(reason)),
+        Ok(Err(ControlError::Decode(error)))
+            if !matches!(error, DecodeError::UnsupportedVersion { .. }) =>
+        {
+            Ok(StoreFile::Corrupt(error.to_string()))
+        }
+        Ok(Err(error)) => Err(io::Error::other(error.to_string())),
+        Err(_) => Ok(StoreFile::Corrupt(String::from("invalid page"))),
+    }
+}
+
+/// Whether the store and the identity file belong to different clusters.
+pub(super) fn is_foreign(stored: &StoredState, identity: &DataDirectoryIdentity) -> bool {
+    let both = stored.image.offsets_topic().zip(identity.store);
+    both.is_some_and(|(topic, expected)| topic.id != expected.offsets_topic)
+}
+
+/// Whether the store of a cluster's only broker lacks entries that it had.
+pub(super) fn is_rolled_back(stored: &StoredState, identity: &DataDirectoryIdentity) -> bool {
+    let expected = identity.store.and_then(|store| store.index);
+    stored.is_only_voter(identity.broker) && Some(stored.last_index()) < expected
+}
+
+pub(super) fn has_directory(root: &Path, topic: TopicId) -> bool {
+    root.join(TOPICS_NAME).join(topic.to_string()).exists()
+}
+
+/// Fails if the store is lost or replaced, unless the broker `has_seeds` to rebuild it from.
+pub(super) fn check(
+    root: &Path,
+    identity: &DataDirectoryIdentity,
+    has_seeds: bool,
+) -> io::Result<()> {
+    let path = path(root);
+    let must_exist = identity.store.is_some() || !list_names(&root.join(TOPICS_NAME))?.is_empty();
+    let problem = match read(root)? {
+        StoreFile::Missing if must_exist && has_seeds => {
+            tracing::error!("the metadata store is missing; rebuilding it from the other brokers");
+            return Ok(());
+        }
+        StoreFile::Missing if must_exist => String::from("is missing or empty"),
+        StoreFile::Corrupt(reason) if !has_seeds => {
+            format!("is unreadable: the metadata store is corrupt ({reason})")
+        }
+        StoreFile::Intact(stored) if is_foreign(&stored, identity) => {
+            let has_logs = identity
+                .store
+                .is_some_and(|store| has_directory(root, store.offsets_topic));
+            if has_seeds && has_logs {
+                tracing::error!(
+                    "the metadata store belongs to another cluster; rebuilding it from the other brokers"
+                );
+                fs::rename(&path, path.with_extension("discarded"))?;
+                return File::open(root.join(CONTROL_NAME))?.sync_all();
+            }
+            format!("and {IDENTITY_NAME} belong to different clusters")
+        }
+        StoreFile::Intact(stored) if !has_seeds && is_rolled_back(&stored, identity) => {
+            format!(
+                "is an older copy, which ends at entry {}",
+                stored.last_index()
+            )
+        }
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "{} {problem}. In a cluster, set `seed_brokers` to rebuild it from the other brokers. {}",
+        path.display(),
+        remedy(root)
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, message))
+}
+
+/// Durably replaces the identity file with one that describes the current store.
+///
+/// # Errors
+/// File system errors. The previous file remains valid.
+pub fn update_identity(root: &Path, identity: &DataDirectoryIdentity) -> io::Result<()> {
+    // A running broker must still notice the removal of its directory.
+    if DataDirectory::is_removed(root) {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    write_durably(root, IDENTITY_NAME, &identity.encode())
+}

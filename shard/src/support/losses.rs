@@ -1,0 +1,119 @@
+//! Keeps a broker that has lost files from serving or voting with what remains.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use corelog_control::{AppliedIndex, Control, ControlError};
+use corelog_engine::controller::{last_replicas, mark_replicas_lost};
+use corelog_engine::metadata::Image;
+use corelog_engine::metadata::identity_file::StoreIdentity;
+use tokio::sync::{oneshot, watch};
+
+use super::{SupportOptions, decide_with_retry};
+use crate::data_directory::loss::{LossList, remedy};
+use crate::data_directory::{discard_journals, update_identity};
+
+/// The minimum time between two updates of the identity file.
+const IDENTITY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Marks the replicas as lost if they may lack acknowledged records. The image must be current, and
+/// no core may have opened a log.
+///
+/// # Errors
+/// If a journal is lost and a partition has no other replica.
+pub(super) async fn discard_stale_replicas(
+    control: &Control,
+    options: &SupportOptions,
+) -> Result<(), ControlError> {
+    let (broker, root) = (options.start.broker, &options.data_dir);
+    let (journal_loss, accepted) = (options.losses.journals.first(), &options.losses.accepted);
+    let cause = match journal_loss {
+        Some(loss) => Some(loss.to_string()),
+        None if accepted.has_lost_journal => Some(String::from("a journal was lost")),
+        None => control
+            .has_stale_replicas()
+            .then(|| String::from("the data directory was rolled back")),
+    };
+    if let Some(cause) = cause {
+        let needs_acceptance = journal_loss.is_some();
+        let mark = move |image: &Image| {
+            let last = last_replicas(image, broker).count();
+            if needs_acceptance && last > 0 {
+                return Ok((Vec::new(), Err(last)));
+            }
+            let records = mark_replicas_lost(image, broker);
+            let count = records.len();
+            Ok((records, Ok(count)))
+        };
+        let (_, marked) = decide_with_retry(control, None, mark).await?;
+        let replicas = marked.map_err(|last| {
+            ControlError::DataLost(format!(
+                "{cause}. The journal may have held acknowledged records of {last} partitions that have no other replica. {}",
+                remedy(root)
+            ))
+        })?;
+        if replicas > 0 {
+            tracing::warn!(
+                replicas,
+                cause,
+                "discarded replicas that may lack records; copying them again from their leaders"
+            );
+        }
+        control.clear_stale_replicas().await?;
+    }
+    let storage = |error: std::io::Error| ControlError::Storage(error.to_string());
+    if journal_loss.is_some() {
+        let count = options.losses.journals.len() as u64;
+        options
+            .control_faults
+            .lost_journals
+            .fetch_add(count, Ordering::Relaxed);
+        discard_journals(root).map_err(storage)?;
+    }
+    if !accepted.is_empty() {
+        tracing::warn!("starting without the data whose loss was accepted");
+        LossList::remove(root).map_err(storage)?;
+    }
+    Ok(())
+}
+
+/// Records the progress of the metadata store in the identity file, so that the next start
+/// recognizes another store or an older copy. Records it a last time when `stop` completes.
+pub(super) async fn track_store(
+    control: Control,
+    options: SupportOptions,
+    mut applied: watch::Receiver<AppliedIndex>,
+    mut stop: oneshot::Receiver<()>,
+) {
+    let (mut recorded, mut is_stopping) = (options.identity, false);
+    loop {
+        let index = applied.borrow_and_update().0;
+        let mut identity = recorded;
+        identity.store = control.read(|image| {
+            Some(StoreIdentity {
+                offsets_topic: image.offsets_topic()?.id,
+                index: (image.brokers().count() == 1).then_some(index),
+            })
+        });
+        if identity != recorded {
+            let root = options.data_dir.clone();
+            match tokio::task::spawn_blocking(move || update_identity(&root, &identity)).await {
+                Ok(Ok(())) => recorded = identity,
+                // The next change repeats the update.
+                Ok(Err(error)) => tracing::warn!(%error, "failed to update the identity file"),
+                Err(_) => return,
+            }
+        }
+        if is_stopping {
+            return;
+        }
+        let changed = async {
+            tokio::time::sleep(IDENTITY_INTERVAL).await;
+            applied.changed().await
+        };
+        is_stopping = tokio::select! {
+            changed = changed => changed.is_err(),
+            _ = &mut stop => true,
+        };
+    }
+}

@@ -1,0 +1,51 @@
+//! `log accept-loss`: lets a broker start without files that no other broker has.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use corelog_shard::data_directory::loss::{self, LossReport, PartitionLoss};
+
+use crate::failure::Failure;
+use crate::output::Output;
+
+/// Arguments of `accept-loss`.
+#[derive(Args, Debug)]
+pub struct AcceptLossArguments {
+    /// Data directory of the broker, which must be stopped.
+    #[arg(long, env = "CORELOG_DATA_DIR")]
+    data_dir: PathBuf,
+}
+
+pub(super) fn run(arguments: &AcceptLossArguments, output: &Output) -> Result<(), Failure> {
+    let report = loss::accept(&arguments.data_dir).map_err(|error| {
+        let directory = arguments.data_dir.display();
+        Failure::io(format!("cannot accept a loss in {directory}"), &error)
+    })?;
+    output.result(&report, format_report)
+}
+
+fn format_report(report: &LossReport) -> String {
+    let mut lines = report.files.clone();
+    lines.extend(report.partitions.iter().map(format_partition));
+    if lines.is_empty() {
+        return String::from("found no loss that needs to be accepted");
+    }
+    if let Some(directory) = &report.kept_in {
+        lines.push(format!("the replaced files are in {}", directory.display()));
+    }
+    lines.push(String::from("the loss is accepted; start the broker"));
+    lines.join("\n")
+}
+
+fn format_partition(loss: &PartitionLoss) -> String {
+    let mut lines = vec![format!("{}-{}", loss.topic, loss.partition)];
+    lines.extend(loss.cause.iter().map(|cause| format!("  cause: {cause}")));
+    for (first, end) in &loss.lost_offsets {
+        lines.push(format!("  lost: offsets {first} to {}", end - 1));
+    }
+    lines.push(format!(
+        "  continues at offset {}; any later records are lost",
+        loss.end_offset
+    ));
+    lines.join("\n")
+}

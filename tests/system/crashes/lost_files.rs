@@ -1,0 +1,630 @@
+//! Every kind of file in the data directory is removed or replaced, on one broker and in three zones.
+//!
+//! One broker suffers one kind of damage per file, or all of them with `CORELOG_LONG=1`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::panic::catch_unwind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use corelog_tests::zones::{BrokerSpec, TestCluster};
+use corelog_wire::ErrorCode;
+use serde_json::{Value, json};
+
+use super::damaged_disks::assert_startup_fails;
+use crate::delivery::Fixture;
+use crate::kafka::transactions::Producer;
+use Damage::{Emptied, Foreign, Older, Removed, Truncated, Zeroed};
+use Role::{Data, Identity, Journal, Metadata, Object, Rebuildable};
+
+const REMEDY: &str = "corelog log accept-loss --data-dir";
+const ARGUMENTS: [&str; 2] = [
+    "--journal-partitions-min=1",
+    "--journal-bytes-per-core=1MiB",
+];
+
+/// The topic `events` has this many partitions, with segments at the offsets 0, 3, 6 and 9.
+const PARTITIONS: usize = 10;
+const END_OFFSET: i64 = 11;
+const VALUE_BYTES: usize = 20_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Damage {
+    Removed,
+    Emptied,
+    Zeroed,
+    Truncated,
+    /// Replaced with the file of another cluster.
+    Foreign,
+    Older,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Data,
+    Journal,
+    Metadata,
+    Identity,
+    /// Its loss shows when it is read.
+    Object,
+    Rebuildable,
+}
+
+/// A file or directory. `{events}` is the directory of that topic, `{internal N}` that of a used
+/// partition of the Nth internal topic, and `*` ends the path with the first file of that extension.
+struct Kind(&'static str, Role, &'static [Damage]);
+
+const ANY: &[Damage] = &[Removed, Emptied, Zeroed, Truncated, Foreign];
+const UNREADABLE: &[Damage] = &[Removed, Emptied, Zeroed, Truncated];
+const ANY_OR_OLDER: &[Damage] = &[Removed, Emptied, Zeroed, Truncated, Foreign, Older];
+
+/// No two rows share a partition, so that a replica can suffer all of them at once.
+const KINDS: &[Kind] = &[
+    Kind("journal/0/0.journal", Journal, ANY),
+    Kind("journal/0/1.journal", Journal, ANY),
+    Kind("journal/0", Journal, &[Removed]),
+    Kind("journal", Journal, &[Removed]),
+    Kind("control/0.journal-marker", Rebuildable, UNREADABLE),
+    Kind("{events}/0/00000000000000000000.log", Data, ANY),
+    Kind("{events}/1/00000000000000000003.log", Data, ANY),
+    Kind("{events}/2/00000000000000000006.log", Data, ANY),
+    Kind("{events}/3/00000000000000000009.log", Data, ANY_OR_OLDER),
+    Kind(
+        "{events}/4/state",
+        Data,
+        &[Removed, Emptied, Zeroed, Foreign, Older],
+    ),
+    Kind(
+        "{events}/5/00000000000000000003.seal",
+        Rebuildable,
+        UNREADABLE,
+    ),
+    Kind("{events}/6/00000000000000000003.index", Rebuildable, ANY),
+    Kind(
+        "{events}/7/00000000000000000003.timeindex",
+        Rebuildable,
+        ANY,
+    ),
+    Kind("{events}/8/*.producers", Rebuildable, UNREADABLE),
+    Kind("{events}/9", Data, &[Removed]),
+    Kind("{events}", Data, &[Removed]),
+    Kind("topics", Data, &[Removed]),
+    // The offsets, the transactions, a retry log and the catalog, in any order.
+    Kind("{internal 0}/*.log", Data, &[Removed, Zeroed]),
+    Kind("{internal 1}/*.log", Data, &[Removed, Zeroed]),
+    Kind("{internal 2}/*.log", Data, &[Removed, Zeroed]),
+    Kind("{internal 3}/*.log", Data, &[Removed, Zeroed]),
+    Kind("control/metadata.redb", Metadata, ANY_OR_OLDER),
+    Kind("control", Metadata, &[Removed]),
+    Kind("corelog.identity", Identity, ANY),
+    Kind("corelog.identity", Rebuildable, &[Older]),
+    Kind("objects", Object, &[Removed]),
+    Kind("audit", Rebuildable, &[Removed]),
+    Kind("lock", Rebuildable, &[Removed]),
+];
+
+/// A data directory and the ids of its user topics.
+#[derive(Clone)]
+struct Directory {
+    root: PathBuf,
+    topics: BTreeMap<&'static str, String>,
+}
+
+impl Directory {
+    fn of(fixture: &Fixture, broker: usize) -> Self {
+        let id = |name| {
+            let topic = fixture.get(&format!("/v1/topics/{name}"));
+            (name, topic["id"].as_str().unwrap().to_owned())
+        };
+        Self {
+            root: fixture.cluster.brokers[broker].data_directory(),
+            topics: ["events", "orders", "jobs"].map(id).into(),
+        }
+    }
+
+    fn copy_to(&self, root: PathBuf) -> Self {
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args([&self.root, &root])
+            .status();
+        assert!(copied.unwrap().success());
+        let topics = self.topics.clone();
+        Self { root, topics }
+    }
+
+    /// One partition with records for each internal topic.
+    fn internal_partitions(&self) -> Vec<PathBuf> {
+        let has_records = |partition: &PathBuf| {
+            let segment = fs::read(partition.join("00000000000000000000.log"));
+            segment.is_ok_and(|bytes| bytes.iter().take(61).any(|byte| *byte != 0))
+        };
+        let mut topics = entries(&self.root.join("topics"));
+        topics.retain(|topic| !self.topics.values().any(|id| topic.ends_with(id)));
+        let used = |topic: &PathBuf| entries(topic).into_iter().find(has_records);
+        topics.iter().filter_map(used).collect()
+    }
+
+    fn resolve(&self, pattern: &str) -> PathBuf {
+        let mut path = self.root.clone();
+        for part in pattern.split('/') {
+            path = if part == "{events}" {
+                path.join("topics").join(&self.topics["events"])
+            } else if let Some(index) = part.strip_prefix("{internal ") {
+                let index: usize = index.trim_end_matches('}').parse().unwrap();
+                self.internal_partitions().remove(index)
+            } else if let Some(extension) = part.strip_prefix("*.") {
+                let mut files = entries(&path).into_iter();
+                let found = files.find(|file| file.extension() == Some(extension.as_ref()));
+                found.unwrap_or_else(|| panic!("no file matches {pattern}"))
+            } else {
+                path.join(part)
+            };
+        }
+        path
+    }
+
+    /// Fails if the directory has a file that [`KINDS`] lacks.
+    fn assert_kinds_are_known(&self) {
+        let kind = |path: &Path| path.extension().or(path.file_name()).unwrap().to_owned();
+        let known = BTreeSet::from_iter(KINDS.iter().map(|row| kind(Path::new(row.0))));
+        let mut pending = entries(&self.root);
+        // Their files have no fixed names.
+        pending.retain(|path| !path.ends_with("objects") && !path.ends_with("audit"));
+        while let Some(path) = pending.pop() {
+            if path.is_dir() {
+                pending.extend(entries(&path));
+            } else {
+                // A kill can interrupt the replacement of a file.
+                let is_temporary = kind(&path) == "aside";
+                assert!(
+                    is_temporary || known.contains(&kind(&path)),
+                    "add {path:?} to KINDS"
+                );
+            }
+        }
+    }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap();
+    let sorted: BTreeSet<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    sorted.into_iter().collect()
+}
+
+/// `replacement` returns the file for [`Foreign`] and [`Older`].
+fn inflict(damage: Damage, path: &Path, replacement: impl FnOnce() -> PathBuf) {
+    let content = match damage {
+        Removed if path.is_dir() => return fs::remove_dir_all(path).unwrap(),
+        Removed => return fs::remove_file(path).unwrap(),
+        Emptied => Vec::new(),
+        Zeroed => vec![0; fs::read(path).unwrap().len()],
+        Truncated => {
+            let bytes = fs::read(path).unwrap();
+            bytes[..bytes.len().min(16 << 10) / 2].to_vec()
+        }
+        Foreign | Older => fs::read(replacement()).unwrap(),
+    };
+    fs::write(path, content).unwrap();
+}
+
+fn options(root: Option<&Path>) -> Options {
+    Options {
+        cores: 1,
+        is_cluster_member: true,
+        data_directory: root.map(Path::to_owned),
+        arguments: ARGUMENTS.map(String::from).into(),
+        ..Options::default()
+    }
+}
+
+fn standalone(broker: Broker) -> Fixture {
+    let cluster = TestCluster::standalone(broker);
+    Fixture { cluster }
+}
+
+/// Appends one record with a new idempotent producer, and returns its offset.
+fn produce(fixture: &Fixture, topic: &str, partition: usize, value_bytes: usize) -> i64 {
+    let initialize = || fixture.broker().kafka().ok()?.init_producer().ok();
+    let (producer_id, producer_epoch) = wait::for_value("a producer id", initialize);
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer_id,
+        producer_epoch,
+        base_sequence: 0,
+        ..BatchOptions::default()
+    });
+    let value = vec![b'x'; value_bytes];
+    builder
+        .append(1_700_000_000_000, None, Some(&value), &[])
+        .unwrap();
+    let batch = builder.build().unwrap().freeze();
+    wait::for_value("the leader accepts a record", || {
+        fixture.cluster.brokers.iter().find_map(|broker| {
+            let response = broker
+                .kafka()
+                .ok()?
+                .produce(topic, partition as i32, batch.clone());
+            let response = response.ok()?;
+            (response.error_code == ErrorCode::NONE).then_some(response.base_offset)
+        })
+    })
+}
+
+/// The offsets of the records that `broker` serves in a partition of `events`, once it serves up to `end`.
+fn stored_offsets(broker: &Broker, partition: usize, end: i64) -> Vec<i64> {
+    let (mut offsets, mut next) = (Vec::new(), 0);
+    while next < end {
+        let records = wait::for_value("the broker serves the partition", || {
+            let fetched = broker
+                .kafka()
+                .ok()?
+                .fetch("events", partition as i32, next)
+                .ok()?;
+            Some(fetched.records.to_bytes()).filter(|records| !records.is_empty())
+        });
+        for (header, batch) in corelog_batch::batches(records).flatten() {
+            if header.record_count > 0 {
+                assert!(batch.len() > VALUE_BYTES, "a foreign record is served");
+                offsets.push(header.base_offset);
+            }
+            next = header.next_offset();
+        }
+    }
+    offsets
+}
+
+fn append_events(fixture: &Fixture, count: i64, value_bytes: usize) {
+    for partition in 0..PARTITIONS {
+        for _ in 0..count {
+            produce(fixture, "events", partition, value_bytes);
+        }
+    }
+}
+
+fn create_topics(fixture: &Fixture) {
+    let settings = json!({ "segment.bytes": "65536", "retention.ms": "-1" });
+    fixture.create_topic("events", PARTITIONS, settings);
+    fixture.create_topic("orders", 1, json!({}));
+    fixture.create_topic("jobs", 1, json!({}));
+}
+
+/// Writes to the offsets topic, the transaction log, a retry log and the catalog.
+fn use_internal_topics(fixture: &Fixture) {
+    let addresses = fixture.cluster.addresses();
+    Producer::new(&addresses, "payer", 0).run("init write/12 offset/5 commit/5");
+    fixture.publish("jobs", &[("key", "job")]);
+    fixture.ack("workers", &fixture.lease("workers", "jobs", 1));
+    let upload = json!({ "size": 2 << 20, "sha256": "0".repeat(64) });
+    fixture.post("/v1/topics/orders/uploads", upload);
+}
+
+/// Kills a broker while its journal is in use.
+fn kill_with_journal(fixture: &mut Fixture, broker: usize) {
+    let root = fixture.cluster.brokers[broker].data_directory();
+    wait::until("the journal is in use", || {
+        produce(fixture, "orders", 0, 10);
+        root.join("control/0.journal-marker").exists()
+    });
+    fixture.cluster.brokers[broker].kill9().unwrap();
+}
+
+fn restart_cleanly(fixture: &mut Fixture, broker: usize, while_stopped: impl FnOnce()) {
+    assert!(fixture.cluster.brokers[broker].stop().unwrap().success());
+    while_stopped();
+    fixture.cluster.start_stopped().unwrap();
+}
+
+/// Fills and kills a single broker. Returns its directory, and an older copy next to it.
+fn populate(root: &Path, value_bytes: usize) -> (Directory, Directory) {
+    let mut fixture = standalone(Broker::start(options(Some(root))).unwrap());
+    create_topics(&fixture);
+    append_events(&fixture, END_OFFSET - 1, value_bytes);
+    let directory = Directory::of(&fixture, 0);
+    let mut older = None;
+    restart_cleanly(&mut fixture, 0, || {
+        older = Some(directory.copy_to(root.with_extension("older")));
+    });
+    append_events(&fixture, 1, value_bytes);
+    let (path, binary) = (
+        "/v1/topics/orders/messages:publish",
+        "content-type: application/octet-stream\r\n",
+    );
+    let mut http = fixture.broker().http().unwrap();
+    assert!(
+        http.request_with("POST", path, binary, &vec![1; 2 << 20])
+            .unwrap()
+            .status
+            < 300
+    );
+    use_internal_topics(&fixture);
+    restart_cleanly(&mut fixture, 0, || {});
+    kill_with_journal(&mut fixture, 0);
+    (directory, older.unwrap())
+}
+
+fn accept_loss(root: &Path) -> Value {
+    let mut command = Command::new(binary().unwrap());
+    command.args(["log", "accept-loss", "--json", "--data-dir"]);
+    let output = command.arg(root).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Asserts that `events` lacks exactly the records in the report, and reuses no other offset.
+fn assert_only_reported_records_are_lost(fixture: &Fixture, report: &Value) {
+    for partition in 0..PARTITIONS {
+        let mut losses = report["partitions"].as_array().into_iter().flatten();
+        let loss = losses.find(|loss| loss["topic"] == "events" && loss["partition"] == partition);
+        let loss = loss
+            .cloned()
+            .unwrap_or(json!({ "lost_offsets": [], "end_offset": END_OFFSET }));
+        let ranges: Vec<(i64, i64)> = serde_json::from_value(loss["lost_offsets"].clone()).unwrap();
+        let is_lost = |offset: &i64| {
+            ranges
+                .iter()
+                .any(|&(first, end)| (first..end).contains(offset))
+        };
+        let end = loss["end_offset"].as_i64().unwrap();
+        let expected = Vec::from_iter((0..=end).filter(|offset| !is_lost(offset)));
+        assert_eq!(produce(fixture, "events", partition, VALUE_BYTES), end);
+        assert_eq!(
+            stored_offsets(fixture.broker(), partition, end + 1),
+            expected
+        );
+    }
+}
+
+fn check_single_broker(directory: &Directory, damaged: &Path, role: Role, damage: Damage) {
+    let mut broker = Broker::new(options(Some(&directory.root))).unwrap();
+    let mut report = Value::Null;
+    if !matches!(role, Rebuildable | Object) {
+        let relative = damaged.strip_prefix(&directory.root).unwrap();
+        // An older state file shows in its segment.
+        let named = if damage == Older {
+            relative.parent().unwrap()
+        } else {
+            relative
+        };
+        let name = named.to_str().unwrap();
+        // Every start must find the loss again.
+        assert_startup_fails(&mut broker, REMEDY);
+        assert_startup_fails(&mut broker, name);
+        report = accept_loss(&directory.root);
+        assert!(report.to_string().contains(name), "{report}");
+    }
+    broker.restart().unwrap();
+    let mut fixture = standalone(broker);
+    if role == Metadata && damage != Older {
+        assert_eq!(
+            fixture.request("GET", "/v1/topics/events", &Value::Null).0,
+            404
+        );
+        assert!(
+            Path::new(report["kept_in"].as_str().unwrap())
+                .join("topics")
+                .exists()
+        );
+        return;
+    }
+    assert_only_reported_records_are_lost(&fixture, &report);
+    if role == Object {
+        let (path, binary) = (
+            "/v1/topics/orders/partitions/0/messages/0",
+            "accept: application/octet-stream\r\n",
+        );
+        let response = fixture
+            .broker()
+            .http()
+            .unwrap()
+            .request_with("GET", path, binary, &[]);
+        assert!(response.unwrap().status >= 400);
+    } else {
+        use_internal_topics(&fixture);
+    }
+    fixture.restart();
+}
+
+#[test]
+fn single_broker_stops_until_the_loss_is_accepted() {
+    let scratch = Scratch::new("lost-files").unwrap();
+    let (original, older) = populate(&scratch.path().join("original"), VALUE_BYTES);
+    let (foreign, _) = populate(&scratch.path().join("foreign"), VALUE_BYTES - 1_000);
+    original.assert_kinds_are_known();
+    assert_eq!(original.internal_partitions().len(), 4);
+    let is_long = std::env::var_os("CORELOG_LONG").is_some();
+    let mut failures = Vec::new();
+    for (index, &Kind(pattern, role, damages)) in KINDS.iter().enumerate() {
+        let one = [damages[index % damages.len()]];
+        for &damage in if is_long { damages } else { &one } {
+            eprintln!("{pattern}: {damage:?}");
+            let directory = original.copy_to(scratch.path().join("data"));
+            let (path, source) = (
+                directory.resolve(pattern),
+                if damage == Older { &older } else { &foreign },
+            );
+            inflict(damage, &path, || source.resolve(pattern));
+            if catch_unwind(|| check_single_broker(&directory, &path, role, damage)).is_err() {
+                failures.push((pattern, damage));
+            }
+            fs::remove_dir_all(&directory.root).unwrap();
+        }
+    }
+    assert_eq!(failures, []);
+}
+
+#[test]
+fn clean_shutdown_leaves_no_journal_to_lose() {
+    let mut fixture = standalone(Broker::start(options(None)).unwrap());
+    create_topics(&fixture);
+    let root = fixture.broker().data_directory();
+    wait::until("the journal is in use", || {
+        produce(&fixture, "orders", 0, 10);
+        root.join("control/0.journal-marker").exists()
+    });
+    restart_cleanly(&mut fixture, 0, || {
+        fs::remove_dir_all(root.join("journal")).unwrap();
+        assert_eq!(
+            accept_loss(&root),
+            json!({ "files": [], "partitions": [], "kept_in": null })
+        );
+    });
+}
+
+/// The index of the broker that loses files.
+const VICTIM: usize = 2;
+
+fn start_zones(store: &Scratch) -> Fixture {
+    let url = format!("--object-store-url=file://{}", store.path().display());
+    let spec = |zone| BrokerSpec {
+        arguments: ARGUMENTS
+            .map(String::from)
+            .into_iter()
+            .chain([url.clone()])
+            .collect(),
+        ..BrokerSpec::in_zone(zone)
+    };
+    let cluster = TestCluster::start_brokers(["a", "b", "c"].map(spec).into()).unwrap();
+    let fixture = Fixture { cluster };
+    create_topics(&fixture);
+    fixture.cluster.wait_fully_replicated().unwrap();
+    fixture
+}
+
+/// Starts the victim, and waits until it serves all records. Its `counter` must reach `count`.
+fn assert_repairs_itself(fixture: &mut Fixture, counter: &str, count: usize) {
+    fixture.cluster.start_stopped().unwrap();
+    let victim = &fixture.cluster.brokers[VICTIM];
+    wait::for_state(
+        || victim.counter(counter).unwrap(),
+        |found| *found >= count as u64,
+    );
+    for partition in 0..PARTITIONS {
+        assert_eq!(
+            stored_offsets(victim, partition, END_OFFSET),
+            Vec::from_iter(0..END_OFFSET)
+        );
+    }
+    fixture.cluster.wait_converged("events").unwrap();
+}
+
+#[test]
+fn replica_repairs_itself() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    append_events(&fixture, END_OFFSET, VALUE_BYTES);
+    use_internal_topics(&fixture);
+    fixture.cluster.wait_converged("events").unwrap();
+    let (directory, peer) = (Directory::of(&fixture, VICTIM), Directory::of(&fixture, 1));
+    wait::until("the victim has all logs", || {
+        directory.internal_partitions().len() == 4
+    });
+    restart_cleanly(&mut fixture, VICTIM, || {});
+    kill_with_journal(&mut fixture, VICTIM);
+    directory.assert_kinds_are_known();
+
+    let is_small = |kind: &&Kind| kind.1 == Rebuildable || (kind.1 == Data && kind.0.contains('/'));
+    let (small, large): (Vec<_>, Vec<_>) = KINDS.iter().partition(is_small);
+    let paths = Vec::from_iter(small.iter().map(|kind| directory.resolve(kind.0)));
+    for (index, (Kind(_, _, damages), path)) in small.iter().zip(paths).enumerate() {
+        // The segments of a peer are identical, and there is no older copy.
+        let damages = Vec::from_iter(damages.iter().filter(|damage| UNREADABLE.contains(damage)));
+        if let Some(damage) = damages.iter().cycle().nth(index) {
+            inflict(**damage, &path, || unreachable!());
+        }
+    }
+    let lost = small.iter().filter(|kind| kind.1 == Data).count();
+    assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", lost);
+
+    for &Kind(pattern, role, _) in large.into_iter().filter(|kind| kind.1 != Object) {
+        eprintln!("{pattern}");
+        kill_with_journal(&mut fixture, VICTIM);
+        let path = directory.resolve(pattern);
+        let damage = if role == Identity || pattern.ends_with("1.journal") {
+            Foreign
+        } else {
+            Removed
+        };
+        inflict(damage, &path, || peer.resolve(pattern));
+        match role {
+            Journal => assert_repairs_itself(&mut fixture, "corelog_journals_lost_total", 1),
+            Data => assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", PARTITIONS),
+            Identity => {
+                // The wrong volume may be mounted, so the broker leaves the directory alone.
+                assert_startup_fails(&mut fixture.cluster.brokers[VICTIM], "belongs to broker 2");
+                fs::remove_dir_all(&directory.root).unwrap();
+                assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", PARTITIONS);
+            }
+            _ => assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", 0),
+        }
+    }
+}
+
+#[test]
+fn only_replica_in_a_cluster_stops_until_the_loss_is_accepted() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    fixture
+        .cluster
+        .create_topic_with_replicas("single", 3, 1)
+        .unwrap();
+    for partition in 0..3 {
+        produce(&fixture, "single", partition, 10);
+    }
+    let root = fixture.cluster.brokers[VICTIM].data_directory();
+    let topic = root
+        .join("topics")
+        .join(fixture.get("/v1/topics/single")["id"].as_str().unwrap());
+    let log = entries(&topic).remove(0);
+    let partition: usize = log.file_name().unwrap().to_str().unwrap().parse().unwrap();
+
+    restart_cleanly(&mut fixture, VICTIM, || {
+        fs::remove_file(log.join("00000000000000000000.log")).unwrap();
+    });
+    let victim = &fixture.cluster.brokers[VICTIM];
+    assert_eq!(
+        victim
+            .counter("corelog_last_replicas_damaged_total")
+            .unwrap(),
+        1
+    );
+    assert!(victim.log_tail().contains(REMEDY));
+    let health = || {
+        victim
+            .http()
+            .unwrap()
+            .request("GET", "/v1/cluster/health", b"")
+            .unwrap()
+            .json()
+            .unwrap()
+    };
+    wait::for_state(health, |health| {
+        health["problems"]
+            .to_string()
+            .contains(&format!("single-{partition}"))
+    });
+    restart_cleanly(&mut fixture, VICTIM, || {
+        assert_eq!(
+            accept_loss(&root)["partitions"][0]["lost_offsets"],
+            json!([[0, 1]])
+        );
+    });
+    assert_eq!(produce(&fixture, "single", partition, 10), 1);
+
+    restart_cleanly(&mut fixture, VICTIM, || {});
+    kill_with_journal(&mut fixture, VICTIM);
+    fs::remove_dir_all(root.join("journal")).unwrap();
+    assert_startup_fails(&mut fixture.cluster.brokers[VICTIM], REMEDY);
+    assert_eq!(accept_loss(&root)["partitions"][0]["end_offset"], 2);
+    fixture.cluster.start_stopped().unwrap();
+    assert!(
+        fixture.cluster.brokers[VICTIM]
+            .log_tail()
+            .contains("discarded replicas")
+    );
+    assert_eq!(produce(&fixture, "single", partition, 10), 2);
+    fixture.cluster.wait_converged("orders").unwrap();
+}
