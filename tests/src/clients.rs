@@ -40,7 +40,7 @@ pub struct Client {
 pub const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
 /// All clients under test.
-pub static CLIENTS: [Client; 8] = [
+pub static CLIENTS: [Client; 9] = [
     Client {
         name: "kcat",
         unsupported: &["create", "groups", "delete-group"],
@@ -56,6 +56,7 @@ pub static CLIENTS: [Client; 8] = [
         group_protocol: "classic",
     },
     Client::fully_supported("kafkajs"),
+    Client::fully_supported("platformatic"),
     Client::fully_supported("franz-go"),
     Client::fully_supported("sarama"),
     Client::fully_supported("java"),

@@ -60,7 +60,8 @@ def probe(brokers, topic, partitions):
 
 def consume(brokers, topic, group, from_ms):
     protocol = {"session.timeout.ms": 10_000, "heartbeat.interval.ms": 500}
-    if os.environ.get("CORELOG_GROUP_PROTOCOL") == "consumer":
+    uses_consumer_protocol = os.environ.get("CORELOG_GROUP_PROTOCOL") == "consumer"
+    if uses_consumer_protocol:
         protocol = {"group.protocol": "consumer"}
     consumer = Consumer({
         **connection(brokers),
@@ -95,7 +96,7 @@ def consume(brokers, topic, group, from_ms):
             line.record(item.partition(), item.offset(), item.timestamp()[1], item.key(), item.value(), item.headers())
             for item in messages
         ]})
-        if group:
+        if group or uses_consumer_protocol:
             try:
                 consumer.commit(asynchronous=False)
             except KafkaException as error:

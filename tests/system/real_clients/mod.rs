@@ -11,6 +11,7 @@ mod ecosystem;
 mod setup;
 mod consumer_protocol;
 mod share_groups;
+mod offsets;
 
 use std::thread;
 use std::time::Instant;
