@@ -154,6 +154,31 @@ random_id!(
     IncarnationId
 );
 
+impl Generation {
+    /// Stands for a negative generation in a Kafka request. No member has it.
+    pub const NONE: Self = Self(u32::MAX);
+}
+
+/// The offset that a group has committed for a partition. As in Kafka, it is stored and returned unchanged even if it is
+/// negative: kafkajs commits -1 for "latest" and -2 for "earliest".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct GroupOffset(#[n(0)] pub i64);
+
+impl GroupOffset {
+    /// The next offset to process. `None` for a negative value, which readers treat as if nothing were committed.
+    pub fn position(self) -> Option<Offset> {
+        Offset::from_wire(self.0)
+    }
+}
+
+impl From<Offset> for GroupOffset {
+    /// Saturates at `i64::MAX`, which is past the end of every log.
+    fn from(offset: Offset) -> Self {
+        Self(i64::try_from(offset.0).unwrap_or(i64::MAX))
+    }
+}
+
 impl Offset {
     /// The offset from a signed wire field; `None` if negative.
     pub fn from_wire(value: i64) -> Option<Self> {

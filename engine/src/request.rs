@@ -13,7 +13,10 @@ use minicbor::{Decode, Encode};
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
 use crate::group::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus};
-use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, TenantId};
+use crate::ids::{
+    BrokerId, Generation, GroupOffset, LeaderEpoch, LogId, Offset, PartitionId, TenantId,
+};
+use crate::metadata::FeatureLevel;
 use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
 use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
@@ -562,12 +565,18 @@ pub enum GroupAction {
 }
 
 impl GroupAction {
-    /// Whether the action requires [`crate::metadata::FeatureLevel::DELIVERY`].
-    pub fn is_incremental(&self) -> bool {
-        matches!(
-            self,
-            Self::MemberHeartbeat(_) | Self::ClaimShareGroup | Self::JoinIncrementally(_)
-        )
+    /// The feature level that every coordinator needs to replay the action's records, if there is one.
+    pub fn min_feature_level(&self) -> Option<FeatureLevel> {
+        match self {
+            Self::MemberHeartbeat(_) | Self::ClaimShareGroup | Self::JoinIncrementally(_) => {
+                Some(FeatureLevel::DELIVERY)
+            }
+            Self::Commit(commit) if commit.has_negative_offset() => Some(FeatureLevel::HARDENING),
+            Self::CommitInTransaction(request) if request.commit.has_negative_offset() => {
+                Some(FeatureLevel::HARDENING)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -653,12 +662,27 @@ pub struct LeavingMember {
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Commit {
     /// The committing member. `None` for an admin client or a standalone consumer, which may commit
-    /// only while the group is empty.
+    /// only while the group is empty. An empty group ignores a member with [`Generation::NONE`].
     #[n(0)]
     pub fence: Option<MemberFence>,
     /// The offsets to commit.
     #[n(1)]
     pub offsets: Vec<OffsetToCommit>,
+}
+
+impl Commit {
+    /// Whether the caller claims no generation, and may therefore commit to an empty group. A consumer of the KIP-848
+    /// protocol chooses its own member id, and sends it even if it never joins.
+    pub fn is_standalone(&self) -> bool {
+        self.fence
+            .as_ref()
+            .is_none_or(|fence| fence.generation == Generation::NONE)
+    }
+
+    fn has_negative_offset(&self) -> bool {
+        let mut offsets = self.offsets.iter();
+        offsets.any(|entry| entry.offset.position().is_none())
+    }
 }
 
 /// The offset to commit for one partition.
@@ -669,7 +693,7 @@ pub struct OffsetToCommit {
     pub partition: PartitionId,
     /// The next offset to process.
     #[n(1)]
-    pub offset: Offset,
+    pub offset: GroupOffset,
     /// The epoch of the last processed record, if known.
     #[n(2)]
     pub leader_epoch: Option<LeaderEpoch>,
@@ -806,7 +830,7 @@ pub struct CommittedOffset {
     pub partition: PartitionId,
     /// The next offset to process.
     #[n(1)]
-    pub offset: Offset,
+    pub offset: GroupOffset,
     /// The leader epoch provided with the commit.
     #[n(2)]
     pub leader_epoch: Option<LeaderEpoch>,

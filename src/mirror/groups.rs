@@ -350,7 +350,10 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
             continue;
         };
         let target = target.as_ref().map_err(|it| it.message.clone())?;
-        offsets.retain(|index, it| it.0 >= 0 && (*index as usize) < target.partitions.len());
+        // A share group has -1 for a partition without state. In a consumer group, a negative offset is a commit.
+        offsets.retain(|index, (offset, _)| {
+            (*offset >= 0 || !group.is_share) && (*index as usize) < target.partitions.len()
+        });
         if target.role != *role || offsets.is_empty() {
             continue;
         }
@@ -362,6 +365,9 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
             );
         }
         for (index, (offset, metadata)) in &mut offsets {
+            if *offset < 0 {
+                continue;
+            }
             let is_switching = source.role == Role::Frozen;
             let partitions = source.partition(*index).zip(target.partition(*index));
             let (source, target) =
@@ -457,8 +463,11 @@ async fn write(
         let response = target
             .call(&coordinator(target, name).await?, &request)
             .await?;
-        for it in response.topics.iter().flat_map(|it| &it.partitions) {
-            check(operation, it.error_code, &None)?;
+        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+            // A target below feature level 9 rejects a negative offset, and keeps the previous one.
+            if partition.error_code != ErrorCode::OFFSET_OUT_OF_RANGE {
+                check(operation, partition.error_code, &None)?;
+            }
         }
     }
     if !resets.is_empty() {

@@ -11,8 +11,8 @@ use corelog_tests::wait;
 use corelog_tests::{http, kafka, message_api};
 use corelog_wire::frame::{decode_response, encode_request};
 use corelog_wire::{
-    DecodeLimits, ErrorCode, FetchPartition, FetchRequest, FetchTopic, InitProducerIdRequest,
-    PartitionProduceData, ProduceRequest, Records, Request, TopicProduceData,
+    DecodeLimits, ErrorCode, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData,
+    ProduceRequest, Records, Request, TopicProduceData,
 };
 
 const TOPIC: &str = "orders";
@@ -181,15 +181,14 @@ fn five_in_flight_batches_are_deduplicated_after_kill() {
 }
 
 /// Requests the next producer id and epoch, as a fenced producer does.
-fn bump(kafka: &mut kafka::Connection, (id, epoch): (i64, i16)) -> (i64, i16) {
-    let request = InitProducerIdRequest {
-        producer_id: id,
-        producer_epoch: epoch,
-        ..InitProducerIdRequest::default()
-    };
-    let response = kafka.request(&request, 4).unwrap();
-    assert_eq!(response.error_code, ErrorCode::NONE);
-    (response.producer_id, response.producer_epoch)
+fn bump(broker: &Broker, (id, epoch): (i64, i16)) -> (i64, i16) {
+    let body = serde_json::json!({ "producer_id": id, "producer_epoch": epoch });
+    let granted = connect_http(broker).post("/v1/producers", &body).unwrap();
+    let number = |name: &str| granted[name].as_i64().unwrap();
+    (
+        number("producer_id"),
+        number("producer_epoch").try_into().unwrap(),
+    )
 }
 
 #[test]
@@ -197,7 +196,7 @@ fn producer_epoch_is_not_reissued_after_kill() {
     let mut broker = start(1);
     let (id, first_epoch) = connect_kafka(&broker).init_producer().unwrap();
     for round in 0..3 {
-        let bumped = bump(&mut connect_kafka(&broker), (id, first_epoch));
+        let bumped = bump(&broker, (id, first_epoch));
         assert_eq!(bumped, (id, first_epoch + 1 + round));
         broker.kill9().unwrap();
         broker.restart().unwrap();
@@ -210,7 +209,7 @@ fn producer_gets_new_id_on_epoch_exhaustion() {
     let mut kafka = connect_kafka(&broker);
     let (id, first_epoch) = kafka.init_producer().unwrap();
     assert_eq!(first_epoch, 0);
-    let mut bump = |epoch: i16| bump(&mut kafka, (id, epoch));
+    let bump = |epoch: i16| bump(&broker, (id, epoch));
     assert_eq!(bump(0), (id, 1));
     assert_eq!(bump(i16::MAX - 2), (id, i16::MAX - 1));
     // Bump twice from the second-highest epoch and once from the highest.

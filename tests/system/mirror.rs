@@ -210,6 +210,13 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
     wait_until_copied(&source, &target);
     wait::for_state(|| committed(&target, "billing"), |it| *it == 4);
     wait::for_state(|| committed(&target, "workers"), |it| *it == 1);
+    // A negative offset replaces the copied one, so that the group also resets in the target.
+    let mut kafka = source.broker().kafka().unwrap();
+    kafka.commit("billing", "orders", 0, -2).unwrap();
+    let mut kafka = target.broker().kafka().unwrap();
+    wait::until("the negative offset is copied", || {
+        kafka.committed("billing", "orders", 0).unwrap() == -2
+    });
     let change = json!({ "partitions": 2, "settings": { "retention.ms": "86400456" } });
     source.call("PATCH", "/v1/topics/orders", &change);
     wait::for_state(

@@ -167,6 +167,19 @@ fn http_reader_starts_each_added_partition_at_its_first_message() {
 }
 
 #[test]
+fn negative_commit_does_not_drain_a_source() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    fixture.publish("t", &[(&key_of(1, 2), "1")]);
+    grow(&fixture, 2);
+    let mut kafka = fixture.broker().kafka().unwrap();
+    kafka.commit("reader", "t", 0, -1).unwrap();
+    let body = json!({ "topics": ["t"] });
+    let joined = fixture.post("/v1/groups/reader/members:join", body);
+    assert_eq!(joined["assignment"][0]["partitions"], json!([0]));
+}
+
+#[test]
 fn consume_reaches_the_end_of_added_partitions_before_it_exits() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));

@@ -436,7 +436,7 @@ impl<R: Runtime> Client<R> {
             for stored in &topic.partitions {
                 let key = (topic.name.to_string(), stored.partition_index);
                 let (committed, _) = positions.entry(key).or_default();
-                *committed = Some(stored.committed_offset);
+                *committed = Some(stored.committed_offset).filter(|offset| *offset >= 0);
             }
         }
         let positions = positions.into_iter();

@@ -206,6 +206,7 @@ impl<R: Runtime> Client<R> {
     /// Returns the topic, the partition and the committed offset of each partition that a group has
     /// committed. Waits up to the leader timeout for transactions that have pending offsets for these
     /// partitions (KIP-447). As in Kafka, a partition whose first offset is still pending is omitted.
+    /// So is a partition with a negative offset, with which some clients request a reset.
     ///
     /// # Errors
     /// [`ClientError::Rejected`], with `UNSTABLE_OFFSET_COMMIT` if a transaction stays open, or a
@@ -226,13 +227,15 @@ impl<R: Runtime> Client<R> {
             check(response.error_code)?;
             let mut offsets = Vec::new();
             for topic in &response.topics {
-                for it in &topic.partitions {
-                    check(it.error_code)?;
-                    offsets.push((
-                        topic.name.to_string(),
-                        it.partition_index,
-                        it.committed_offset,
-                    ));
+                for partition in &topic.partitions {
+                    check(partition.error_code)?;
+                    if partition.committed_offset >= 0 {
+                        offsets.push((
+                            topic.name.to_string(),
+                            partition.partition_index,
+                            partition.committed_offset,
+                        ));
+                    }
                 }
             }
             Ok(offsets)

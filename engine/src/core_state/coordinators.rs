@@ -23,7 +23,7 @@ use crate::group::{
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
-use crate::metadata::{Applied, FeatureLevel, OFFSETS_TOPIC};
+use crate::metadata::{Applied, OFFSETS_TOPIC};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::rejection::Rejection;
 use crate::request::{GroupRequest, RequestId, Response};
@@ -77,7 +77,8 @@ impl Coordinators {
             return Err(Rejection::CoordinatorUnavailable);
         }
         // The sender has checked the feature level, so this core's metadata is behind.
-        if request.action.is_incremental() && env.image.feature_level() < FeatureLevel::DELIVERY {
+        let required = request.action.min_feature_level();
+        if required.is_some_and(|level| env.image.feature_level() < level) {
             return Err(Rejection::CoordinatorLoading);
         }
         let tenant = env.image.registry().tenant(request.tenant());

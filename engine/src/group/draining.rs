@@ -37,7 +37,8 @@ pub(super) fn undrained(
             topic: topic.id,
             partition: PartitionIndex(index),
         };
-        offsets.get(&id).map_or(Offset::ZERO, |it| it.offset)
+        let position = offsets.get(&id).and_then(|stored| stored.offset.position());
+        position.unwrap_or(Offset::ZERO)
     };
     let map = topic
         .slot_map
@@ -162,7 +163,7 @@ impl Group {
             .filter(|id| self.has_topic(id.topic));
         let initial = |id: &PartitionId| CommittedOffset {
             partition: *id,
-            offset: Offset::ZERO,
+            offset: Offset::ZERO.into(),
             leader_epoch: None,
             metadata: String::new(),
             commit_time_ms: 0,

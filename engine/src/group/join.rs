@@ -32,8 +32,7 @@ pub(super) fn validate_join(join: &Join, settings: &Settings) -> Result<(), Reje
         .chain(join.protocols.iter().map(|(name, _)| name))
         .any(|name| name.len() > NAME_BYTES_MAX);
     let needs_id = join.member_id.is_empty() && join.new_member_id.is_empty();
-    let empty_instance_id = join.instance_id.as_ref().is_some_and(String::is_empty);
-    if too_long || needs_id || empty_instance_id || join.protocols.len() > PROTOCOLS_MAX {
+    if too_long || needs_id || join.protocols.len() > PROTOCOLS_MAX {
         return Err(Rejection::InvalidRequest);
     }
     let sizes = join.protocols.iter().map(|(_, metadata)| metadata.len());

@@ -479,8 +479,10 @@ impl Coordinator {
             {
                 return None;
             }
-            GroupAction::Commit(commit) if commit.fence.is_none() => return None,
-            GroupAction::CommitInTransaction(it) if it.commit.fence.is_none() => return None,
+            GroupAction::Commit(commit) if commit.is_standalone() => return None,
+            GroupAction::CommitInTransaction(request) if request.commit.is_standalone() => {
+                return None;
+            }
             GroupAction::EndTransaction(_) => Ok(GroupResponse::TransactionEnded),
             GroupAction::Join(_)
             | GroupAction::JoinIncrementally(_)

@@ -23,7 +23,7 @@ use crate::request::{
 impl Group {
     /// Handles an OffsetCommit request.
     pub(super) fn commit(&mut self, id: RequestId, commit: Commit, ctx: &mut Context<'_>) {
-        if let Err(rejection) = self.admit_commit(commit.fence.as_ref()) {
+        if let Err(rejection) = self.admit_commit(self.fence_of(&commit)) {
             return ctx.reject(id, rejection);
         }
         if let Some(fence) = &commit.fence {
@@ -43,6 +43,14 @@ impl Group {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
         self.append_offsets(id, offsets, results, ctx);
+    }
+
+    /// The member that a commit must come from. An empty group has no members to protect from a standalone consumer.
+    pub(super) fn fence_of<'a>(&self, commit: &'a Commit) -> Option<&'a MemberFence> {
+        if self.phase == Phase::Empty && commit.is_standalone() {
+            return None;
+        }
+        commit.fence.as_ref()
     }
 
     /// Checks that the caller may commit offsets in the group's current state.

@@ -1,9 +1,10 @@
 //! The record format of the offsets topic. It is specific to corelog.
 //!
 //! A key consists of a magic byte, version, kind and key fields. A value consists of a magic byte,
-//! version and value fields. Integers and lengths are unsigned LEB128 varints. The enclosing batch
-//! provides framing and the checksum. Every length is checked against the remaining input before
-//! memory is allocated, so a malformed record only causes an error.
+//! version and value fields. Integers and lengths are unsigned LEB128 varints, and a negative offset is
+//! stored as its two's complement. The enclosing batch provides framing and the checksum.
+//! Every length is checked against the remaining input before memory is allocated, so a malformed
+//! record only causes an error.
 //!
 //! | kind | key fields | value |
 //! |---|---|---|
@@ -27,8 +28,8 @@ use super::id::GroupId;
 use super::transactions::PendingKey;
 use super::{GroupRecord, ReplayError};
 use crate::ids::{
-    Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerId, TenantId, TopicId,
-    TransactionSerial,
+    Generation, GroupOffset, LeaderEpoch, PartitionId, PartitionIndex, ProducerId, TenantId,
+    TopicId, TransactionSerial,
 };
 
 const KEY_MAGIC: u8 = 0xC7;
@@ -88,7 +89,7 @@ pub(super) struct RecordedMember {
 /// A committed offset, in memory and in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredOffset {
-    pub offset: Offset,
+    pub offset: GroupOffset,
     pub leader_epoch: Option<LeaderEpoch>,
     pub metadata: String,
     pub commit_time_ms: u64,
@@ -278,7 +279,7 @@ impl StoredOffset {
     }
 
     fn encode_after(&self, mut out: Vec<u8>) -> Bytes {
-        put_varint(&mut out, self.offset.get());
+        put_varint(&mut out, self.offset.0.cast_unsigned());
         let epoch = self
             .leader_epoch
             .map_or(0, |epoch| u64::from(epoch.get()) + 1);
@@ -293,7 +294,7 @@ impl StoredOffset {
     }
 
     fn decode_rest(mut reader: Reader<'_>) -> Result<Self, ReplayError> {
-        let offset = Offset(reader.varint()?);
+        let offset = GroupOffset(reader.varint()?.cast_signed());
         let leader_epoch = match reader.varint()?.checked_sub(1) {
             None => None,
             Some(epoch) => Some(LeaderEpoch(
@@ -303,9 +304,6 @@ impl StoredOffset {
         let commit_time_ms = reader.varint()?;
         let metadata = reader.string()?;
         reader.expect_end()?;
-        if offset.get() > i64::MAX as u64 {
-            return Err(reader.malformed());
-        }
         Ok(Self {
             offset,
             leader_epoch,

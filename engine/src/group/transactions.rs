@@ -133,7 +133,7 @@ impl Group {
         ctx: &mut Context<'_>,
     ) {
         let (producer, commit) = (request.producer.id, request.commit);
-        if let Err(rejection) = self.admit_transactional_commit(commit.fence.as_ref()) {
+        if let Err(rejection) = self.admit_transactional_commit(self.fence_of(&commit)) {
             return ctx.reject(id, rejection);
         }
         let is_current = |serial: &_| {

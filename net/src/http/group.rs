@@ -74,7 +74,8 @@ impl JoinBody {
     ///
     /// # Errors
     ///
-    /// 400 if there are no topics, a topic name is empty or too long, or a timeout is out of range.
+    /// 400 if there are no topics, a topic name is empty or too long, the instance id is empty, or a
+    /// timeout is out of range.
     pub fn validate(self, client: JoiningClient) -> Result<Join, Problem> {
         let topics: BTreeSet<String> = self.topics.into_iter().collect();
         if topics.is_empty() {
@@ -85,6 +86,9 @@ impl JoinBody {
             .any(|topic| topic.is_empty() || topic.len() > TOPIC_NAME_BYTES_MAX)
         {
             return Err(Rejection::InvalidTopic.into());
+        }
+        if self.instance_id.as_ref().is_some_and(String::is_empty) {
+            return Err(Problem::invalid("instance_id must not be empty"));
         }
         let session_timeout_ms = self.session_timeout_ms.unwrap_or(LEASE_MS_DEFAULT);
         let rebalance_timeout_ms = self.rebalance_timeout_ms.unwrap_or(session_timeout_ms);

@@ -15,8 +15,24 @@ use corelog_wire::{
 
 use super::groups::{generation_id, optional_string};
 
+/// Maximum length of the member id of a share consumer, in bytes: a UUID in its canonical form.
+pub const SHARE_MEMBER_ID_BYTES_MAX: usize = 36;
+
 /// Converts a ConsumerGroupHeartbeat request. The caller adds the client's id and host.
-pub fn consumer_heartbeat(request: &ConsumerGroupHeartbeatRequest) -> MemberHeartbeat {
+///
+/// # Errors
+/// [`Rejection::InvalidRequest`] if an id is blank, or a joining member omits its partitions.
+pub fn consumer_heartbeat(
+    request: &ConsumerGroupHeartbeatRequest,
+) -> Result<MemberHeartbeat, Rejection> {
+    let mut ids = [&request.group_id, &request.member_id]
+        .into_iter()
+        .chain(&request.instance_id)
+        .chain(&request.rack_id);
+    let is_joining = request.member_epoch == MemberHeartbeat::JOIN;
+    if ids.any(|id| id.trim().is_empty()) || (is_joining && request.topic_partitions.is_none()) {
+        return Err(Rejection::InvalidRequest);
+    }
     let owned = request.topic_partitions.as_ref().map(|topics| {
         let partitions = topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|index| PartitionId {
@@ -26,35 +42,55 @@ pub fn consumer_heartbeat(request: &ConsumerGroupHeartbeatRequest) -> MemberHear
         });
         partitions.collect()
     });
-    let topics = request.subscribed_topic_names.as_ref();
-    MemberHeartbeat {
+    // An empty name is not an error, but names no topic.
+    let topics = request.subscribed_topic_names.as_ref().map(|names| {
+        let names = names.iter().filter(|name| !name.is_empty());
+        names.map(WireString::to_string).collect()
+    });
+    Ok(MemberHeartbeat {
         group_type: GroupType::Consumer,
         member_id: request.member_id.to_string(),
         member_epoch: request.member_epoch,
         instance_id: optional_string(&request.instance_id),
         rack_id: optional_string(&request.rack_id),
-        rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).ok(),
-        topics: topics.map(|names| names.iter().map(WireString::to_string).collect()),
+        rebalance_timeout_ms: match request.rebalance_timeout_ms {
+            -1 => None,
+            timeout_ms => Some(timeout_ms.max(0).cast_unsigned()),
+        },
+        topics,
         pattern: optional_string(&request.subscribed_topic_regex),
         assignor: optional_string(&request.server_assignor),
         owned,
         ..Default::default()
-    }
+    })
 }
 
 /// Like [`consumer_heartbeat`], for ShareGroupHeartbeat.
-pub fn share_heartbeat(request: ShareGroupHeartbeatRequest) -> MemberHeartbeat {
+///
+/// # Errors
+/// [`Rejection::InvalidRequest`] if an id is blank or too long, or a joining member names no topics.
+pub fn share_heartbeat(request: ShareGroupHeartbeatRequest) -> Result<MemberHeartbeat, Rejection> {
+    let topics = request.subscribed_topic_names.as_ref();
+    let is_joining = request.member_epoch == MemberHeartbeat::JOIN;
+    if request.member_id.len() > SHARE_MEMBER_ID_BYTES_MAX
+        || (is_joining && topics.is_none_or(Vec::is_empty))
+    {
+        return Err(Rejection::InvalidRequest);
+    }
     let common = ConsumerGroupHeartbeatRequest {
+        group_id: request.group_id,
+        topic_partitions: Some(Vec::new()),
         member_id: request.member_id,
         member_epoch: request.member_epoch,
         rack_id: request.rack_id,
         subscribed_topic_names: request.subscribed_topic_names,
         ..Default::default()
     };
-    MemberHeartbeat {
+    Ok(MemberHeartbeat {
         group_type: GroupType::Share,
-        ..consumer_heartbeat(&common)
-    }
+        owned: None,
+        ..consumer_heartbeat(&common)?
+    })
 }
 
 /// The error code and message of a request to a coordinator. Clients retry only the three coordinator

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::{Catalog, resolve_partition};
-use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
+use corelog_engine::ids::{GroupOffset, LeaderEpoch, PartitionId};
 use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, CommittedOffset, MemberFence, OffsetToCommit};
@@ -38,15 +38,10 @@ pub struct CommitPlan {
 
 impl CommitPlan {
     /// Resolves a request.
-    ///
-    /// # Errors
-    /// [`Rejection::IllegalGeneration`] if a member specifies a negative generation.
-    pub fn from_request(
-        request: &OffsetCommitRequest,
-        version: i16,
-        catalog: Catalog<'_>,
-    ) -> Result<Self, Rejection> {
-        let is_member = request.generation_id_or_member_epoch >= 0 || !request.member_id.is_empty();
+    pub fn from_request(request: &OffsetCommitRequest, version: i16, catalog: Catalog<'_>) -> Self {
+        let is_member = request.generation_id_or_member_epoch >= 0
+            || !request.member_id.is_empty()
+            || request.group_instance_id.is_some();
         let fence = is_member.then(|| {
             member_fence(
                 request.generation_id_or_member_epoch,
@@ -56,7 +51,7 @@ impl CommitPlan {
         });
         let mut plan = Self {
             commit: Commit {
-                fence: fence.transpose()?,
+                fence,
                 offsets: Vec::new(),
             },
             topics: Vec::with_capacity(request.topics.len()),
@@ -72,7 +67,7 @@ impl CommitPlan {
             for partition in &topic.partitions {
                 let resolved = found
                     .and_then(|topic| resolve_partition(topic, partition.partition_index))
-                    .and_then(|id| offset_to_commit(id, partition));
+                    .map(|id| offset_to_commit(id, partition));
                 let id = resolved
                     .as_ref()
                     .map(|offset| offset.partition)
@@ -82,7 +77,7 @@ impl CommitPlan {
             }
             plan.topics.push((key, partitions));
         }
-        Ok(plan)
+        plan
     }
 
     /// Moves the coordinator request out of the plan.
@@ -146,15 +141,14 @@ pub fn commit_error_response(
 fn offset_to_commit(
     partition: PartitionId,
     request: &corelog_wire::OffsetCommitRequestPartition,
-) -> Result<OffsetToCommit, Rejection> {
+) -> OffsetToCommit {
     let metadata = request.committed_metadata.as_ref();
-    Ok(OffsetToCommit {
+    OffsetToCommit {
         partition,
-        offset: Offset::from_wire(request.committed_offset)
-            .ok_or(Rejection::OffsetOutOfRange(None))?,
+        offset: GroupOffset(request.committed_offset),
         leader_epoch: LeaderEpoch::from_wire(request.committed_leader_epoch),
         metadata: metadata.map(|text| text.to_string()).unwrap_or_default(),
-    })
+    }
 }
 
 /// One group of an OffsetFetch.
@@ -199,7 +193,8 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
         fence: group
             .member_id
             .as_ref()
-            .and_then(|id| member_fence(group.member_epoch, id, &None).ok()),
+            .filter(|_| group.member_epoch >= 0)
+            .map(|id| member_fence(group.member_epoch, id, &None)),
         unstable: Vec::new(),
         topics: group
             .topics
@@ -242,6 +237,8 @@ impl OffsetFetchPlan {
         };
         let stored = match result {
             Ok(stored) => stored,
+            // A share group has no committed offsets.
+            Err(Rejection::WrongGroupType) => Vec::new(),
             Err(rejection) => {
                 response.error_code = group_error_code(rejection);
                 return response;
@@ -336,7 +333,7 @@ fn offset_partition(
     };
     match stored {
         Some(Ok(stored)) => {
-            partition.committed_offset = stored.offset.to_wire();
+            partition.committed_offset = stored.offset.0;
             partition.committed_leader_epoch = stored.leader_epoch.map_or(-1, LeaderEpoch::to_wire);
             partition.metadata = Some(WireString::from(stored.metadata));
         }

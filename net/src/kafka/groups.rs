@@ -17,6 +17,8 @@ use corelog_wire::{
 const MEMBER_ID_REQUIRED_MIN_VERSION: i16 = 4;
 /// First LeaveGroup version that supports multiple members (KIP-345).
 const BATCHED_LEAVE_MIN_VERSION: i16 = 3;
+/// First SyncGroup version that names the group's protocol (KIP-559).
+const SYNC_PROTOCOL_MIN_VERSION: i16 = 5;
 /// First JoinGroup version that can instruct a rejoining static leader to skip assignment
 /// (KIP-814).
 const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
@@ -45,20 +47,16 @@ fn wire_string(text: String) -> WireString {
 }
 
 /// Builds the identity used to fence stale members.
-///
-/// # Errors
-/// [`Rejection::IllegalGeneration`] for a negative generation.
 pub fn member_fence(
     generation: i32,
     member_id: &WireString,
     instance_id: &Option<WireString>,
-) -> Result<MemberFence, Rejection> {
-    let generation = u32::try_from(generation).map_err(|_| Rejection::IllegalGeneration(None))?;
-    Ok(MemberFence {
-        generation: Generation(generation),
+) -> MemberFence {
+    MemberFence {
+        generation: u32::try_from(generation).map_or(Generation::NONE, Generation),
         member_id: owned_string(member_id),
         instance_id: optional_string(instance_id),
-    })
+    }
 }
 
 /// Converts a JoinGroup request to an engine request.
@@ -106,6 +104,9 @@ pub fn join_response(
         Ok(JoinOutcome::MemberIdRequired(assigned_id)) => {
             return join_error(assigned_id, Rejection::MemberIdRequired);
         }
+        Err(Rejection::WrongGroupType) => {
+            return join_error(member_id, Rejection::InconsistentGroupProtocol);
+        }
         Err(rejection) => return join_error(member_id, rejection),
     };
     if joined.skip_assignment && version < SKIP_ASSIGNMENT_MIN_VERSION {
@@ -144,8 +145,13 @@ pub(super) fn generation_id(generation: Generation) -> i32 {
 /// Converts a SyncGroup request to an engine request.
 ///
 /// # Errors
-/// See [`member_fence`].
-pub fn sync_request(request: &SyncGroupRequest) -> Result<Sync, Rejection> {
+/// [`Rejection::InconsistentGroupProtocol`] if `version` requires the protocol and the request lacks it.
+pub fn sync_request(request: &SyncGroupRequest, version: i16) -> Result<Sync, Rejection> {
+    if version >= SYNC_PROTOCOL_MIN_VERSION
+        && (request.protocol_type.is_none() || request.protocol_name.is_none())
+    {
+        return Err(Rejection::InconsistentGroupProtocol);
+    }
     let assignment = |entry: &corelog_wire::SyncGroupRequestAssignment| {
         (
             owned_string(&entry.member_id),
@@ -157,7 +163,7 @@ pub fn sync_request(request: &SyncGroupRequest) -> Result<Sync, Rejection> {
             request.generation_id,
             &request.member_id,
             &request.group_instance_id,
-        )?,
+        ),
         protocol_type: optional_string(&request.protocol_type),
         protocol: optional_string(&request.protocol_name),
         assignments: request.assignments.iter().map(assignment).collect(),
@@ -183,7 +189,7 @@ pub fn sync_response(result: Result<Synced, Rejection>) -> SyncGroupResponse {
 
 fn sync_error(rejection: Rejection) -> SyncGroupResponse {
     SyncGroupResponse {
-        error_code: group_error_code(rejection),
+        error_code: member_error_code(rejection),
         ..SyncGroupResponse::default()
     }
 }
@@ -230,7 +236,7 @@ pub fn leave_response(
 
 fn leave_error(rejection: Rejection) -> LeaveGroupResponse {
     LeaveGroupResponse {
-        error_code: group_error_code(rejection),
+        error_code: member_error_code(rejection),
         ..LeaveGroupResponse::default()
     }
 }
@@ -241,6 +247,14 @@ pub fn group_error_code(rejection: Rejection) -> ErrorCode {
     match rejection {
         Rejection::Overloaded | Rejection::CredentialsStale => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         other => super::error_code(other),
+    }
+}
+
+/// Like [`group_error_code`], for a request of a classic member. A share group has no such members.
+pub fn member_error_code(rejection: Rejection) -> ErrorCode {
+    match rejection {
+        Rejection::WrongGroupType => ErrorCode::UNKNOWN_MEMBER_ID,
+        other => group_error_code(other),
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::{Catalog, resolve_partition};
+use corelog_engine::group::GroupType;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
@@ -57,13 +58,16 @@ impl OffsetDeletePlan {
     /// are marked as rejected.
     ///
     /// # Errors
-    /// A request-level error if the group does not exist, is preparing a rebalance, or has members
-    /// whose subscriptions cannot be decoded.
+    /// A request-level error if the group does not exist, is a share group, is preparing a rebalance,
+    /// or has members whose subscriptions cannot be decoded.
     pub fn action(
         &mut self,
         group: &GroupDescription,
         catalog: Catalog<'_>,
     ) -> Result<DeleteOffsets, Rejection> {
+        if group.group_type == GroupType::Share {
+            return Err(Rejection::WrongGroupType);
+        }
         let generation = match group.state {
             GroupState::Dead => return Err(Rejection::GroupIdNotFound),
             GroupState::PreparingRebalance => return Err(Rejection::RebalanceInProgress),

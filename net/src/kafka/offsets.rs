@@ -1,6 +1,6 @@
 //! ListOffsets, OffsetForLeaderEpoch and InitProducerId.
 
-use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, Producer, ProducerEpoch, ProducerId};
+use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, Producer};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, FindEpochEnd, FoundOffset, OffsetQuery};
 use corelog_wire::{
@@ -113,21 +113,21 @@ pub fn epoch_end_result(
     response
 }
 
-/// Returns the producer whose epoch is to be bumped (KIP-360), or `None` for a new producer.
+/// Returns the transactional producer whose epoch is to be bumped (KIP-360), or `None` for a new producer.
+///
+/// As in Kafka, an idempotent producer always gets a new id. @platformatic/kafka sends id 0 and epoch 0 for each of them.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] if only one of the id and epoch is set.
+/// [`Rejection::InvalidRequest`] if only one of the id and epoch is set, or [`Rejection::ProducerFenced`] if they are
+/// out of range.
 pub fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<Producer>, Rejection> {
-    match (
-        u64::try_from(request.producer_id),
-        u16::try_from(request.producer_epoch),
-    ) {
-        (Err(_), Err(_)) => Ok(None),
-        (Ok(id), Ok(epoch)) => Ok(Some(Producer {
-            id: ProducerId(id),
-            epoch: ProducerEpoch(epoch),
-        })),
-        _ => Err(Rejection::InvalidRequest),
+    match (request.producer_id, request.producer_epoch) {
+        (-1, -1) => Ok(None),
+        (-1, _) | (_, -1) => Err(Rejection::InvalidRequest),
+        _ if request.transactional_id.is_none() => Ok(None),
+        (id, epoch) => super::transactions::producer(id, epoch)
+            .map(Some)
+            .map_err(|_| Rejection::ProducerFenced),
     }
 }
 

@@ -22,8 +22,8 @@ const MAGIC_POSITION: usize = 16;
 const ATTRIBUTES_POSITION: usize = 22;
 const CODEC_MASK: u8 = 0b111;
 const ZSTD: u8 = 4;
-/// Minimum timeout for `acks=0` and `acks=1`, in milliseconds. Kafka ignores the request timeout in
-/// these modes, but here every write waits until it meets the topic's durability.
+/// Minimum timeout for `acks=0`, `acks=1` and a request without a positive timeout, in milliseconds. Kafka
+/// accepts such writes without waiting, but here every write waits until it meets the topic's durability.
 const WEAK_ACKS_TIMEOUT_MS_MIN: u64 = 30_000;
 
 /// A decoded Produce request. Only the records reference the request frame, so the records of a
@@ -103,8 +103,8 @@ fn matches_topic(
 
 fn effective_timeout_ms(acks: i16, timeout_ms: i32) -> u64 {
     let requested_ms = u64::try_from(timeout_ms).unwrap_or(0);
-    if acks == -1 {
-        requested_ms.max(1)
+    if acks == -1 && requested_ms > 0 {
+        requested_ms
     } else {
         requested_ms.max(WEAK_ACKS_TIMEOUT_MS_MIN)
     }

@@ -49,18 +49,24 @@ pub fn has_acknowledgments(topics: &[ShareRequestTopic]) -> bool {
 /// The limits of a fetch, with `max_records` as an exact limit.
 ///
 /// # Errors
-/// [`Rejection::InvalidLease`].
+/// [`Rejection::InvalidLease`], or [`Rejection::InvalidRequest`] if a renewal also asks for records (KIP-1222).
 pub fn lease_request(
     request: &ShareFetchRequest,
     group_lease_ms: u32,
 ) -> Result<LeaseRequest, Rejection> {
-    let records = if request.is_renew_ack {
-        0
-    } else {
-        request.max_records
-    };
+    let limits = [
+        request.max_wait_ms,
+        request.min_bytes,
+        request.max_bytes,
+        request.max_records,
+    ];
+    if request.is_renew_ack && limits != [0; 4] {
+        return Err(Rejection::InvalidRequest);
+    }
     Ok(LeaseRequest {
-        messages_max: u32::try_from(records).unwrap_or(0).min(UNACKNOWLEDGED_MAX),
+        messages_max: u32::try_from(request.max_records)
+            .unwrap_or(0)
+            .min(UNACKNOWLEDGED_MAX),
         bytes_max: usize::try_from(request.max_bytes)
             .unwrap_or(0)
             .clamp(1, FETCH_BYTES_MAX),

@@ -442,8 +442,10 @@ async fn committed_offsets(
     };
     let (mut committed, mut uncommitted) = (BTreeMap::new(), BTreeSet::new());
     for stored in offsets {
-        if let Some(&key) = requested.get(&stored.partition) {
-            committed.insert(key.clone(), stored.offset);
+        if let Some(&key) = requested.get(&stored.partition)
+            && let Some(position) = stored.offset.position()
+        {
+            committed.insert(key.clone(), position);
             uncommitted.extend((stored.commit_time_ms == 0).then(|| key.clone()));
         }
     }

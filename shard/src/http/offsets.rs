@@ -42,7 +42,7 @@ pub(super) async fn commit(
             .offsets
             .extend(partition.map(|partition| OffsetToCommit {
                 partition,
-                offset: entry.offset,
+                offset: entry.offset.into(),
                 leader_epoch: None,
                 metadata: entry.metadata.clone(),
             }));
@@ -154,7 +154,7 @@ async fn previous_offsets(
     let offsets = context.service.call_group(group, action).await?;
     let offsets = offsets.into_iter();
     Ok(offsets
-        .map(|stored| (stored.partition, stored.offset))
+        .filter_map(|stored| Some((stored.partition, stored.offset.position()?)))
         .collect())
 }
 
@@ -166,7 +166,7 @@ async fn commit_targets(
 ) -> Result<(), Problem> {
     let to_store = |(partition, offset): &(PartitionId, Offset)| OffsetToCommit {
         partition: *partition,
-        offset: *offset,
+        offset: (*offset).into(),
         leader_epoch: None,
         metadata: String::new(),
     };

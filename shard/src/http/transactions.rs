@@ -145,7 +145,7 @@ async fn check_commit(
         service.topic_for(TopicAccess::Read, &entry.topic, |_| ())?;
         commit.offsets.push(OffsetToCommit {
             partition: service.require_partition(&entry.topic, entry.partition.get())?,
-            offset: entry.offset,
+            offset: entry.offset.into(),
             leader_epoch: None,
             metadata: entry.metadata.clone(),
         });

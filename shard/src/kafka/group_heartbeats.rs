@@ -25,11 +25,14 @@ fn send(
     call: &Call,
     group: &str,
     client_id: &str,
-    mut heartbeat: MemberHeartbeat,
+    heartbeat: Result<MemberHeartbeat, Rejection>,
 ) -> impl Future<Output = Result<MemberStatus, Rejection>> + use<> {
-    heartbeat.client_id = client_id.to_owned();
-    heartbeat.client_host = format!("/{}", call.peer.ip());
-    call.service.call_group(group, heartbeat)
+    let sent = heartbeat.map(|mut heartbeat| {
+        heartbeat.client_id = client_id.to_owned();
+        heartbeat.client_host = format!("/{}", call.peer.ip());
+        call.service.call_group(group, heartbeat)
+    });
+    async move { sent?.await }
 }
 
 /// ConsumerGroupHeartbeat.

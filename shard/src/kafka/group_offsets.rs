@@ -22,7 +22,7 @@ pub(super) fn commit(call: Call, request: OffsetCommitRequest) -> Pending {
     let allowed = call
         .service
         .require_group(GroupAccess::Read, &request.group_id);
-    let planned = allowed.and_then(|()| {
+    let planned = allowed.map(|()| {
         call.service
             .catalog(|catalog| CommitPlan::from_request(&request, call.version, catalog))
     });

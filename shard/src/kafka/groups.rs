@@ -7,7 +7,7 @@ use corelog_net::kafka::unique_by;
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
-    DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
+    DescribeGroupsResponse, ErrorCode, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
     LeaveGroupRequest, ListGroupsRequest, ListGroupsResponse, ListedGroup, SyncGroupRequest,
     WireString,
 };
@@ -65,7 +65,7 @@ pub(super) fn new_member_id(client_id: &str) -> String {
 
 /// SyncGroup: responds once the group leader has sent the assignments.
 pub(super) fn sync(call: Call, request: SyncGroupRequest) -> Pending {
-    let sync = groups::sync_request(&request);
+    let sync = groups::sync_request(&request, call.version);
     submit(call, &request.group_id, sync, groups::sync_response)
 }
 
@@ -76,9 +76,9 @@ pub(super) fn heartbeat(call: Call, request: HeartbeatRequest) -> Pending {
         &request.member_id,
         &request.group_instance_id,
     );
-    submit(call, &request.group_id, fence.map(Heartbeat), |result| {
+    submit(call, &request.group_id, Ok(Heartbeat(fence)), |result| {
         HeartbeatResponse {
-            error_code: result_code(result),
+            error_code: result.map_or_else(groups::member_error_code, |()| ErrorCode::NONE),
             ..HeartbeatResponse::default()
         }
     })
@@ -145,7 +145,7 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
 
 /// DeleteGroups.
 pub(super) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let names = request.groups_names;
+    let names = Vec::from_iter(unique_by(&request.groups_names, Clone::clone).cloned());
     let results = call
         .service
         .delete_groups(names.iter().map(|name| name.as_str()))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::partition::query::{DescribeOpenTransactions, DescribeProducers};
 use corelog_engine::producer::ActiveProducer;
 use corelog_engine::rejection::Rejection;
@@ -111,6 +112,9 @@ pub(super) async fn describe_producers(
         for index in topic.partition_indexes {
             consume_budget().await;
             let found = match active_producers(call, &topic.name, index).await {
+                Err(rejection @ Rejection::UnknownTopicOrPartition) => {
+                    check_topic_name(&topic.name).and(Err(rejection.into()))
+                }
                 Ok(found) if found.len() > remaining => Err(DetailedRejection::new(
                     Rejection::InvalidRequest,
                     format!(

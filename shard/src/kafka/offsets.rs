@@ -86,7 +86,7 @@ pub(super) async fn offset_for_leader_epoch(
     response
 }
 
-/// InitProducerId: allocates an id for an idempotent or transactional producer, or bumps its epoch.
+/// InitProducerId: allocates an id for an idempotent or transactional producer, or bumps the epoch of the latter.
 pub(super) async fn init_producer_id(
     call: &Call,
     request: InitProducerIdRequest,

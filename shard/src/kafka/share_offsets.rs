@@ -253,7 +253,8 @@ pub(super) async fn delete(
         (response.error_code, response.error_message) = coordinator_error(error);
         return response;
     }
-    for name in request.topics.iter().map(|it| &it.topic_name) {
+    for topic in unique_by(&request.topics, |topic| topic.topic_name.clone()) {
+        let name = &topic.topic_name;
         consume_budget().await;
         let deletion = async {
             let source = service.topic_for(TopicAccess::Read, name, |topic| topic.id)?;

@@ -13,6 +13,7 @@ use std::mem::take;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{EndSession, SessionEnd, SessionId};
+use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
 use corelog_net::kafka::share_session::ShareSession;
 use corelog_runtime::spawn_local;
 use corelog_wire::{SHARE_SESSION_CLOSE, SHARE_SESSION_OPEN};
@@ -102,10 +103,12 @@ impl ShareSessions {
         member: &str,
         epoch: i32,
     ) -> Result<OpenSession, DetailedRejection> {
-        if group.is_empty() || member.is_empty() {
+        if group.is_empty() || !(1..=SHARE_MEMBER_ID_BYTES_MAX).contains(&member.len()) {
             return Err(DetailedRejection::new(
                 Rejection::InvalidRequest,
-                "a share session needs a group id and a member id",
+                format!(
+                    "a share session needs a group id, and a member id of at most {SHARE_MEMBER_ID_BYTES_MAX} bytes"
+                ),
             ));
         }
         let mut open = self.open.borrow_mut();

@@ -146,7 +146,7 @@ pub(super) async fn commit_offsets(
     let committed = async {
         service.require_transaction(TransactionAccess::Write, &transaction.id)?;
         service.require_group(GroupAccess::Read, &request.group_id)?;
-        let mut plan = service.catalog(|catalog| CommitPlan::from_request(&request, 0, catalog))?;
+        let mut plan = service.catalog(|catalog| CommitPlan::from_request(&request, 0, catalog));
         let commit = plan.take_commit();
         let results = match commit.offsets.is_empty() {
             true => Ok(Vec::new()),

@@ -435,7 +435,10 @@ impl Service {
                 return Err(DetailedRejection::new(Rejection::UnknownMember, detail));
             }
         }
-        Ok(committed.first().map_or(Offset::ZERO, |it| it.offset))
+        let position = committed
+            .first()
+            .and_then(|stored| stored.offset.position());
+        Ok(position.unwrap_or(Offset::ZERO))
     }
 }
 

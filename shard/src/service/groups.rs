@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Topic};
+use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{GroupOperation, JoinIncrementally, JoinOutcome, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
@@ -21,7 +21,7 @@ use super::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use super::{Routing, Service};
 use crate::counters::{Counter, PastEndOutcome};
 
-/// A group's committed offset per partition, or `None` for a partition without a commit.
+/// A group's committed offset per partition, or `None` for a partition without a commit or with a negative one.
 pub type Positions = BTreeMap<PartitionId, Option<Offset>>;
 
 impl Service {
@@ -228,7 +228,7 @@ impl Service {
         commit: Commit,
     ) -> impl Future<Output = Result<PartitionResults, Rejection>> + use<> {
         let offsets = offsets_by_partition(&commit);
-        let sent = (!offsets.is_empty()).then(|| self.call_group(group, commit));
+        let sent = (!commit.offsets.is_empty()).then(|| self.call_group(group, commit));
         let service = self.with_routing(Routing::Broker);
         async move {
             let Some(sent) = sent else {
@@ -311,7 +311,9 @@ impl Service {
                 .map(|(id, _)| (id, None))
                 .collect()
         });
-        positions.extend(committed.iter().map(|it| (it.partition, Some(it.offset))));
+        for stored in committed {
+            positions.insert(stored.partition, stored.offset.position());
+        }
         Ok(positions)
     }
 
@@ -343,10 +345,9 @@ impl Service {
         action: GroupAction,
     ) -> Result<impl Future<Output = Result<GroupResponse, Rejection>> + use<>, Rejection> {
         let is_offset_fetch = matches!(action, GroupAction::FetchOffsets(_));
-        let is_unsupported = action.is_incremental()
-            && self
-                .shard
-                .image(|image| image.feature_level() < FeatureLevel::DELIVERY);
+        let is_unsupported = action
+            .min_feature_level()
+            .is_some_and(|level| self.shard.image(|image| image.feature_level() < level));
         let request = Request::Group(GroupRequest {
             coordinator,
             group: group.to_owned(),
@@ -386,5 +387,7 @@ fn first_error(response: &Result<GroupResponse, Rejection>) -> Option<Rejection>
 
 fn offsets_by_partition(commit: &Commit) -> BTreeMap<PartitionId, Offset> {
     let offsets = commit.offsets.iter();
-    offsets.map(|it| (it.partition, it.offset)).collect()
+    offsets
+        .filter_map(|entry| Some((entry.partition, entry.offset.position()?)))
+        .collect()
 }

@@ -274,7 +274,7 @@ fn join(harness: &mut Harness, group: &str) -> Option<MemberFence> {
 fn commit(harness: &mut Harness, group: &str, fence: Option<MemberFence>, offset: u64) {
     let offset = OffsetToCommit {
         partition: partition(1),
-        offset: Offset(offset),
+        offset: Offset(offset).into(),
         leader_epoch: Some(LeaderEpoch(3)),
         metadata: "note".to_owned(),
     };

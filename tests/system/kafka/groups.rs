@@ -5,12 +5,15 @@ use std::thread;
 use bytes::Bytes;
 use corelog_tests::broker::Broker;
 use corelog_tests::kafka::Connection;
+use corelog_tests::zones::get_json;
 use corelog_wire::consumer_protocol::encode_subscription;
 use corelog_wire::{
     ErrorCode, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
-    LeaveGroupRequest, MemberIdentity, OffsetDeleteRequest, OffsetDeleteRequestPartition,
+    LeaveGroupRequest, MemberIdentity, OffsetCommitRequest, OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic, OffsetDeleteRequest, OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
 };
+use serde_json::json;
 
 use super::validation::create_topic;
 use super::{Fixture, TOPIC};
@@ -254,4 +257,59 @@ fn offsets_are_deleted_unless_topic_is_subscribed() {
     member.leave();
     assert_eq!(delete_offset(kafka, TOPIC), ErrorCode::NONE);
     assert_eq!(kafka.committed(GROUP, TOPIC, 0).unwrap(), -1);
+}
+
+#[test]
+fn negative_offset_is_stored_and_read_as_no_position() {
+    let mut fixture = Fixture::start();
+    fixture.publish(3);
+    for offset in [-1, i64::MIN, -2] {
+        fixture.kafka.commit(GROUP, TOPIC, 0, 2).unwrap();
+        fixture.kafka.commit(GROUP, TOPIC, 0, offset).unwrap();
+        assert_eq!(fixture.kafka.committed(GROUP, TOPIC, 0).unwrap(), offset);
+    }
+    fixture.kill_and_restart();
+    assert_eq!(fixture.kafka.committed(GROUP, TOPIC, 0).unwrap(), -2);
+
+    let path = format!("/v1/groups/{GROUP}");
+    let described = get_json(&fixture.broker, &path).unwrap();
+    assert_eq!(described["partitions"][0]["partition"], 0, "{described}");
+    assert!(described["partitions"][0]["committed_offset"].is_null());
+    let mut http = fixture.broker.http().unwrap();
+    assert_eq!(http.request("GET", "/metrics", b"").unwrap().status, 200);
+    let fetch = json!({ "topic": TOPIC, "from": "earliest" });
+    let fetched = http
+        .post(&format!("{path}/messages:fetch"), &fetch)
+        .unwrap();
+    assert_eq!(fetched["messages"][0]["offset"], 0, "{fetched}");
+}
+
+#[test]
+fn consumer_that_never_joined_commits_with_its_own_member_id() {
+    let mut fixture = Fixture::start();
+    let mut commit = |committed_offset| {
+        let request = OffsetCommitRequest {
+            group_id: GROUP.into(),
+            generation_id_or_member_epoch: -1,
+            member_id: "chosen-by-the-client".into(),
+            topics: vec![OffsetCommitRequestTopic {
+                name: TOPIC.into(),
+                partitions: vec![OffsetCommitRequestPartition {
+                    committed_offset,
+                    ..OffsetCommitRequestPartition::default()
+                }],
+                ..OffsetCommitRequestTopic::default()
+            }],
+            ..OffsetCommitRequest::default()
+        };
+        let response = fixture.kafka.request(&request, 9).unwrap();
+        let stored = fixture.kafka.committed(GROUP, TOPIC, 0).unwrap();
+        (response.topics[0].partitions[0].error_code, stored)
+    };
+    assert_eq!(commit(1), (ErrorCode::NONE, 1));
+    let mut member = Member::new(&fixture.broker, None, &["range"]);
+    rebalance(&mut [&mut member]);
+    assert_eq!(commit(2), (ErrorCode::UNKNOWN_MEMBER_ID, 1));
+    member.leave();
+    assert_eq!(commit(3), (ErrorCode::NONE, 3));
 }

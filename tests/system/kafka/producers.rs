@@ -4,9 +4,9 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::{http, kafka, message_api};
-use corelog_wire::ErrorCode;
+use corelog_wire::{ErrorCode, InitProducerIdRequest};
 
-use super::Fixture;
+use super::{Fixture, TOPIC};
 
 fn batch((producer_id, producer_epoch): (i64, i16), base_sequence: i32) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
@@ -36,6 +36,30 @@ fn batch_cannot_overtake_one_rejected_before_topic_creation() {
     assert_eq!(produce(1), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1));
     assert_eq!(produce(0), (ErrorCode::NONE, 0));
     assert_eq!(produce(1), (ErrorCode::NONE, 1));
+}
+
+#[test]
+fn idempotent_producer_gets_a_new_id_whatever_id_it_names() {
+    let mut fixture = Fixture::start();
+    let first = fixture.kafka.init_producer().unwrap();
+    let mut producers = vec![first];
+    for (producer_id, producer_epoch) in [(0, 0), (0, 0), first, (i64::MIN, i16::MIN)] {
+        let request = InitProducerIdRequest {
+            producer_id,
+            producer_epoch,
+            ..InitProducerIdRequest::default()
+        };
+        let response = fixture.kafka.request(&request, 4).unwrap();
+        assert_eq!(response.error_code, ErrorCode::NONE);
+        assert!(producers.iter().all(|(id, _)| *id != response.producer_id));
+        producers.push((response.producer_id, response.producer_epoch));
+    }
+    for sequence in [0, 1] {
+        for producer in &producers {
+            let response = fixture.kafka.produce(TOPIC, 0, batch(*producer, sequence));
+            assert_eq!(response.unwrap().error_code, ErrorCode::NONE);
+        }
+    }
 }
 
 #[test]

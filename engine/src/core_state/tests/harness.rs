@@ -574,7 +574,7 @@ impl Broker {
             fence: None,
             offsets: std::vec![OffsetToCommit {
                 partition: partition_id,
-                offset: Offset(1),
+                offset: Offset(1).into(),
                 leader_epoch: None,
                 metadata: metadata.to_string(),
             }],

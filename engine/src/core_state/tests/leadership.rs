@@ -265,7 +265,7 @@ fn group_coordinator_moves_with_partition_leadership() {
             fence: None,
             offsets: std::vec![OffsetToCommit {
                 partition: orders(),
-                offset: Offset(7),
+                offset: Offset(7).into(),
                 leader_epoch: None,
                 metadata: String::new(),
             }],
@@ -290,7 +290,7 @@ fn group_coordinator_moves_with_partition_leadership() {
     };
     let next = (2..=3).find(is_leader).unwrap();
     match group(&mut cluster, next, fetch_offsets()).unwrap() {
-        GroupResponse::Offsets(offsets) => assert_eq!(offsets[0].offset, Offset(7)),
+        GroupResponse::Offsets(offsets) => assert_eq!(offsets[0].offset, Offset(7).into()),
         other => panic!("{other:?}"),
     }
     // After another election, exactly one broker is the coordinator.

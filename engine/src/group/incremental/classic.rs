@@ -237,6 +237,7 @@ impl IncrementalGroup {
             .iter()
             .filter_map(|(id, it)| Some((it.profile.instance_id.clone()?, id.clone())));
         let instances: alloc::collections::BTreeMap<_, _> = instances.collect();
+        let mut removed = alloc::collections::BTreeSet::new();
         let remove = |leaving: &LeavingMember| {
             let member_id = match &leaving.instance_id {
                 Some(instance) => instances.get(instance).ok_or(Rejection::UnknownMember)?,
@@ -245,8 +246,11 @@ impl IncrementalGroup {
             if !leaving.member_id.is_empty() && leaving.member_id != *member_id {
                 return Err(Rejection::FencedInstanceId);
             }
-            self.check_member(member_id, None)?;
-            self.remove_member(member_id, "a member left", ctx);
+            if !removed.contains(member_id) {
+                self.check_member(member_id, None)?;
+                self.remove_member(member_id, "a member left", ctx);
+                removed.insert(member_id.clone());
+            }
             Ok(())
         };
         let results = leaving.iter().map(remove).collect();

@@ -48,7 +48,7 @@ impl Group {
             return Err(Rejection::WrongGroupType);
         }
         let relies_on_empty_group = match action {
-            GroupAction::Commit(it) => it.fence.is_none(),
+            GroupAction::Commit(commit) => commit.is_standalone(),
             GroupAction::Join(_) | GroupAction::Delete | GroupAction::DeleteOffsets(_) => true,
             _ => false,
         };

@@ -259,7 +259,7 @@ fn commit_validates_each_offset_separately() {
     });
     let offset = |index: u32, metadata: String| OffsetToCommit {
         partition: partition(1, index),
-        offset: Offset(1),
+        offset: Offset(1).into(),
         leader_epoch: None,
         metadata,
     };

@@ -35,13 +35,15 @@ fn records_round_trip() {
         ..RecordedGroup::default()
     };
     assert_eq!(RecordedGroup::decode(&empty.encode()).unwrap(), empty);
-    let stored = StoredOffset {
-        offset: Offset(i64::MAX as u64),
-        leader_epoch: Some(LeaderEpoch(0)),
-        metadata: "note".to_string(),
-        commit_time_ms: u64::MAX,
-    };
-    assert_eq!(StoredOffset::decode(&stored.encode()).unwrap(), stored);
+    for offset in [i64::MIN, -2, -1, 0, i64::MAX] {
+        let stored = StoredOffset {
+            offset: crate::ids::GroupOffset(offset),
+            leader_epoch: Some(LeaderEpoch(0)),
+            metadata: "note".to_string(),
+            commit_time_ms: u64::MAX,
+        };
+        assert_eq!(StoredOffset::decode(&stored.encode()).unwrap(), stored);
+    }
     let keys = [
         Key::Group(GroupId::new(TenantId::ZERO, "g")),
         Key::Offset(GroupId::new(TenantId::ZERO, "g"), partition(3, u32::MAX)),

@@ -284,7 +284,7 @@ impl Harness {
         match self.call(group, GroupAction::FetchOffsets(request)) {
             Ok(GroupResponse::Offsets(offsets)) => offsets
                 .iter()
-                .map(|stored| (stored.partition, stored.offset.0))
+                .map(|stored| (stored.partition, stored.offset.0.cast_unsigned()))
                 .collect(),
             other => panic!("{other:?}"),
         }
@@ -438,7 +438,7 @@ fn commit(fence: Option<&MemberFence>, partition: PartitionId, offset: u64) -> G
         fence: fence.cloned(),
         offsets: vec![OffsetToCommit {
             partition,
-            offset: Offset(offset),
+            offset: Offset(offset).into(),
             leader_epoch: None,
             metadata: String::new(),
         }],

@@ -73,7 +73,9 @@ impl Harness {
             requires_stable: true,
         };
         match self.call("g", GroupAction::FetchOffsets(fetch))? {
-            GroupResponse::Offsets(offsets) => Ok(offsets.first().map(|it| it.offset.0)),
+            GroupResponse::Offsets(offsets) => Ok(offsets
+                .first()
+                .map(|stored| stored.offset.0.cast_unsigned())),
             other => panic!("{other:?}"),
         }
     }
@@ -197,6 +199,39 @@ fn members_are_fenced_as_in_kafka() {
     assert_eq!(harness.stable_offset(0), Ok(None));
     harness.commit_pending((1, 1), Some(&fence), 1).unwrap();
     harness.commit_pending((1, 1), None, 2).unwrap();
+}
+
+#[test]
+fn member_id_without_a_generation_commits_only_while_the_group_is_empty() {
+    let standalone = |member_id: &str| MemberFence {
+        generation: Generation::NONE,
+        member_id: member_id.into(),
+        instance_id: None,
+    };
+    let stranger = standalone("z");
+    let mut harness = Harness::new();
+    // The group does not exist at first, and is empty afterward.
+    for serial in [1, 2] {
+        harness
+            .commit_pending((1, serial), Some(&stranger), serial)
+            .unwrap();
+        harness.end((1, serial), Outcome::Commit);
+        assert_eq!(harness.offset("g"), Some(serial));
+    }
+    let mut harness = Harness::new();
+    for offset in [1, 2] {
+        harness.commit("g", Some(&stranger), offset).unwrap();
+        assert_eq!(harness.offset("g"), Some(offset));
+    }
+
+    let member = harness
+        .stable_group_from("g", vec![static_join("a", "one")])
+        .remove(0);
+    for fence in [stranger, standalone(&member.member_id)] {
+        assert!(harness.commit("g", Some(&fence), 3).is_err());
+        assert!(harness.commit_pending((1, 1), Some(&fence), 3).is_err());
+    }
+    assert_eq!(harness.stable_offset(0), Ok(Some(2)));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::kafka::Addressing;
 use crate::kafka::cluster::{coordinator_entry, find_coordinator};
 use crate::kafka::group_offsets::{CommitPlan, offset_fetch_plans, offset_fetch_response};
 use crate::kafka::groups::{
-    JoiningClient, join_request, join_response, leave_response, leaving_members, member_fence,
+    JoiningClient, join_request, join_response, leave_response, leaving_members,
 };
 
 fn joining_client() -> JoiningClient {
@@ -140,14 +140,6 @@ fn leave_group_reports_per_member_errors_from_version_3() {
     assert_eq!(response.members[0].group_instance_id, Some(text("i")));
 }
 
-#[test]
-fn negative_generation_is_rejected() {
-    assert_eq!(
-        member_fence(-1, &text("m"), &None).unwrap_err(),
-        Rejection::IllegalGeneration(None)
-    );
-}
-
 fn commit(generation: i32, member: &str, topics: &[(&str, i32, i64)]) -> OffsetCommitRequest {
     let topic =
         |(name, partition_index, committed_offset): &(&str, i32, i64)| OffsetCommitRequestTopic {
@@ -177,21 +169,19 @@ fn commit_reports_result_per_partition() {
         "",
         &[("t", 0, 5), ("t", 9, 5), ("nowhere", 0, 5), ("t", 1, -3)],
     );
-    let mut plan = CommitPlan::from_request(&request, 7, cluster.catalog()).unwrap();
+    let mut plan = CommitPlan::from_request(&request, 7, cluster.catalog());
     let requested = plan.take_commit();
     assert_eq!(requested.fence, None);
-    let [only] = <[_; 1]>::try_from(requested.offsets).unwrap();
+    let partition = |index| PartitionId {
+        topic,
+        partition: PartitionIndex(index),
+    };
+    let offsets = requested.offsets.iter();
     assert_eq!(
-        (only.partition, only.offset),
-        (
-            PartitionId {
-                topic,
-                partition: PartitionIndex(0)
-            },
-            Offset(5)
-        )
+        Vec::from_iter(offsets.map(|entry| (entry.partition, entry.offset.0))),
+        [(partition(0), 5), (partition(1), -3)]
     );
-    let result = Ok(vec![(only.partition, Ok(()))]);
+    let result = Ok(vec![(partition(0), Ok(())), (partition(1), Ok(()))]);
     let response = plan.response(&result);
     let codes: Vec<_> = response
         .topics
@@ -199,15 +189,7 @@ fn commit_reports_result_per_partition() {
         .map(|topic| topic.partitions[0].error_code)
         .collect();
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-    assert_eq!(
-        codes,
-        [
-            ErrorCode::NONE,
-            unknown,
-            unknown,
-            ErrorCode::OFFSET_OUT_OF_RANGE
-        ]
-    );
+    assert_eq!(codes, [ErrorCode::NONE, unknown, unknown, ErrorCode::NONE]);
 }
 
 #[test]
@@ -215,18 +197,12 @@ fn group_error_applies_to_every_committed_partition() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     let request = commit(4, "m", &[("t", 0, 5)]);
-    let mut plan = CommitPlan::from_request(&request, 7, cluster.catalog()).unwrap();
+    let mut plan = CommitPlan::from_request(&request, 7, cluster.catalog());
     assert_eq!(plan.take_commit().fence.unwrap().member_id, "m");
     let response = plan.response(&Err(Rejection::IllegalGeneration(None)));
     assert_eq!(
         response.topics[0].partitions[0].error_code,
         ErrorCode::ILLEGAL_GENERATION
-    );
-    let missing_generation =
-        CommitPlan::from_request(&commit(-1, "m", &[("t", 0, 5)]), 7, cluster.catalog());
-    assert_eq!(
-        missing_generation.unwrap_err(),
-        Rejection::IllegalGeneration(None)
     );
 }
 
@@ -244,7 +220,7 @@ fn commit_rejects_only_unauthorized_topics() {
     };
     let catalog = Catalog::new(&cluster.image, DEFAULT_TENANT, &authorize);
     let request = commit(-1, "", &[("t", 0, 5), ("u", 0, 5)]);
-    let plan = CommitPlan::from_request(&request, 7, catalog).unwrap();
+    let plan = CommitPlan::from_request(&request, 7, catalog);
     assert_eq!(plan.commit.offsets.len(), 1);
 }
 
@@ -254,7 +230,7 @@ fn committed_offset(topic: TopicId, partition: u32, offset: u64) -> CommittedOff
             topic,
             partition: PartitionIndex(partition),
         },
-        offset: Offset(offset),
+        offset: Offset(offset).into(),
         leader_epoch: Some(LeaderEpoch(2)),
         metadata: "note".into(),
         commit_time_ms: 1,

@@ -99,7 +99,7 @@ fn acks_1_raises_timeout_to_minimum() {
         ProducePlan::decode(body(&produce, 7), 7)
             .unwrap()
             .timeout_ms,
-        1
+        30_000
     );
 }
 

@@ -267,6 +267,7 @@ fn negative_leader_epoch_is_rejected() {
 #[test]
 fn producer_id_and_epoch_must_be_given_together() {
     let request = |producer_id, producer_epoch| InitProducerIdRequest {
+        transactional_id: Some("payments".into()),
         producer_id,
         producer_epoch,
         ..InitProducerIdRequest::default()

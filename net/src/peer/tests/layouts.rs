@@ -34,7 +34,7 @@ fn requests() -> Vec<Request> {
         fence: Some(fence.clone()),
         offsets: vec![OffsetToCommit {
             partition: PARTITION,
-            offset: Offset(4),
+            offset: Offset(4).into(),
             leader_epoch: Some(LeaderEpoch(5)),
             metadata: "note".into(),
         }],

@@ -227,7 +227,7 @@ fn partitions_of(topics: &[TopicAssignment]) -> impl Iterator<Item = PartitionId
 fn commit(fence: Option<MemberFence>, partition: PartitionId) -> GroupAction {
     let offset = OffsetToCommit {
         partition,
-        offset: Offset::ZERO,
+        offset: Offset::ZERO.into(),
         leader_epoch: None,
         metadata: String::new(),
     };
@@ -350,7 +350,7 @@ impl World {
                     .next_commit_number(&request.group, commit.offsets[0].partition);
                 let reason = self.required_rejection(pending, commit.fence.as_ref());
                 let offset = &mut commit.offsets[0];
-                (offset.offset, offset.metadata) = (Offset(number), number.to_string());
+                (offset.offset, offset.metadata) = (Offset(number).into(), number.to_string());
                 PendingGroupRequest::Commit(offset.partition, number, reason)
             }
             GroupAction::Sync(sync) => PendingGroupRequest::Sync(sync.fence.clone()),
@@ -438,11 +438,13 @@ impl World {
                 }
                 let mut all = offsets.iter();
                 ensure(
-                    all.all(|it| it.metadata == it.offset.get().to_string()),
+                    all.all(|stored| stored.metadata == stored.offset.0.to_string()),
                     "an offset is stored with its metadata",
                     details,
                 )?;
-                let seen = offsets.iter().map(|it| (it.partition, it.offset.get()));
+                let seen = offsets
+                    .iter()
+                    .map(|stored| (stored.partition, stored.offset.0.cast_unsigned()));
                 let is_deleted = |partition| self.consensus.image.partition(partition).is_none();
                 self.groups
                     .check_offsets(group, floors, &seen.collect(), is_deleted)

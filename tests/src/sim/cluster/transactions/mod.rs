@@ -336,7 +336,9 @@ impl World {
                 ensure(!request.is_fenced, FENCING, details)
             }
             (Purpose::FetchOffsets(floor), Ok(Response::Group(GroupResponse::Offsets(all)))) => {
-                let offset = all.first().map_or(0, |it| it.offset.get());
+                let offset = all
+                    .first()
+                    .map_or(0, |stored| stored.offset.0.cast_unsigned());
                 if let Some(index) = (offset as usize).checked_sub(1) {
                     self.trace.cover("committed offset");
                     let transaction = transactions.all.get(index);

@@ -485,7 +485,7 @@ impl World {
         let transaction = &self.transactions.all[index];
         let offset = OffsetToCommit {
             partition: self.input_of(transaction.id).1,
-            offset: Offset(index as u64 + 1),
+            offset: Offset(index as u64 + 1).into(),
             leader_epoch: None,
             metadata: (index + 1).to_string(),
         };
