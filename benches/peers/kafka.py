@@ -5,8 +5,8 @@
     benches/peers/kafka.py --one --user alice:alice-secret             with users, for SASL/PLAIN and SCRAM
     benches/peers/kafka.py --one --user alice:alice-secret --tls       with additional TLS listeners
 
-When the brokers are ready, prints one JSON line with the listener addresses and process IDs. Runs until SIGTERM or
-Ctrl-C, then stops the brokers.
+When the brokers are ready, prints one JSON line with the listener addresses, the process IDs and the archive that holds
+the message schemas. Runs until SIGTERM or Ctrl-C, then stops the brokers.
 """
 
 import argparse
@@ -168,7 +168,7 @@ def main():
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="override a broker setting")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    install()
+    version = install()
     if arguments.directory:
         arguments.directory.mkdir(parents=True, exist_ok=True)
     directory = pathlib.Path(tempfile.mkdtemp(prefix="kafka-", dir=arguments.directory))
@@ -183,6 +183,7 @@ def main():
         )
         kafka.start_cluster()
         endpoints = {kind.lower(): kafka.bootstrap(kind) for kind in kafka.listeners[0]}
+        endpoints["schemas"] = str(PROGRAMS / f"libraries/kafka-clients-{version}.jar")
         if arguments.tls:
             endpoints["certificate"] = str(directory / "certificate.pem")
         print(json.dumps(endpoints | {"pids": [process.pid for process in kafka.processes]}), flush=True)

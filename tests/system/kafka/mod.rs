@@ -2,6 +2,7 @@
 
 mod administration;
 mod descriptions;
+mod edge_values;
 mod groups;
 mod producers;
 mod timestamps;
