@@ -32,6 +32,9 @@ const LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// [`Pool::Transfers`] holds the budget divided by this number.
 const TRANSFER_DIVISOR: usize = 4;
 
+/// [`Pool::Expansions`] holds the budget divided by this number.
+pub(crate) const EXPANSION_DIVISOR: usize = 4;
+
 /// The part of the budget that a reservation uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pool {
@@ -45,6 +48,9 @@ pub enum Pool {
     FetchSessions,
     /// Large payloads that are streamed to or from the object store.
     Transfers,
+    /// The stored state that an HTTP request lists, and the partitions that it reads. Separate, so
+    /// that long polls do not block publishes.
+    Expansions,
     /// Never waits, so its users bound themselves: for example, one admin request or peer frame per connection.
     Unqueued,
 }
@@ -63,7 +69,7 @@ impl Pool {
 /// The pools of one core, indexed by [`Pool`].
 #[derive(Debug)]
 pub(crate) struct Pools {
-    pools: [RefCell<MemoryPool>; 6],
+    pools: [RefCell<MemoryPool>; 7],
     budget_bytes: usize,
     reserved_bytes: Cell<usize>,
     /// The part of `reserved_bytes` that is charged to the engine's budget.
@@ -72,7 +78,7 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// Divides a budget. The remaining sixteenth is left for replication and disk reads.
-    /// Transfers have no part of their own, and displace cached batches.
+    /// Transfers and expansions have no part of their own, and displace cached batches.
     pub fn new(budget_bytes: usize) -> Self {
         let part = budget_bytes / 16;
         let limits = [
@@ -81,6 +87,7 @@ impl Pools {
             6 * part,
             part,
             budget_bytes / TRANSFER_DIVISOR,
+            budget_bytes / EXPANSION_DIVISOR,
             usize::MAX,
         ];
         Self {
@@ -192,6 +199,17 @@ impl Reservation {
         .await;
         self.shard.charge_budget(more);
         self.bytes = bytes;
+    }
+
+    /// The reserved bytes.
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Sets the size to that of memory which is already in use, without waiting.
+    pub fn resize(&mut self, bytes: usize) {
+        // The new reservation exists before the old one is dropped, so no waiter gets ahead.
+        *self = Self::charged(&self.shard, self.pool, bytes);
     }
 
     /// Declares that the reservation will not wait again.

@@ -431,6 +431,14 @@ impl Image {
             .filter_map(|id| self.topics.get(id))
     }
 
+    /// The first topic of a tenant whose name follows `name`.
+    pub fn topic_after(&self, tenant: &str, name: &str) -> Option<&Topic> {
+        use core::ops::Bound::{Excluded, Unbounded};
+        let names = &self.tenants.get(tenant)?.by_name;
+        let (_, id) = names.range::<str, _>((Excluded(name), Unbounded)).next()?;
+        self.topics.get(id)
+    }
+
     /// The topic whose name equals `name` when `.` and `_` are treated as equal, as in metric
     /// names. `None` if `name` contains neither.
     pub fn colliding_topic(&self, tenant: &str, name: &str) -> Option<&Topic> {

@@ -1,5 +1,6 @@
 //! ACL operations.
 
+#[cfg(test)]
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
 use corelog_engine::tenant::{
     Acl, AclFilter, AclOperation, PatternFilter, PatternType, Permission, ResourceType,
@@ -7,7 +8,7 @@ use corelog_engine::tenant::{
 use serde::{Deserialize, Serialize};
 
 use super::HttpResponse;
-use super::body::{bounded, json_enum};
+use super::body::json_enum;
 #[cfg(test)]
 use super::openapi::schema;
 
@@ -43,7 +44,6 @@ struct AclView {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CreateAclsRequest))]
 #[serde(deny_unknown_fields)]
 pub struct CreateAclsBody {
-    #[serde(deserialize_with = "bounded::<_, _, ACLS_PER_CHANGE_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<AclView, 0, ACLS_PER_CHANGE_MAX>))]
     acls: Vec<AclView>,
 }
@@ -94,7 +94,6 @@ enum PatternFilterName {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeleteAclsRequest))]
 #[serde(deny_unknown_fields)]
 pub struct DeleteAclsBody {
-    #[serde(deserialize_with = "bounded::<_, _, ACL_FILTERS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<FilterView, 0, ACL_FILTERS_MAX>))]
     filters: Vec<FilterView>,
 }

@@ -1,4 +1,4 @@
-//! Strict, bounded parsing of JSON bodies. Strings without escapes are borrowed from the input.
+//! The field types of JSON bodies. Strings without escapes are borrowed from the input.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,37 +7,13 @@ use std::marker::PhantomData;
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
-
-use super::problem::Problem;
+use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
 /// Base64 (RFC 4648, section 4). Padding is written when encoding and optional when decoding.
 pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-
-/// Parses a JSON body. An empty body is treated as an empty object, so a bare `curl -X POST` works
-/// if no field is required.
-///
-/// # Errors
-///
-/// 400 with the position and reason for invalid JSON, unknown or duplicate fields, wrong types,
-/// lists over their limits, or trailing data.
-pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
-    let body = if body.trim_ascii().is_empty() {
-        b"{}".as_slice()
-    } else {
-        body
-    };
-    // serde would also accept a struct written as an array of its fields.
-    if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(Problem::invalid(
-            "line 1: request body must be a JSON object; send a raw payload as application/octet-stream",
-        ));
-    }
-    serde_json::from_slice(body).map_err(|error| Problem::invalid(error.to_string()))
-}
 
 /// Defines the JSON form of an engine enum, with conversions in both directions.
 macro_rules! json_enum {
@@ -170,70 +146,12 @@ impl DecodedField<'_> {
     }
 }
 
-/// Deserializes a list of at most `MAX` elements, for use with `#[serde(deserialize_with)]`. Fails
-/// at the first excess element, which bounds memory use regardless of the body size.
-pub(super) fn bounded<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de>,
-{
-    struct ListVisitor<T, const MAX: usize>(PhantomData<T>);
-    impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T, MAX> {
-        type Value = Vec<T>;
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "a list of at most {MAX} elements")
-        }
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-            let mut elements = Vec::new();
-            while let Some(element) = list.next_element()? {
-                if elements.len() == MAX {
-                    return Err(A::Error::custom(format_args!(
-                        "more than {MAX} elements in a list"
-                    )));
-                }
-                elements.push(element);
-            }
-            Ok(elements)
-        }
-    }
-    deserializer.deserialize_seq(ListVisitor::<T, MAX>(PhantomData))
-}
-
-/// Like [`bounded`], for a list that may be null or, with `#[serde(default)]`, absent.
-pub(super) fn bounded_option<'de, D, T, const MAX: usize>(
-    deserializer: D,
-) -> Result<Option<Vec<T>>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de>,
-{
-    struct OptionVisitor<T, const MAX: usize>(PhantomData<T>);
-    impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for OptionVisitor<T, MAX> {
-        type Value = Option<Vec<T>>;
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "a list of at most {MAX} elements or null")
-        }
-        fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
-            Ok(None)
-        }
-        fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-            Ok(None)
-        }
-        fn visit_some<D: Deserializer<'de>>(
-            self,
-            deserializer: D,
-        ) -> Result<Self::Value, D::Error> {
-            bounded::<D, T, MAX>(deserializer).map(Some)
-        }
-    }
-    deserializer.deserialize_option(OptionVisitor::<T, MAX>(PhantomData))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use super::*;
+    use crate::http::parse_body;
 
     #[derive(Debug, Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -242,10 +160,6 @@ mod tests {
         text: Field<'a>,
         #[serde(borrow, default)]
         text_base64: Field<'a>,
-        #[serde(default, deserialize_with = "bounded::<_, _, 3>")]
-        list: Vec<u32>,
-        #[serde(default, deserialize_with = "bounded_option::<_, _, 3>")]
-        choice: Option<Vec<u32>>,
     }
 
     fn error_detail(body: &str) -> String {
@@ -302,15 +216,6 @@ mod tests {
         ));
         let sample: Sample<'_> = parse_body(br#"{"text":"a\nb"}"#).unwrap();
         assert!(matches!(&sample.text, Field::Text(Text(Cow::Owned(text))) if text == "a\nb"));
-    }
-
-    #[test]
-    fn lists_over_limit_are_rejected() {
-        let sample: Sample<'_> = parse_body(br#"{"list":[1,2,3],"choice":null}"#).unwrap();
-        assert_eq!(sample.list, [1, 2, 3]);
-        assert_eq!(sample.choice, None);
-        assert!(error_detail(r#"{"list":[1,2,3,4]}"#).contains("more than 3"));
-        assert!(error_detail(r#"{"choice":[1,2,3,4]}"#).contains("more than 3"));
     }
 
     #[test]

@@ -7,8 +7,8 @@ use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
-use super::body::bounded;
 use super::fetch::validate_offset;
+#[cfg(test)]
 use super::limits::PARTITIONS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
@@ -20,7 +20,6 @@ use super::response::HttpResponse;
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeleteMessagesRequest))]
 #[serde(deny_unknown_fields)]
 pub struct DeleteMessagesBody {
-    #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<DeleteBefore, 1, PARTITIONS_MAX>))]
     offsets: Vec<DeleteBefore>,
 }
@@ -105,7 +104,7 @@ pub fn delete_messages_response(
     };
     let offsets: Vec<DeleteResult> = outcomes.iter().map(view).collect();
     if let Some(rejected) = all_rejected(outcomes.iter().map(|(_, outcome)| outcome.err())) {
-        return rejected.into_problem("offsets", &offsets).into_response();
+        return rejected.into_response("offsets", &offsets);
     }
     let failed = outcomes.iter().filter(|(_, outcome)| outcome.is_err());
     let failed = failed.count();

@@ -16,19 +16,22 @@
 //! `next_offsets` of each response as the `positions` of the next request.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use corelog_engine::ids::{Generation, Offset, PartitionIndex};
-use corelog_engine::limits::FETCH_WAIT_MS_MAX;
+use corelog_engine::limits::{FETCH_WAIT_MS_MAX, TOPIC_NAME_BYTES_MAX};
+use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
 use corelog_engine::transaction::Isolation;
 use serde::{Deserialize, Serialize};
 
-use super::body::{bounded, bounded_option, json_enum};
+use super::body::json_enum;
 use super::limits::{
     FETCH_BYTES_DEFAULT, FETCH_BYTES_MAX, FETCH_MESSAGES_DEFAULT, FETCH_MESSAGES_MAX,
-    PARTITIONS_MAX, TOPICS_MAX,
 };
+#[cfg(test)]
+use super::limits::{PARTITIONS_MAX, TOPICS_MAX};
 use super::messages::{Message, MessageReader};
 #[cfg(test)]
 use super::openapi::schema;
@@ -51,7 +54,6 @@ impl Default for IsolationName {
 pub struct FetchBody {
     #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     topic: Option<String>,
-    #[serde(default, deserialize_with = "bounded_option::<_, _, TOPICS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::TopicName, 0, TOPICS_MAX>))]
     topics: Option<Vec<String>>,
     #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_MESSAGES_MAX as u64 }>))]
@@ -64,7 +66,7 @@ pub struct FetchBody {
     isolation: Option<IsolationName>,
     #[cfg_attr(test, schema(value_type = Option<schema::LeaseDuration>))]
     lease_ms: Option<u64>,
-    #[serde(default, deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[serde(default)]
     #[cfg_attr(test, schema(schema_with = schema::list::<Position, 0, PARTITIONS_MAX>))]
     positions: Vec<Position>,
     #[cfg_attr(test, schema(min_length = 1))]
@@ -78,7 +80,6 @@ pub struct FetchBody {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ReadRequest))]
 #[serde(deny_unknown_fields)]
 pub struct ReadBody {
-    #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<Position, 1, PARTITIONS_MAX>))]
     positions: Vec<Position>,
     #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_MESSAGES_MAX as u64 }>))]
@@ -143,13 +144,16 @@ struct Position {
     _last_stable_offset: Option<u64>,
 }
 
+/// A partition by the name of its topic, which the partitions of a topic share.
+pub type TopicPartition = (Arc<str>, PartitionIndex);
+
 /// A validated fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchRequest {
     /// The requested topics. May be empty for a group member.
     pub topics: BTreeSet<String>,
     /// Explicit start offsets, by topic and partition.
-    pub positions: BTreeMap<(String, PartitionIndex), Offset>,
+    pub positions: BTreeMap<TopicPartition, Offset>,
     /// The start position for partitions with neither an explicit nor a committed offset.
     pub from: FetchFrom,
     /// Which records are readable.
@@ -220,10 +224,12 @@ impl FetchBody {
                 "a fetch with lease_ms takes no isolation; set share.isolation.level on the group",
             ));
         }
+        let only_topic = topics.first().filter(|_| topics.len() == 1);
+        let default_topic = only_topic.map(|name| shared_name(name)).transpose()?;
         let mut positions = BTreeMap::new();
         for position in self.positions {
-            let topic = resolve_topic(position.topic, &topics)?;
-            if !topics.is_empty() && !topics.contains(&topic) {
+            let topic = resolve_topic(position.topic, default_topic.as_ref())?;
+            if !topics.is_empty() && !topics.contains(&*topic) {
                 return Err(Problem::invalid(format!(
                     "positions contains topic {topic}, which is not being fetched"
                 )));
@@ -290,18 +296,28 @@ pub(super) fn member_fence(
     }
 }
 
-/// Returns the topic of an entry, which defaults to the request's topic if there is exactly one.
+/// Prepares the name of a topic for use by many entries, each of which repeats it in the response.
+///
+/// # Errors
+/// `InvalidTopic` if it is longer than any topic's name, or if JSON would expand it.
+pub fn shared_name(name: &str) -> Result<Arc<str>, Problem> {
+    if name.len() > TOPIC_NAME_BYTES_MAX || name.contains(char::is_control) {
+        check_topic_name(name)?;
+    }
+    Ok(name.into())
+}
+
+/// Returns the topic of an entry, which defaults to the request's only topic.
 pub(super) fn resolve_topic(
     entry_topic: Option<String>,
-    request_topics: &BTreeSet<String>,
-) -> Result<String, Problem> {
-    match (entry_topic, request_topics.first()) {
-        (Some(entry_topic), _) => Ok(entry_topic),
-        (None, Some(only)) if request_topics.len() == 1 => Ok(only.clone()),
-        _ => Err(Problem::invalid(
+    default_topic: Option<&Arc<str>>,
+) -> Result<Arc<str>, Problem> {
+    let topic = entry_topic.map(Arc::from);
+    topic.or_else(|| default_topic.cloned()).ok_or_else(|| {
+        Problem::invalid(
             "each partition entry must specify its topic unless the request has exactly one topic",
-        )),
-    }
+        )
+    })
 }
 
 /// Validates that an offset fits in Kafka's signed 64-bit range.
@@ -329,7 +345,7 @@ pub enum FetchStart {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedFetch {
     /// The topic.
-    pub topic: String,
+    pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
     /// The start position.
@@ -347,8 +363,8 @@ pub struct PlannedFetch {
 /// partition is not currently assigned to it.
 pub fn plan_fetch(
     request: &FetchRequest,
-    readable: &BTreeSet<(String, PartitionIndex)>,
-    committed: &BTreeMap<(String, PartitionIndex), Offset>,
+    readable: &BTreeSet<TopicPartition>,
+    committed: &BTreeMap<TopicPartition, Offset>,
     rotation: usize,
 ) -> Result<Vec<PlannedFetch>, Problem> {
     if let Some((topic, partition)) = request
@@ -361,7 +377,7 @@ pub fn plan_fetch(
              is not assigned to this member"
         )));
     }
-    let is_requested = |topic: &String| request.topics.is_empty() || request.topics.contains(topic);
+    let is_requested = |topic: &str| request.topics.is_empty() || request.topics.contains(topic);
     let mut planned: Vec<PlannedFetch> = readable
         .iter()
         .filter(|(topic, _)| is_requested(topic))
@@ -389,7 +405,7 @@ pub fn plan_fetch(
 #[derive(Clone, Debug)]
 pub struct FetchedPartition {
     /// The topic.
-    pub topic: String,
+    pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
     /// The next offset to fetch. For a rejected partition, the requested offset if it is known.
@@ -440,6 +456,13 @@ pub(super) struct FetchResponse<'a> {
     errors: Vec<PartitionErrorView<'a>>,
 }
 
+/// The extension members of a fetch in which all partitions failed.
+#[derive(Serialize)]
+struct FetchErrors<'a> {
+    errors: Vec<PartitionErrorView<'a>>,
+    retained: Vec<RetainedRange>,
+}
+
 /// Returns 200 with `messages`, `next_offsets` (the next fetch position of each partition) and
 /// per-partition `errors`. If there are no messages and all partitions failed, returns a problem
 /// for the first error, with the valid offset ranges in `retained`.
@@ -463,10 +486,9 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
     if messages.is_empty()
         && let Some(rejected) = all_rejected(rejections)
     {
-        let problem = rejected.into_problem("errors", &errors);
-        return problem
-            .with_retained(&retained_ranges(partitions))
-            .into_response();
+        let retained = retained_ranges(partitions);
+        let problem = rejected.into_problem("errors");
+        return problem.into_response_with(&FetchErrors { errors, retained });
     }
     let next_offsets = partitions
         .iter()
@@ -495,7 +517,7 @@ pub(super) fn retained_ranges(partitions: &[FetchedPartition]) -> Vec<RetainedRa
         .iter()
         .filter_map(|fetched| {
             Some(RetainedRange {
-                topic: fetched.topic.clone(),
+                topic: fetched.topic.to_string(),
                 partition: fetched.partition.get(),
                 log_start_offset: fetched.log_start_offset?.get(),
                 high_watermark: fetched.high_watermark?.get(),

@@ -29,9 +29,10 @@ use corelog_wire::consumer_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::body::bounded;
 use super::fetch::member_fence;
-use super::limits::{LEASE_MS_DEFAULT, TOPICS_MAX};
+use super::limits::LEASE_MS_DEFAULT;
+#[cfg(test)]
+use super::limits::TOPICS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
 use super::problem::{ItemProblem, Problem};
@@ -45,7 +46,6 @@ pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = JoinRequest))]
 #[serde(deny_unknown_fields)]
 pub struct JoinBody {
-    #[serde(deserialize_with = "bounded::<_, _, TOPICS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<schema::TopicName, 1, TOPICS_MAX>))]
     topics: Vec<String>,
     #[cfg_attr(test, schema(value_type = Option<schema::SessionTimeout>))]
@@ -114,6 +114,14 @@ impl JoinBody {
             client_host: client.client_host,
         })
     }
+}
+
+/// The topics whose partition counts [`assign_as_leader`] needs.
+pub fn subscribed_topics(joined: &Joined) -> BTreeSet<String> {
+    let members = joined.members.iter();
+    members
+        .flat_map(|member| decode_subscription(&member.metadata).unwrap_or_default())
+        .collect()
 }
 
 /// Computes the assignments of all members for the group leader's sync request. Returns an empty

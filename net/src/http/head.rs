@@ -5,6 +5,7 @@ use std::mem::replace;
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 
+use super::limits::{PATH_BYTES_MAX, QUERY_BYTES_MAX};
 use super::payloads::payload_too_large;
 use super::problem::Problem;
 use super::route::Route;
@@ -158,6 +159,9 @@ pub(super) fn uri_too_long() -> Problem {
         414,
         "the path or the query is too long",
     )
+    .with_detail(format!(
+        "the limit is {PATH_BYTES_MAX} bytes for the path and {QUERY_BYTES_MAX} bytes for the query"
+    ))
 }
 
 /// Returns the 408 error for a slow or stalled body. The request had no effect and is safe to

@@ -15,6 +15,19 @@ pub const PUBLISH_BODY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 /// Maximum body size of all other requests, in bytes.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 
+/// Maximum length of a name or an id in a path or a body, in bytes. Many have a lower limit of their own.
+pub const NAME_BYTES_MAX: usize = 1_024;
+
+/// Maximum number of entries of a JSON list or object that has no other limit.
+pub const ENTRIES_MAX: usize = 100;
+
+/// Maximum nesting of JSON lists and objects.
+pub const DEPTH_MAX: usize = 8;
+
+/// The memory that is reserved for one message, offset, receipt or partition of a request and for
+/// its result, in bytes.
+pub const ENTRY_BYTES: usize = 1 << 10;
+
 /// Maximum number of messages per publish request. The body size limit is not sufficient, because a
 /// few bytes of JSON can expand to hundreds of bytes in memory.
 pub const PUBLISH_MESSAGES_MAX: usize = 10_000;
@@ -25,9 +38,6 @@ pub const MESSAGE_HEADERS_MAX: usize = 100;
 
 /// Maximum length of a `message_id`, in bytes.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;
-
-/// Maximum number of topic settings per request.
-pub const TOPIC_SETTINGS_MAX: usize = 100;
 
 /// Maximum number of topics per fetch or join request.
 pub const TOPICS_MAX: usize = 1_000;

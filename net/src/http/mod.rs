@@ -6,9 +6,9 @@
 //! 1. [`route()`] maps the method and path to a [`Route`], or returns 404 or 405.
 //! 2. [`check_head`] rejects an oversized or compressed body, or an unsupported media type, before
 //!    the body is read.
-//! 3. [`parse_body`] deserializes the JSON into a body type of [`topics`], [`publish`],
-//!    [`deletion`], [`fetch`], [`offsets`], [`group`] or [`producers`]. Unknown fields are
-//!    rejected.
+//! 3. [`JsonBody`] checks the lengths of all strings and lists, and deserializes the JSON into a
+//!    body type of [`topics`], [`publish`], [`deletion`], [`fetch`], [`offsets`], [`group`] or
+//!    [`producers`]. Unknown fields are rejected.
 //! 4. That module converts the body to engine requests. For example, [`plan_publish`] builds record
 //!    batches and [`fetch::plan_fetch`] selects partitions and offsets.
 //! 5. The engine's results are encoded as an [`HttpResponse`] that contains JSON or a [`Problem`].
@@ -35,6 +35,7 @@ pub mod fetch;
 pub mod group;
 pub mod group_settings;
 mod head;
+mod json_body;
 pub mod limits;
 mod messages;
 pub mod offsets;
@@ -64,11 +65,12 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-pub use body::{Field, Text, parse_body};
+pub use body::{Field, Text};
 pub use head::{
     RequestHead, body_timeout, body_too_large, check_head, check_headers, is_raw_payload,
     malformed_request,
 };
+pub use json_body::{JsonBody, parse_body};
 pub use messages::{BatchReadError, Message, MessageReader, NextBatch, PendingBatch};
 pub use openapi::openapi_response;
 pub use problem::{PROBLEM_CONTENT_TYPE, Problem, RetainedRange};

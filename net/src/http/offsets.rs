@@ -1,6 +1,7 @@
 //! `POST /v1/groups/{group}/offsets:commit`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
@@ -8,8 +9,8 @@ use corelog_engine::rejection::{CommitBound, Rejection};
 use corelog_engine::request::MemberFence;
 use serde::{Deserialize, Serialize};
 
-use super::body::bounded;
-use super::fetch::{member_fence, resolve_topic, validate_offset};
+use super::fetch::{member_fence, resolve_topic, shared_name, validate_offset};
+#[cfg(test)]
 use super::limits::PARTITIONS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
@@ -23,7 +24,6 @@ use super::response::HttpResponse;
 pub struct CommitBody {
     #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     pub(super) topic: Option<String>,
-    #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 1, PARTITIONS_MAX>))]
     pub(super) offsets: Vec<OffsetEntry>,
     #[cfg_attr(test, schema(min_length = 1))]
@@ -66,7 +66,7 @@ pub struct CommitRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicPartitionOffset {
     /// The topic.
-    pub topic: String,
+    pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
     /// The next offset to process.
@@ -84,17 +84,21 @@ impl CommitBody {
     /// member identity; 413 for metadata longer than `OFFSET_METADATA_BYTES_MAX`.
     pub fn validate(self) -> Result<CommitRequest, Problem> {
         let fence = member_fence(self.member_id, self.generation, self.instance_id)?;
-        let request_topics: BTreeSet<String> = self.topic.into_iter().collect();
+        let default_topic = self.topic.as_deref().map(shared_name).transpose()?;
         if self.offsets.is_empty() {
             return Err(Problem::invalid("offsets must not be empty"));
         }
         let mut seen = BTreeSet::new();
         let mut offsets = Vec::with_capacity(self.offsets.len());
         for entry in self.offsets {
-            let topic = resolve_topic(entry.topic, &request_topics)?;
+            let topic = resolve_topic(entry.topic, default_topic.as_ref())?;
             let metadata = entry.metadata.unwrap_or_default();
             if metadata.len() > OFFSET_METADATA_BYTES_MAX {
-                return Err(Rejection::OffsetMetadataTooLarge.into());
+                let detail =
+                    format!("metadata exceeds the limit of {OFFSET_METADATA_BYTES_MAX} bytes");
+                return Err(
+                    Problem::rejected(Rejection::OffsetMetadataTooLarge).with_detail(detail)
+                );
             }
             if !seen.insert((topic.clone(), entry.partition)) {
                 return Err(Problem::invalid(format!(
@@ -192,7 +196,7 @@ pub fn commit_response(
         })
         .collect();
     if let Some(rejected) = all_rejected(outcomes.iter().map(|outcome| outcome.err())) {
-        return rejected.into_problem("offsets", &offsets).into_response();
+        return rejected.into_response("offsets", &offsets);
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
     HttpResponse::json(200, &CommitResponse { offsets, failed })

@@ -184,7 +184,21 @@ impl Problem {
 
     /// Converts the problem to a response.
     pub fn into_response(self) -> HttpResponse {
-        let json = HttpResponse::json(self.status, &self);
+        self.into_response_with(&())
+    }
+
+    /// Like [`Self::into_response`], with the fields of `members` as further extension members. A
+    /// long list is encoded directly, because it would be many times larger as an extension.
+    pub(super) fn into_response_with(self, members: &impl Serialize) -> HttpResponse {
+        #[derive(Serialize)]
+        struct Extended<'a, T> {
+            #[serde(flatten)]
+            problem: &'a Problem,
+            #[serde(flatten)]
+            members: &'a T,
+        }
+        let problem = &self;
+        let json = HttpResponse::json(self.status, &Extended { problem, members });
         HttpResponse {
             content_type: Some(PROBLEM_CONTENT_TYPE),
             retry_after_s: self
@@ -281,9 +295,15 @@ pub(super) struct AllRejected {
 }
 
 impl AllRejected {
-    /// Creates a problem for the first error, with `items` in the extension `member`.
-    pub(super) fn into_problem(self, member: &'static str, items: &impl Serialize) -> Problem {
-        let problem = Problem::rejected(self.first).with_extension(member, items);
+    /// Responds with the first error, and with `items` in the extension `member`.
+    pub(super) fn into_response(self, member: &str, items: &impl Serialize) -> HttpResponse {
+        let members = BTreeMap::from([(member, items)]);
+        self.into_problem(member).into_response_with(&members)
+    }
+
+    /// Creates a problem for the first error, which refers to the extension `member` for the others.
+    pub(super) fn into_problem(self, member: &str) -> Problem {
+        let problem = Problem::rejected(self.first);
         if self.is_mixed {
             problem.with_detail(format!(
                 "all items were rejected for different reasons; this is the first error, and \

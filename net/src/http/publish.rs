@@ -33,8 +33,10 @@ use corelog_engine::ids::Producer;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::body::{Field, Text, bounded};
-use super::limits::{MESSAGE_HEADERS_MAX, PUBLISH_MESSAGES_MAX};
+use super::body::{Field, Text};
+use super::limits::MESSAGE_HEADERS_MAX;
+#[cfg(test)]
+use super::limits::PUBLISH_MESSAGES_MAX;
 #[cfg(test)]
 use super::openapi::schema;
 use super::problem::Problem;
@@ -47,7 +49,7 @@ use super::query::MessageParameters;
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PublishRequest))]
 #[serde(deny_unknown_fields)]
 pub struct PublishBody<'a> {
-    #[serde(borrow, deserialize_with = "bounded::<_, _, PUBLISH_MESSAGES_MAX>")]
+    #[serde(borrow)]
     #[cfg_attr(test, schema(schema_with = schema::list::<PublishMessage, 1, PUBLISH_MESSAGES_MAX>))]
     pub(super) messages: Vec<PublishMessage<'a>>,
     producer_id: Option<u64>,
@@ -189,7 +191,6 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
                 let mut headers = Vec::new();
                 while let Some((name, value)) = map.next_entry()? {
-                    check_header_limit(&headers)?;
                     headers.push(MessageHeader {
                         name,
                         value,
@@ -201,7 +202,6 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
                 let mut headers = Vec::new();
                 while let Some(header) = list.next_element()? {
-                    check_header_limit(&headers)?;
                     headers.push(header);
                 }
                 Ok(Headers(headers))
@@ -209,13 +209,4 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
         }
         deserializer.deserialize_any(HeadersVisitor(PhantomData))
     }
-}
-
-fn check_header_limit<E: Error>(headers: &[MessageHeader<'_>]) -> Result<(), E> {
-    if headers.len() == MESSAGE_HEADERS_MAX {
-        return Err(E::custom(format_args!(
-            "more than {MESSAGE_HEADERS_MAX} headers in one message"
-        )));
-    }
-    Ok(())
 }

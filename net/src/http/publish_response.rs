@@ -89,7 +89,7 @@ pub fn publish_response(
         }
     }
     if let Some(rejected) = all_rejected(views.iter().map(|view| view.rejection)) {
-        return rejected.into_problem("messages", &views).into_response();
+        return rejected.into_response("messages", &views);
     }
     let failed = views.iter().filter(|view| view.rejection.is_some()).count();
     // Report the weakest durability achieved. For an old duplicate it is unknown, but at least one

@@ -1,6 +1,6 @@
 //! `POST /v1/groups/{group}/offsets:reset`: resets either all requested partitions or none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
@@ -8,8 +8,8 @@ use corelog_engine::request::{FoundOffset, OffsetQuery, PartitionDescription};
 use corelog_engine::transaction::Isolation;
 use serde::{Deserialize, Serialize};
 
-use super::body::bounded_option;
 use super::fetch::{IsolationName, validate_offset};
+#[cfg(test)]
 use super::limits::PARTITIONS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
@@ -25,7 +25,6 @@ pub struct ResetBody {
     topic: String,
     to: ResetTarget,
     isolation: Option<IsolationName>,
-    #[serde(default, deserialize_with = "bounded_option::<_, _, PARTITIONS_MAX>")]
     #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::PartitionIndex, 1, PARTITIONS_MAX>))]
     partitions: Option<Vec<u32>>,
     #[serde(default)]
@@ -145,7 +144,7 @@ impl ResetTarget {
 }
 
 /// Returns the 416 error for a target outside the retained range. No offsets were reset.
-pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) -> Problem {
+pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) -> HttpResponse {
     let detail = match request.target {
         ResetTarget::TimeMs(time_ms) => format!(
             "no offsets were reset: records at time {time_ms} may already have been deleted; \
@@ -156,7 +155,7 @@ pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) ->
     };
     Problem::rejected(Rejection::OffsetOutOfRange(None))
         .with_detail(detail)
-        .with_retained(retained)
+        .into_response_with(&BTreeMap::from([("retained", retained)]))
 }
 
 /// The result of a reset or dry run for one partition.
@@ -324,9 +323,9 @@ mod tests {
             log_start_offset: 10,
             high_watermark: 20,
         };
-        let problem = reset_out_of_range(&request, &[retained]);
-        assert_eq!(problem.status(), 416);
-        let body: serde_json::Value = serde_json::from_slice(&problem.to_bytes()).unwrap();
+        let response = reset_out_of_range(&request, &[retained]);
+        assert_eq!(response.status, 416);
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(body["retained"][0]["log_start_offset"], 10);
     }
 }

@@ -14,7 +14,7 @@ use corelog_engine::rejection::Rejection;
 
 use super::fetch::validate_offset;
 use super::head::uri_too_long;
-use super::limits::{PATH_BYTES_MAX, QUERY_BYTES_MAX};
+use super::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX, QUERY_BYTES_MAX};
 use super::problem::Problem;
 use super::query::percent_decode_strict;
 use super::route::{ROUTES, Route, RouteSpec};
@@ -51,8 +51,8 @@ static ROUTER: LazyLock<matchit::Router<Resource>> = LazyLock::new(|| {
 /// # Errors
 ///
 /// 404 for an unknown path; 405 with `allow` for an unsupported method; 414 if the path or query is
-/// too long; 400 for invalid percent-encoding, an invalid number in the path, or an unknown query
-/// parameter.
+/// too long; 400 for invalid percent-encoding, an invalid number or a long name in the path, or an
+/// unknown query parameter.
 pub fn route(method: &str, path: &str, query: Option<&str>) -> Result<Route, Problem> {
     let query = query.unwrap_or_default();
     if path.len() > PATH_BYTES_MAX || query.len() > QUERY_BYTES_MAX {
@@ -131,7 +131,13 @@ pub(super) trait FromTarget: Sized {
 
 impl FromTarget for String {
     fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
-        percent_decode_strict(target.segment(name)).map(Cow::into_owned)
+        let value = percent_decode_strict(target.segment(name))?;
+        if value.len() > NAME_BYTES_MAX {
+            return Err(Problem::invalid(format!(
+                "{name} in the path exceeds the limit of {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(value.into_owned())
     }
 }
 

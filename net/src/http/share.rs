@@ -11,8 +11,6 @@ use corelog_engine::share::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::body::bounded;
-use super::limits::RECEIPTS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
 use super::problem::{ItemProblem, Problem, all_rejected};
@@ -119,7 +117,6 @@ impl SettleRequest {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = AckRequest))]
 #[serde(deny_unknown_fields)]
 pub struct AckBody {
-    #[serde(deserialize_with = "bounded::<_, _, RECEIPTS_MAX>")]
     #[cfg_attr(test, schema(value_type = schema::Receipts))]
     receipts: Vec<String>,
 }
@@ -139,7 +136,6 @@ impl AckBody {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NackRequest))]
 #[serde(deny_unknown_fields)]
 pub struct NackBody {
-    #[serde(deserialize_with = "bounded::<_, _, RECEIPTS_MAX>")]
     #[cfg_attr(test, schema(value_type = schema::Receipts))]
     receipts: Vec<String>,
     error_class: Option<NackClass>,
@@ -189,7 +185,6 @@ impl NackBody {
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ExtendRequest))]
 #[serde(deny_unknown_fields)]
 pub struct ExtendBody {
-    #[serde(deserialize_with = "bounded::<_, _, RECEIPTS_MAX>")]
     #[cfg_attr(test, schema(value_type = schema::Receipts))]
     receipts: Vec<String>,
     #[cfg_attr(test, schema(value_type = schema::LeaseDuration))]
@@ -260,7 +255,7 @@ pub fn settle_response(outcomes: &[Result<Settled, Rejection>]) -> HttpResponse 
         }
     }));
     if let Some(rejected) = all_rejected(outcomes.iter().map(|outcome| outcome.err())) {
-        return rejected.into_problem("results", &results).into_response();
+        return rejected.into_response("results", &results);
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
     HttpResponse::json(200, &SettleResponse { results, failed })

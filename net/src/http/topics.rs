@@ -15,7 +15,6 @@ use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use super::body::BASE64;
-use super::limits::TOPIC_SETTINGS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
 use super::problem::{ItemProblem, Problem};
@@ -52,18 +51,14 @@ pub struct ChangeTopicBody {
     #[cfg_attr(test, schema(value_type = Option<schema::PartitionCount>))]
     pub partitions: Option<u32>,
     /// Slots of a `routed` topic to move to one new partition, instead of `partitions`.
-    #[serde(default, deserialize_with = "slots")]
+    #[serde(default)]
     pub move_slots: Vec<u32>,
     /// Whether to validate the request without applying it.
     #[serde(default)]
     pub validate_only: bool,
 }
 
-fn slots<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u32>, D::Error> {
-    super::body::bounded::<_, _, { corelog_batch::ROUTED_SLOTS as usize }>(deserializer)
-}
-
-/// Deserializes a bounded map of settings. Duplicate names are rejected as ambiguous.
+/// Deserializes a map of settings. Duplicate names are rejected as ambiguous.
 pub(super) fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, V>, D::Error> {
@@ -71,16 +66,11 @@ pub(super) fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     impl<'de, V: Deserialize<'de>> Visitor<'de> for SettingsVisitor<V> {
         type Value = BTreeMap<String, V>;
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "an object of at most {TOPIC_SETTINGS_MAX} settings")
+            f.write_str("an object of settings")
         }
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut settings = BTreeMap::new();
             while let Some((name, value)) = map.next_entry::<String, V>()? {
-                if settings.len() == TOPIC_SETTINGS_MAX {
-                    return Err(A::Error::custom(format_args!(
-                        "more than {TOPIC_SETTINGS_MAX} settings"
-                    )));
-                }
                 if settings.contains_key(&name) {
                     return Err(A::Error::custom(format_args!("duplicate setting {name}")));
                 }
@@ -435,7 +425,7 @@ mod tests {
 
     #[test]
     fn invalid_create_bodies_are_rejected() {
-        let many: Vec<String> = (0..=TOPIC_SETTINGS_MAX)
+        let many: Vec<String> = (0..=crate::http::limits::ENTRIES_MAX)
             .map(|n| format!("\"{n}\":\"\""))
             .collect();
         for rejected in [

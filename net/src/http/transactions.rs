@@ -12,8 +12,9 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::transaction::{OpenTransaction, TIMEOUT_MS_MAX, TransactionDescription};
 use serde::{Deserialize, Serialize};
 
-use super::body::bounded;
-use super::limits::{PARTITIONS_MAX, PUBLISH_MESSAGES_MAX, TOPICS_MAX};
+use super::limits::TOPICS_MAX;
+#[cfg(test)]
+use super::limits::{PARTITIONS_MAX, PUBLISH_MESSAGES_MAX};
 use super::offsets::{CommitBody, CommitRequest, OffsetEntry};
 #[cfg(test)]
 use super::openapi::schema;
@@ -31,17 +32,13 @@ const TIMEOUT_MS_DEFAULT: u32 = 60_000;
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TransactionRequest))]
 #[serde(deny_unknown_fields)]
 pub struct TransactionBody<'a> {
-    #[serde(
-        borrow,
-        default,
-        deserialize_with = "bounded::<_, _, PUBLISH_MESSAGES_MAX>"
-    )]
+    #[serde(borrow, default)]
     #[cfg_attr(test, schema(schema_with = schema::list::<PublishMessage, 0, PUBLISH_MESSAGES_MAX>))]
     messages: Vec<PublishMessage<'a>>,
     /// The group whose offsets are committed.
     #[cfg_attr(test, schema(min_length = 1))]
     group: Option<String>,
-    #[serde(default, deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[serde(default)]
     #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 0, PARTITIONS_MAX>))]
     offsets: Vec<OffsetEntry>,
     #[cfg_attr(test, schema(min_length = 1))]

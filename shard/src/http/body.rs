@@ -26,7 +26,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const RATE_BYTES_MIN: u64 = 64 << 10;
 
 /// How long a request waits for memory before it is rejected.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The data is in memory twice: as the body, and as the strings or batches built from it.
+const MEMORY_FACTOR: usize = 2;
 
 /// Size of the first reservation for a body. Each later step doubles the reservation.
 const FIRST_STEP_BYTES: usize = 64 << 10;
@@ -39,8 +42,6 @@ pub(super) struct BodyLimits {
     pub(super) bytes_max: usize,
     /// Reading stops once more than this many bytes have arrived.
     pub(super) prefix_bytes_max: usize,
-    /// Memory needed to process the body, as a multiple of its size.
-    pub(super) memory_factor: usize,
     /// Whether the first [`ADMIN_REQUEST_BYTES`] are read without reserving memory.
     pub(super) is_admin: bool,
 }
@@ -103,10 +104,10 @@ impl ClientPace {
 }
 
 /// Rejects a body that can never fit the core's budget.
-fn check_budget(shard: &Shard, bytes: usize, limits: &BodyLimits) -> Result<(), Problem> {
-    if shard.exceeds_budget(bytes.saturating_mul(limits.memory_factor)) {
+fn check_budget(shard: &Shard, bytes: usize) -> Result<(), Problem> {
+    if shard.exceeds_budget(bytes.saturating_mul(MEMORY_FACTOR)) {
         let budget = shard.settings().resources.memory_bytes;
-        return Err(body_too_large(budget / limits.memory_factor));
+        return Err(body_too_large(budget / MEMORY_FACTOR));
     }
     Ok(())
 }
@@ -122,9 +123,7 @@ async fn grow(
     } else {
         0
     };
-    let bytes = bytes
-        .saturating_sub(exempt)
-        .saturating_mul(limits.memory_factor);
+    let bytes = bytes.saturating_sub(exempt).saturating_mul(MEMORY_FACTOR);
     timeout(RESERVE_TIMEOUT, reservation.grow_to(bytes))
         .await
         .ok_or(Rejection::Overloaded)
@@ -142,7 +141,7 @@ pub(super) async fn read_body(
         Some(_) => return Err(body_too_large(limits.bytes_max)),
         None => 0,
     };
-    check_budget(shard, content_length, limits)?;
+    check_budget(shard, content_length)?;
     let size_bound = limits
         .content_length
         .map_or(limits.bytes_max.min(limits.prefix_bytes_max), |_| {
@@ -150,7 +149,7 @@ pub(super) async fn read_body(
         });
     let mut reservation = Reservation::new(
         shard,
-        Pool::for_request(size_bound.saturating_mul(limits.memory_factor)),
+        Pool::for_request(size_bound.saturating_mul(MEMORY_FACTOR)),
     );
     // Reserve memory as data arrives, because announcing a length costs the sender nothing.
     let mut reserved_bytes = content_length.min(FIRST_STEP_BYTES);
@@ -163,7 +162,7 @@ pub(super) async fn read_body(
         if needed_bytes > limits.bytes_max {
             return Err(body_too_large(limits.bytes_max));
         }
-        check_budget(shard, needed_bytes, limits)?;
+        check_budget(shard, needed_bytes)?;
         if needed_bytes > reserved_bytes {
             let step = needed_bytes
                 .saturating_sub(reserved_bytes)

@@ -4,7 +4,7 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_net::http::cluster::{ClusterChange, cluster_response};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::placement::placement_response;
-use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Page, Problem};
 
 use super::context::RequestContext;
 
@@ -39,8 +39,10 @@ pub(super) fn health(context: &RequestContext) -> Result<HttpResponse, Problem> 
 /// `POST /v1/cluster/changes`. Responds once the change is committed to the metadata. The resulting
 /// work continues in the background.
 pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let change: ClusterChange = parse_body(&body)?;
+    // The variants of a change are buffered while they are parsed, which multiplies their size.
+    context.service.require_operator()?;
+    let body = context.read_json().await?;
+    let change: ClusterChange = body.parse()?;
     let service = &context.service;
     let command = service.plan_commands(|_, _| match change.partition() {
         Some((name, index)) => {

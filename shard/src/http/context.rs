@@ -6,20 +6,36 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_net::http::Problem;
+use corelog_engine::rejection::Rejection;
+use corelog_net::http::limits::ENTRY_BYTES;
+use corelog_net::http::{JsonBody, Problem};
 use corelog_runtime::{Stream, timeout};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use serde::de::DeserializeOwned;
 
-use super::body::{BodyLimits, ResponseBody, read_body};
+use super::body::{BodyLimits, RESERVE_TIMEOUT, ResponseBody, read_body};
 use crate::quotas::RequestPermit;
-use crate::reservation::Reservation;
+use crate::reservation::{EXPANSION_DIVISOR, Pool, Reservation};
 use crate::service::Service;
 use crate::shard::Shard;
 
 /// Maximum bytes processed without yielding. More would delay the core's other connections.
 pub(super) const INLINE_WORK_BYTES_MAX: usize = 512 << 10;
+
+/// Processing an entry takes about as long as processing this many bytes of a payload.
+const ENTRY_WORK_BYTES: usize = 256;
+
+/// The entries of a request may use this much memory without a reservation, so that small requests
+/// do not wait for large ones.
+const UNRESERVED_BYTES: usize = 128 * ENTRY_BYTES;
+
+/// A response up to this size is sent without a reservation.
+const UNRESERVED_RESPONSE_BYTES: usize = 16 << 10;
+
+/// How many listings fill [`Pool::Expansions`].
+const CONCURRENT_LISTINGS: usize = 8;
 
 /// The body of a rejected request is drained up to this size. A larger body closes the connection.
 const DRAIN_BYTES_MAX: u64 = 256 << 10;
@@ -59,6 +75,8 @@ pub(super) struct RequestContext {
     pub(super) closes_connection: bool,
     /// Memory reserved for the request body.
     pub(super) body_reservation: Option<Reservation>,
+    /// Memory reserved for the stored state that the request expands into.
+    pub(super) expansion_reservation: Cell<Option<Reservation>>,
     /// Memory reserved for the response until it is sent.
     pub(super) response_reservation: Option<Reservation>,
     /// Replaces the body of the handler's response.
@@ -78,21 +96,94 @@ impl RequestContext {
         self.body.as_ref()?.1.content_length
     }
 
-    /// Reads the body, reserving `memory_factor` times its size for processing.
-    pub(super) async fn read_body(&mut self, memory_factor: usize) -> Result<Bytes, Problem> {
-        self.read_prefix(memory_factor, usize::MAX).await
+    /// Reads a JSON body, checks its limits, and reserves the memory for its entries.
+    pub(super) async fn read_json(&mut self) -> Result<JsonBody, Problem> {
+        let bytes = self.read_prefix(usize::MAX).await?;
+        self.admit_json(bytes).await
     }
 
-    /// Like [`Self::read_body`], but stops once it has more than `bytes_max` bytes. The rest stays unread.
-    pub(super) async fn read_prefix(
+    /// Like [`Self::read_json`], for a body that has been read.
+    pub(super) async fn admit_json(&mut self, bytes: Bytes) -> Result<JsonBody, Problem> {
+        let body = offload_if_large(&self.service, bytes.len(), || JsonBody::check(bytes)).await?;
+        if let Some(reservation) = &mut self.body_reservation
+            && body.memory_bytes() > UNRESERVED_BYTES
+        {
+            let bytes = reservation.bytes() + body.memory_bytes();
+            if self.shard.exceeds_budget(bytes) {
+                let limit = self.shard.settings().resources.memory_bytes;
+                return Err(
+                    Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
+                        "the entries of the request need {bytes} bytes of memory, and the limit \
+                     memory_bytes_per_core is {limit}; split the request"
+                    )),
+                );
+            }
+            grow(reservation, bytes).await?;
+        }
+        Ok(body)
+    }
+
+    /// Reads a JSON body and converts it with `validate`.
+    pub(super) async fn parse<B: DeserializeOwned, T: Send + 'static>(
         &mut self,
-        memory_factor: usize,
-        bytes_max: usize,
-    ) -> Result<Bytes, Problem> {
+        validate: impl FnOnce(B) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let body = self.read_json().await?;
+        offload_if_large(&self.service, body_work(&body), move || {
+            validate(body.parse()?)
+        })
+        .await
+    }
+
+    /// Waits until memory for `count` entries of stored state, such as partitions, is reserved in
+    /// total. More than the pool holds reserves all of it, so that such state stays readable.
+    pub(super) async fn reserve_entries(&self, count: usize) -> Result<(), Rejection> {
+        let bytes = count
+            .saturating_mul(ENTRY_BYTES)
+            .min(self.expansion_bytes_max());
+        if bytes <= UNRESERVED_BYTES {
+            return Ok(());
+        }
+        let held = self.expansion_reservation.take();
+        let mut reservation =
+            held.unwrap_or_else(|| Reservation::new(&self.shard, Pool::Expansions));
+        let grown = grow(&mut reservation, bytes).await;
+        self.expansion_reservation.set(Some(reservation));
+        grown
+    }
+
+    /// Reserves a fixed part of the pool for state whose size is unknown until it has been read.
+    pub(super) async fn reserve_listing(&self) -> Result<(), Rejection> {
+        let bytes = self.expansion_bytes_max() / CONCURRENT_LISTINGS;
+        self.reserve_entries(bytes / ENTRY_BYTES).await
+    }
+
+    fn expansion_bytes_max(&self) -> usize {
+        self.shard.settings().resources.memory_bytes / EXPANSION_DIVISOR
+    }
+
+    /// Returns the reservation to hold until a response of `bytes` is sent. It is in the pool that
+    /// admitted the request, so a client that does not read its responses cannot repeat it forever.
+    pub(super) fn take_reservation(&mut self, bytes: usize) -> Option<Reservation> {
+        let records = self.response_reservation.take();
+        let records_bytes = records.as_ref().map_or(0, Reservation::bytes);
+        if bytes <= records_bytes.max(UNRESERVED_RESPONSE_BYTES) {
+            return records;
+        }
+        let mut reservation = records
+            .or_else(|| self.expansion_reservation.take())
+            .or_else(|| self.body_reservation.take())
+            .unwrap_or_else(|| Reservation::new(&self.shard, Pool::Expansions));
+        reservation.resize(bytes);
+        Some(reservation)
+    }
+
+    /// Reads the body, but stops once it has more than `bytes_max` bytes. The rest stays unread.
+    pub(super) async fn read_prefix(&mut self, bytes_max: usize) -> Result<Bytes, Problem> {
         let Some((mut body, mut limits)) = self.body.take() else {
             return Ok(Bytes::new());
         };
-        (limits.memory_factor, limits.prefix_bytes_max) = (memory_factor, bytes_max);
+        limits.prefix_bytes_max = bytes_max;
         let read = read_body(&self.shard, &mut body, &limits).await?;
         self.body_reservation = Some(read.reservation);
         self.has_unread_body = read.bytes.len() > bytes_max;
@@ -117,6 +208,23 @@ impl RequestContext {
         };
         self.has_unread_body = !timeout(DRAIN_TIMEOUT, drain).await.unwrap_or(false);
     }
+}
+
+/// Waits a limited time until `reservation` holds `bytes`.
+async fn grow(reservation: &mut Reservation, bytes: usize) -> Result<(), Rejection> {
+    let grown = timeout(RESERVE_TIMEOUT, reservation.grow_to(bytes)).await;
+    reservation.finish();
+    grown.ok_or(Rejection::Overloaded)
+}
+
+/// The work of processing `count` entries, in the unit of [`offload_if_large`].
+pub(super) const fn entry_work(count: usize) -> usize {
+    count.saturating_mul(ENTRY_WORK_BYTES)
+}
+
+/// The work of parsing a body, in the unit of [`offload_if_large`].
+pub(super) fn body_work(body: &JsonBody) -> usize {
+    body.text_bytes() + entry_work(body.memory_bytes() / ENTRY_BYTES)
 }
 
 /// Runs `work` inline, or on the blocking pool if it processes enough bytes to stall the reactor.

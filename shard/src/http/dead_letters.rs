@@ -8,9 +8,9 @@ use corelog_net::http::dead_letters::{
 use corelog_net::http::redrives::{
     EmptyBody, RedriveBody, parse_redrive_id, redrive_response, redrives_response,
 };
-use corelog_net::http::{HttpResponse, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Problem};
 
-use super::context::{RequestContext, offload_if_large};
+use super::context::{RequestContext, entry_work, offload_if_large};
 use super::payloads;
 
 /// Returns a page of dead letters.
@@ -48,7 +48,11 @@ pub(super) async fn create(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let request = parse_body::<DeadLetterBody>(&context.read_body(1).await?)?.validate()?;
+    let request = context
+        .read_json()
+        .await?
+        .parse::<DeadLetterBody>()?
+        .validate()?;
     Ok(dead_letter_response(
         context.service.dead_letter(group, request).await?,
     ))
@@ -59,7 +63,11 @@ pub(super) async fn create_redrive(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let request = parse_body::<RedriveBody>(&context.read_body(1).await?)?.validate()?;
+    let request = context
+        .read_json()
+        .await?
+        .parse::<RedriveBody>()?
+        .validate()?;
     let service = &context.service;
     Ok(match request.dry_run {
         true => HttpResponse::json(
@@ -74,10 +82,15 @@ pub(super) async fn list_redrives(
     context: &RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    Ok(redrives_response(
-        group,
-        context.service.list_redrives(group).await?,
-    ))
+    let redrives = context.service.list_redrives(group).await?;
+    let ranges = redrives
+        .iter()
+        .map(|described| described.redrive.ranges.len() + 1);
+    let entries = ranges.sum();
+    context.reserve_entries(entries).await?;
+    let group = group.to_owned();
+    let encode = move || redrives_response(&group, redrives);
+    Ok(offload_if_large(&context.service, entry_work(entries), encode).await)
 }
 
 pub(super) async fn describe_redrive(
@@ -98,7 +111,7 @@ pub(super) async fn change_redrive(
     id: &str,
     state: RedriveState,
 ) -> Result<HttpResponse, Problem> {
-    parse_body::<EmptyBody>(&context.read_body(1).await?)?;
+    context.read_json().await?.parse::<EmptyBody>()?;
     let changed = context
         .service
         .change_redrive(group, parse_redrive_id(id)?, state);

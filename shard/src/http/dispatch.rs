@@ -8,7 +8,7 @@ use corelog_engine::share::RedriveState;
 use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_net::http::{
     HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
-    openapi_response, options_response, parse_body, route,
+    openapi_response, options_response, route,
 };
 use corelog_runtime::Stream;
 use hyper::body::Incoming;
@@ -88,7 +88,7 @@ pub(super) async fn serve_request(
                     context.drain_body().await;
                 }
                 response_stream = context.response_stream.take();
-                let reservation = context.response_reservation.take();
+                let reservation = context.take_reservation(api_response.body.len());
                 (
                     route.label(),
                     api_response,
@@ -161,7 +161,6 @@ fn parse_head(
         content_length,
         bytes_max,
         prefix_bytes_max: usize::MAX,
-        memory_factor: 1,
         is_admin: is_admin(&route),
     };
     let context = RequestContext {
@@ -174,6 +173,7 @@ fn parse_head(
         body: (bytes_max > 0).then_some((body, rules)),
         closes_connection: false,
         body_reservation: None,
+        expansion_reservation: Cell::new(None),
         response_reservation: None,
         response_stream: None,
         permit: None,
@@ -186,9 +186,12 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         let is_diagnostic = matches!(route, Route::Ready | Route::ClusterHealth | Route::Metrics);
         context.service.check_control_lease(is_diagnostic)?;
     }
+    if is_listing(route) {
+        context.reserve_listing().await?;
+    }
     match route {
         Route::CreateTopic => topics::create(context).await,
-        Route::ListTopics(page) => topics::list(context, page),
+        Route::ListTopics(page) => topics::list(context, page).await,
         Route::DescribeTopic { topic } => topics::describe(context, topic).await,
         Route::ChangeTopic { topic } => topics::change(context, topic).await,
         Route::DeleteTopic { topic } => topics::delete(context, topic).await,
@@ -232,24 +235,9 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
             .await
         }
         Route::Fetch { group } => fetch::fetch(context, group).await,
-        Route::Ack { group } => {
-            share::settle(context, group, |body| {
-                parse_body::<AckBody>(body)?.validate()
-            })
-            .await
-        }
-        Route::Nack { group } => {
-            share::settle(context, group, |body| {
-                parse_body::<NackBody>(body)?.validate()
-            })
-            .await
-        }
-        Route::Extend { group } => {
-            share::settle(context, group, |body| {
-                parse_body::<ExtendBody>(body)?.validate()
-            })
-            .await
-        }
+        Route::Ack { group } => share::settle(context, group, AckBody::validate).await,
+        Route::Nack { group } => share::settle(context, group, NackBody::validate).await,
+        Route::Extend { group } => share::settle(context, group, ExtendBody::validate).await,
         Route::ListPausedKeys { group, query } => share::list_paused(context, group, query).await,
         Route::SkipKey { group } => share::skip(context, group).await,
         Route::CommitOffsets { group } => offsets::commit(context, group).await,
@@ -283,17 +271,17 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
             dead_letters::change_redrive(context, group, id, RedriveState::Canceled).await
         }
         Route::WhoAmI => users::whoami(context),
-        Route::ListTenants(page) => tenants::list(context, page),
+        Route::ListTenants(page) => tenants::list(context, page).await,
         Route::CreateTenant => tenants::create(context).await,
         Route::DescribeTenant { tenant } => tenants::describe(context, tenant),
         Route::ChangeTenant { tenant } => tenants::change(context, tenant).await,
         Route::DeleteTenant { tenant } => tenants::delete(context, tenant).await,
         Route::DescribeQuotas { tenant } => tenants::describe_quotas(context, tenant),
         Route::ChangeQuotas { tenant } => tenants::change_quotas(context, tenant).await,
-        Route::ListAcls { tenant } => tenants::list_acls(context, tenant),
+        Route::ListAcls { tenant } => tenants::list_acls(context, tenant).await,
         Route::CreateAcls { tenant } => tenants::create_acls(context, tenant).await,
         Route::DeleteAcls { tenant } => tenants::delete_acls(context, tenant).await,
-        Route::ListUsers(page) => users::list(context, page),
+        Route::ListUsers(page) => users::list(context, page).await,
         Route::CreateUser => users::create(context).await,
         Route::DescribeUser { user } => users::describe(context, user),
         Route::ChangeUser { user } => users::change(context, user).await,
@@ -311,6 +299,26 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::Ready => Ok(health::ready(&context.shard, &context.service).await),
         Route::Metrics => metrics::metrics(&context.shard, &context.service).await,
     }
+}
+
+/// Whether the route reads stored state of a size that is unknown beforehand.
+fn is_listing(route: &Route) -> bool {
+    matches!(
+        route,
+        Route::ListTopics(_)
+            | Route::ListGroups(_)
+            | Route::DescribeGroup { .. }
+            | Route::ListTransactions(_)
+            | Route::DescribeTransaction { .. }
+            | Route::ListOpenTransactions { .. }
+            | Route::ListPausedKeys { .. }
+            | Route::ListRedrives { .. }
+            | Route::ListAcls { .. }
+            | Route::ListUsers(_)
+            | Route::ListTenants(_)
+            | Route::ListPartitions(_)
+            | Route::ListStoredTopics(_)
+    )
 }
 
 /// Whether the route is served even when connections or memory are exhausted.

@@ -1,6 +1,7 @@
 //! `POST /v1/groups/{group}/messages:fetch`, and `POST /v1/topics/{topic}/messages:read`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
@@ -17,16 +18,17 @@ use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::Isolation;
 use corelog_net::http::fetch::{
     FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, ReadBody,
-    fetch_response, plan_fetch,
+    TopicPartition, fetch_response, plan_fetch, shared_name,
 };
 use corelog_net::http::group::decode_partition_counts;
 use corelog_net::http::limits::PARTITIONS_MAX;
-use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Message, Problem};
 use corelog_runtime::sleep;
-use corelog_wire::consumer_protocol::decode_assignment;
+use corelog_runtime::tenants::consume_budget;
+use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
 use futures_lite::future::or;
 
-use super::context::{RequestContext, next_request_number, offload_if_large};
+use super::context::{RequestContext, entry_work, next_request_number, offload_if_large};
 use super::decoder::BatchDecoder;
 use super::{payloads, share};
 use crate::reservation::Reservation;
@@ -50,8 +52,6 @@ const TRANSACTION_WAIT_MS_MIN: u64 = 1_000;
 const STABLE_POLL_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_millis(250));
 
-type TopicPartition = (String, PartitionIndex);
-
 /// The number of partitions of each topic when a fetch was planned, or a group's partitions were assigned.
 type PartitionCounts = BTreeMap<String, u32>;
 
@@ -60,8 +60,8 @@ pub(super) async fn fetch(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let request = parse_body::<FetchBody>(&body)?.validate()?;
+    let request = context.parse(FetchBody::validate).await?;
+    reserve_request(context, &request).await?;
     if let Some(lease_ms) = request.lease_ms {
         return share::fetch(context, group, &request, lease_ms).await;
     }
@@ -70,12 +70,18 @@ pub(super) async fn fetch(
         return Err(Rejection::WrongGroupType.into());
     }
     let mut wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
+    let mut assignment = Assignment::new();
     let (mut readable, mut counts) = match &request.fence {
-        Some(fence) => assigned_partitions(context, group, fence).await?,
-        None => all_partitions(context, &request.topics)?,
+        Some(fence) => {
+            let counts;
+            (assignment, counts) = member_assignment(context, group, fence).await?;
+            (expand(context, &assignment).await?, counts)
+        }
+        None => all_partitions(context, &request.topics).await?,
     };
+    let renew = async || renew_lease(context, group, &request, &assignment).await;
     let (committed, uncommitted) =
-        committed_offsets(context, group, &request, &readable, wait_until).await?;
+        committed_offsets(context, group, &request, &readable, wait_until, &renew).await?;
     let rotation = next_request_number() as usize;
     let planned = plan_fetch(&request, &readable, &committed, rotation);
     if let (Err(_), Some(fence)) = (&planned, &request.fence) {
@@ -94,7 +100,9 @@ pub(super) async fn fetch(
             part.start = FetchStart::Earliest;
         }
     }
-    if request.fence.is_none() && withhold_undrained(context, &request, &committed, &mut planned) {
+    if request.fence.is_none()
+        && withhold_undrained(context, &request, &committed, &mut planned).await
+    {
         wait_until = wait_until.min(context.shard.now().monotonic.plus_ms(DRAINING_WAIT_MS));
     }
     let mut starts = Vec::new();
@@ -108,9 +116,9 @@ pub(super) async fn fetch(
             Ok::<_, Problem>(Some(read))
         };
         let watch_future = async {
-            while !has_new_partitions(context, &counts) {
+            while !has_new_partitions(context, &counts).await {
                 sleep(WATCH_INTERVAL).await;
-                renew_lease(context, group, &request, &readable).await?;
+                renew().await?;
             }
             Ok(None)
         };
@@ -122,31 +130,28 @@ pub(super) async fn fetch(
         }
         // All records of an added partition are newer than this request, so `from` does not apply.
         let previous = readable;
-        (readable, counts) = all_partitions(context, &request.topics)?;
-        // The next request decides whether the partitions of a cutover are drained.
-        let is_cutover = |(topic, _): &&TopicPartition| {
-            (context.service.topic(topic, |it| it.slot_map.is_some())).unwrap_or(false)
-        };
-        if readable.difference(&previous).any(|it| is_cutover(&it)) {
-            wait_until = context.shard.now().monotonic;
-        }
-        planned.extend(
-            readable
-                .difference(&previous)
-                .filter(|it| !is_cutover(it))
-                .map(|(topic, partition)| PlannedFetch {
+        (readable, counts) = all_partitions(context, &request.topics).await?;
+        for (topic, partition) in readable.difference(&previous) {
+            consume_budget().await;
+            let has_slots = context
+                .service
+                .topic(topic, |topic| topic.slot_map.is_some());
+            if has_slots.unwrap_or(false) {
+                // The next request decides whether the partitions of a cutover are drained.
+                wait_until = context.shard.now().monotonic;
+            } else {
+                planned.push(PlannedFetch {
                     topic: topic.clone(),
                     partition: *partition,
                     start: FetchStart::Earliest,
-                }),
-        );
+                });
+            }
+        }
     };
     payloads::link(context, &mut read.messages).await;
     // The partitions may have moved to another member since the last renewal.
-    renew_lease(context, group, &request, &readable).await?;
-    context.response_reservation = Some(read.reservation);
-    let encode = move || fetch_response(&read.messages, &read.partitions);
-    Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)
+    renew().await?;
+    Ok(respond(context, read).await)
 }
 
 /// Reads only the partitions for which the request gives a position. No group is involved.
@@ -154,10 +159,14 @@ pub(super) async fn read_positions(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let request = parse_body::<ReadBody>(&body)?.validate(topic)?;
-    let service = &context.service;
-    service.topic_for(TopicAccess::Read, topic, |_| ())?;
+    context
+        .service
+        .topic_for(TopicAccess::Read, topic, |_| ())?;
+    let name = topic.to_owned();
+    let request = context
+        .parse(move |body: ReadBody| body.validate(&name))
+        .await?;
+    reserve_request(context, &request).await?;
     let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     let readable: BTreeSet<TopicPartition> = request.positions.keys().cloned().collect();
     let rotation = next_request_number() as usize;
@@ -165,45 +174,71 @@ pub(super) async fn read_positions(
     let mut starts = resolve_starts(context, &planned, request.isolation).await;
     let mut read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
     payloads::link(context, &mut read.messages).await;
+    Ok(respond(context, read).await)
+}
+
+/// Moves the request's memory out of the pool of request bodies, which a long poll must not occupy.
+async fn reserve_request(
+    context: &mut RequestContext,
+    request: &FetchRequest,
+) -> Result<(), Rejection> {
+    let entries = request.topics.len().max(request.positions.len());
+    context.reserve_entries(entries).await?;
+    context.body_reservation = None;
+    Ok(())
+}
+
+async fn respond(context: &mut RequestContext, read: ReadResult) -> HttpResponse {
+    let work = read.fetched_bytes + entry_work(read.messages.len() + read.partitions.len());
     context.response_reservation = Some(read.reservation);
     let encode = move || fetch_response(&read.messages, &read.partitions);
-    Ok(offload_if_large(&context.service, read.fetched_bytes, encode).await)
+    offload_if_large(&context.service, work, encode).await
 }
 
 /// Removes the partitions whose sources a reader without membership has not finished, and returns whether there are any.
 /// The coordinator does this for members.
-fn withhold_undrained(
+async fn withhold_undrained(
     context: &RequestContext,
     request: &FetchRequest,
     committed: &BTreeMap<TopicPartition, Offset>,
     planned: &mut Vec<PlannedFetch>,
 ) -> bool {
-    let count = planned.len();
+    let (mut withheld, mut from_earliest) = (BTreeSet::new(), BTreeSet::new());
     for name in &request.topics {
-        let position = |index| {
-            let key = (name.clone(), PartitionIndex(index));
-            request.positions.get(&key).or(committed.get(&key)).copied()
-        };
-        let mut known = request.positions.keys().chain(committed.keys());
-        let has_started = known.any(|it| it.0 == *name);
+        consume_budget().await;
         // The read reports a deleted topic.
         let _ = context.service.topic(name, |topic| {
             let Some(map) = &topic.slot_map else { return };
+            let name = Arc::<str>::from(name.as_str());
+            let key = |index| (name.clone(), PartitionIndex(index));
+            let position = |index| {
+                let key = key(index);
+                request.positions.get(&key).or(committed.get(&key)).copied()
+            };
+            let indexes = 0..topic.partition_count();
+            let has_started = indexes.clone().any(|index| position(index).is_some());
             // A reader that has started must not skip the messages that arrived while a partition was withheld.
             let reads_all = |index| has_started && map.epoch_of(index) > 0;
-            let unread = |index| match request.from == FetchFrom::Earliest || reads_all(index) {
-                true => Offset::ZERO,
-                false => Offset(u64::MAX),
+            let unread = |index| {
+                if request.from == FetchFrom::Earliest || reads_all(index) {
+                    Offset::ZERO
+                } else {
+                    Offset(u64::MAX)
+                }
             };
             let undrained = map.undrained(|index| position(index).unwrap_or(unread(index)));
-            planned.retain(|it| it.topic != *name || !undrained.contains(&it.partition.get()));
-            for part in planned.iter_mut().filter(|it| it.topic == *name) {
-                if part.start == FetchStart::Latest && reads_all(part.partition.get()) {
-                    part.start = FetchStart::Earliest;
-                }
-            }
+            withheld.extend(undrained.into_iter().map(key));
+            from_earliest.extend(indexes.filter(|index| reads_all(*index)).map(key));
         });
     }
+    let count = planned.len();
+    planned.retain_mut(|part| {
+        let key = (part.topic.clone(), part.partition);
+        if part.start == FetchStart::Latest && from_earliest.contains(&key) {
+            part.start = FetchStart::Earliest;
+        }
+        !withheld.contains(&key)
+    });
     planned.len() < count
 }
 
@@ -213,23 +248,27 @@ async fn renew_lease(
     context: &RequestContext,
     group: &str,
     request: &FetchRequest,
-    readable: &BTreeSet<TopicPartition>,
+    assignment: &Assignment,
 ) -> Result<(), Problem> {
     if let Some(fence) = &request.fence
-        && assigned_partitions(context, group, fence).await?.0 != *readable
+        && member_assignment(context, group, fence).await?.0 != *assignment
     {
         return Err(Rejection::RebalanceInProgress.into());
     }
     Ok(())
 }
 
-fn has_new_partitions(context: &RequestContext, counts: &PartitionCounts) -> bool {
-    counts.iter().any(|(topic, count)| {
+async fn has_new_partitions(context: &RequestContext, counts: &PartitionCounts) -> bool {
+    for (topic, count) in counts {
+        consume_budget().await;
         let current = context
             .service
             .catalog(|catalog| catalog.unaudited().topic(topic).map(Topic::partition_count));
-        current.is_ok_and(|current| current > *count)
-    })
+        if current.is_ok_and(|current| current > *count) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The messages and per-partition results of a fetch.
@@ -343,7 +382,7 @@ pub(super) async fn read_one(
 
 fn plan_one(topic: &str, id: PartitionId, offset: Offset) -> [PlannedFetch; 1] {
     [PlannedFetch {
-        topic: topic.to_owned(),
+        topic: topic.into(),
         partition: id.partition,
         start: FetchStart::At(offset),
     }]
@@ -351,11 +390,11 @@ fn plan_one(topic: &str, id: PartitionId, offset: Offset) -> [PlannedFetch; 1] {
 
 /// Returns the member's assignment. The empty sync request also validates its generation and renews
 /// its lease.
-async fn assigned_partitions(
+async fn member_assignment(
     context: &RequestContext,
     group: &str,
     fence: &MemberFence,
-) -> Result<(BTreeSet<TopicPartition>, PartitionCounts), Problem> {
+) -> Result<(Assignment, PartitionCounts), Problem> {
     let sync = Sync {
         fence: fence.clone(),
         protocol_type: None,
@@ -365,41 +404,62 @@ async fn assigned_partitions(
     let assignment = context.service.call_group(group, sync).await?.assignment;
     // In a classic group, added partitions are assigned only after the group leader rejoins.
     let counts = decode_partition_counts(&assignment);
-    if has_new_partitions(context, &counts) {
+    if has_new_partitions(context, &counts).await {
         return Err(Rejection::RebalanceInProgress.into());
     }
-    let topics =
+    let mut topics =
         decode_assignment(&assignment).map_err(|_| Rejection::InconsistentGroupProtocol)?;
-    let topic_partitions = topics.into_iter().flat_map(|(topic, partitions)| {
-        let topic_partition = move |partition| (topic.clone(), PartitionIndex(partition));
-        partitions.into_iter().map(topic_partition)
+    // Equal sets of partitions must compare as equal.
+    topics.retain(|_, partitions| {
+        partitions.sort_unstable();
+        !partitions.is_empty()
     });
-    Ok((topic_partitions.collect(), counts))
+    Ok((topics, counts))
+}
+
+/// Lists the partitions of an assignment, once their memory is reserved.
+async fn expand(
+    context: &RequestContext,
+    assignment: &Assignment,
+) -> Result<BTreeSet<TopicPartition>, Problem> {
+    context
+        .reserve_entries(assignment.values().map(Vec::len).sum())
+        .await?;
+    let mut topic_partitions = BTreeSet::new();
+    for (topic, partitions) in assignment {
+        let topic = shared_name(topic)?;
+        for partition in partitions {
+            consume_budget().await;
+            topic_partitions.insert((topic.clone(), PartitionIndex(*partition)));
+        }
+    }
+    Ok(topic_partitions)
 }
 
 /// All partitions of the topics.
-pub(super) fn all_partitions(
+pub(super) async fn all_partitions(
     context: &RequestContext,
     topics: &BTreeSet<String>,
 ) -> Result<(BTreeSet<TopicPartition>, PartitionCounts), Problem> {
-    let mut topic_partitions = BTreeSet::new();
-    let mut counts = PartitionCounts::new();
+    let (mut assignment, mut counts) = (Assignment::new(), PartitionCounts::new());
+    let mut total = 0;
     for name in topics {
+        consume_budget().await;
         let count = context
             .service
             .topic_for(TopicAccess::Read, name, Topic::partition_count)?;
-        if topic_partitions.len() + count as usize > PARTITIONS_MAX {
+        total += count as usize;
+        if total > PARTITIONS_MAX {
             return Err(
                 Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
                     "a fetch can read at most {PARTITIONS_MAX} partitions; request fewer topics"
                 )),
             );
         }
-        let topic_partition = |partition| (name.clone(), PartitionIndex(partition));
-        topic_partitions.extend((0..count).map(topic_partition));
+        assignment.insert(name.clone(), (0..count).collect());
         counts.insert(name.clone(), count);
     }
-    Ok((topic_partitions, counts))
+    Ok((expand(context, &assignment).await?, counts))
 }
 
 /// Returns the committed offsets of the readable partitions for which the request gives no
@@ -411,16 +471,18 @@ async fn committed_offsets(
     request: &FetchRequest,
     readable: &BTreeSet<TopicPartition>,
     wait_until: Monotonic,
+    renew_lease: impl AsyncFn() -> Result<(), Problem>,
 ) -> Result<(BTreeMap<TopicPartition, Offset>, BTreeSet<TopicPartition>), Problem> {
-    let requested: BTreeMap<PartitionId, &TopicPartition> = readable
-        .iter()
-        .filter(|topic_partition| !request.positions.contains_key(*topic_partition))
-        .filter_map(|topic_partition| {
-            let (topic, index) = topic_partition;
-            let id = context.service.partition(topic, index.get()).ok()?;
-            Some((id, topic_partition))
-        })
-        .collect();
+    let mut requested = BTreeMap::new();
+    for topic_partition in readable {
+        consume_budget().await;
+        let (topic, index) = topic_partition;
+        if !request.positions.contains_key(topic_partition)
+            && let Ok(id) = context.service.partition(topic, index.get())
+        {
+            requested.insert(id, topic_partition);
+        }
+    }
     if requested.is_empty() {
         return Ok(Default::default());
     }
@@ -438,7 +500,7 @@ async fn committed_offsets(
             result => break result?,
         }
         interval = interval_max.min(2 * interval);
-        renew_lease(context, group, request, readable).await?;
+        renew_lease().await?;
     };
     let (mut committed, mut uncommitted) = (BTreeMap::new(), BTreeSet::new());
     for stored in offsets {
@@ -461,6 +523,7 @@ async fn resolve_starts(
     let mut starts = Vec::with_capacity(planned.len());
     let mut lookups = Vec::new();
     for (index, part) in planned.iter().enumerate() {
+        consume_budget().await;
         let (offset, query) = match part.start {
             FetchStart::At(offset) => (offset, None),
             FetchStart::Earliest => (Offset::ZERO, Some(OffsetQuery::Earliest)),
@@ -497,6 +560,7 @@ async fn decode_partitions(
 ) -> Vec<FetchedPartition> {
     let mut partitions = Vec::with_capacity(planned.len());
     for ((part, start), read) in planned.iter().zip(starts).zip(parts) {
+        consume_budget().await;
         let start = start.ok().map(|(_, offset)| offset);
         let mut fetched = FetchedPartition {
             topic: part.topic.clone(),

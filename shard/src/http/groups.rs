@@ -1,39 +1,46 @@
 //! `/v1/groups`: join, heartbeat, leave, list, describe, delete.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{DescribeGroup, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
-    join_response, list_groups_response,
+    join_response, list_groups_response, subscribed_topics,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
-use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
+use corelog_net::http::limits::ENTRY_BYTES;
+use corelog_net::http::{HttpResponse, Page, Problem};
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
 use hyper::header::USER_AGENT;
 
-use super::context::RequestContext;
+use super::context::{RequestContext, entry_work, offload_if_large};
 use super::lag::partition_lags;
 use crate::randomness::random_id;
 
 /// Maximum number of `User-Agent` characters stored as a member's client id.
 const CLIENT_ID_LENGTH_MAX: usize = 200;
 
+/// How much larger a subscription or an assignment with the shortest names is once it is decoded.
+const DECODED_FACTOR: usize = 16;
+
 /// Joins or rejoins the group and responds with the member's assignment.
 pub(super) async fn join(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
+    let body = context.read_json().await?;
     let client = JoiningClient {
         new_member_id: format!("http-{:032x}", u128::from_be_bytes(random_id())),
         client_id: client_id(context),
         client_host: context.client.to_string(),
     };
-    let mut join = parse_body::<JoinBody>(&body)?.validate(client)?;
+    let mut join = body.parse::<JoinBody>()?.validate(client)?;
     let lease_ms = join.session_timeout_ms;
     let rebalance_ms = u64::from(join.rebalance_timeout_ms);
     let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);
@@ -64,6 +71,11 @@ pub(super) async fn join(
     Err(rejection.into())
 }
 
+/// The entries that a member with this encoded subscription or assignment counts as.
+fn member_entries(encoded: &Bytes) -> usize {
+    1 + encoded.len() * DECODED_FACTOR / ENTRY_BYTES
+}
+
 /// Derives the client id from the `User-Agent` header.
 fn client_id(context: &RequestContext) -> String {
     let agent = String::from_utf8_lossy(context.header(USER_AGENT).unwrap_or_default());
@@ -77,7 +89,6 @@ async fn sync(
     group: &str,
     joined: &Joined,
 ) -> Result<Assignment, Rejection> {
-    let partitions = |topic: &str| context.service.topic(topic, Topic::partition_count).ok();
     let sync = Sync {
         fence: MemberFence {
             generation: joined.generation,
@@ -86,10 +97,42 @@ async fn sync(
         },
         protocol_type: Some(joined.protocol_type.clone()),
         protocol: Some(joined.protocol.clone()),
-        assignments: assign_as_leader(joined, partitions)?,
+        assignments: assign(context, joined).await?,
     };
     let assignment = context.service.call_group(group, sync).await?.assignment;
     decode_assignment(&assignment).map_err(|_| Rejection::InconsistentGroupProtocol)
+}
+
+/// Computes the assignments of a classic group. Only its leader has received the members.
+async fn assign(
+    context: &RequestContext,
+    joined: &Joined,
+) -> Result<Vec<(String, Bytes)>, Rejection> {
+    if joined.members.is_empty() {
+        return Ok(Vec::new());
+    }
+    let service = &context.service;
+    let entries = joined
+        .members
+        .iter()
+        .map(|member| member_entries(&member.metadata));
+    context.reserve_entries(entries.sum()).await?;
+    // The assignors take time proportional to the members times the topics.
+    let joined = Arc::new(joined.clone());
+    let shared = Arc::clone(&joined);
+    let mut counts = BTreeMap::new();
+    for topic in service
+        .meter()
+        .offload(move || subscribed_topics(&shared))
+        .await
+    {
+        consume_budget().await;
+        if let Ok(count) = service.topic(&topic, Topic::partition_count) {
+            counts.insert(topic, count);
+        }
+    }
+    let assign = move || assign_as_leader(&joined, |topic| counts.get(topic).copied());
+    service.meter().offload(assign).await
 }
 
 /// Renews the member's lease.
@@ -97,8 +140,8 @@ pub(super) async fn heartbeat(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let fence = parse_body::<HeartbeatBody>(&body)?.fence()?;
+    let body = context.read_json().await?;
+    let fence = body.parse::<HeartbeatBody>()?.fence()?;
     context.service.call_group(group, Heartbeat(fence)).await?;
     Ok(HttpResponse::no_content())
 }
@@ -108,8 +151,8 @@ pub(super) async fn leave(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let member = parse_body::<LeaveBody>(&body)?.member()?;
+    let body = context.read_json().await?;
+    let member = body.parse::<LeaveBody>()?.member()?;
     let left = context.service.call_group(group, Leave(vec![member]));
     for outcome in left.await? {
         outcome?;
@@ -124,6 +167,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
         let is_after =
             |group: &GroupListing| page.after.as_ref().is_none_or(|name| group.group > *name);
         for group in listed?.into_iter().filter(is_after) {
+            consume_budget().await;
             groups.insert(group.group.clone(), group);
             // Keep one extra entry to detect whether another page follows.
             if groups.len() > page.size + 1 {
@@ -133,7 +177,9 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
     }
     let has_more = groups.len() > page.size;
     let listed: Vec<GroupListing> = groups.into_values().take(page.size).collect();
-    Ok(list_groups_response(&listed, has_more))
+    let work = entry_work(listed.len());
+    let encode = move || list_groups_response(&listed, has_more);
+    Ok(offload_if_large(&context.service, work, encode).await)
 }
 
 /// Describes the group's state, members and lag.
@@ -145,15 +191,16 @@ pub(super) async fn describe(
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }
-    let (lags, net_rate) = partition_lags(context, group, &description).await?;
-    let now_ms = context.shard.now().wall.0;
-    Ok(describe_group_response(
-        group,
-        &description,
-        &lags,
-        net_rate,
-        now_ms,
-    ))
+    let members = description.members.iter();
+    let entries = members
+        .map(|member| member_entries(&member.assignment))
+        .sum();
+    context.reserve_entries(entries).await?;
+    let (lags, net_rate) = partition_lags(context, group, &description, entries).await?;
+    let (group, now_ms) = (group.to_owned(), context.shard.now().wall.0);
+    let work = entry_work(entries + lags.len());
+    let encode = move || describe_group_response(&group, &description, &lags, net_rate, now_ms);
+    Ok(offload_if_large(&context.service, work, encode).await)
 }
 
 /// Removes an empty group with its offsets, subscriptions and settings.
@@ -175,8 +222,8 @@ pub(super) async fn change_settings(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let values = Vec::from_iter(parse_body::<ChangeGroupSettingsBody>(&body)?.settings);
+    let body = context.read_json().await?;
+    let values = Vec::from_iter(body.parse::<ChangeGroupSettingsBody>()?.settings);
     context
         .service
         .alter_group_config(group, values, false, false)

@@ -11,6 +11,7 @@ use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::Problem;
 use corelog_net::http::group::{LogStats, PartitionLag};
+use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 use corelog_wire::consumer_protocol::decode_assignment;
 use futures_lite::future::zip;
@@ -31,22 +32,26 @@ pub(super) type Lags = BTreeMap<PartitionId, PartitionLag>;
 
 /// Returns the lag of every assigned partition and of all partitions of topics with committed
 /// offsets or a subscription, sorted by topic and index. Also returns the net rate of their sum.
+/// `reserved_entries` are those for which the request already holds memory.
 pub(super) async fn partition_lags(
     context: &RequestContext,
     group: &str,
     description: &GroupDescription,
+    reserved_entries: usize,
 ) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
     let service = &context.service;
     let mut offsets = service.positions(group).await?;
     for assignment in description.members.iter().map(|member| &member.assignment) {
         for (topic, partitions) in decode_assignment(assignment).unwrap_or_default() {
+            consume_budget().await;
             if !service.permits(Action::Topic(TopicAccess::Describe, &topic)) {
                 continue;
             }
-            let partitions = partitions.into_iter();
-            let known = partitions.filter_map(|index| service.partition(&topic, index).ok());
-            for partition in known {
-                offsets.entry(partition).or_default();
+            for index in partitions {
+                consume_budget().await;
+                if let Ok(partition) = service.partition(&topic, index) {
+                    offsets.entry(partition).or_default();
+                }
             }
         }
     }
@@ -56,26 +61,26 @@ pub(super) async fn partition_lags(
     for partition in shares.keys() {
         offsets.entry(*partition).or_default();
     }
+    context
+        .reserve_entries(reserved_entries + 2 * offsets.len())
+        .await?;
     let logs = service.describe_partitions(offsets.keys()).await;
-    let mut lags = combine(&offsets, &shares, logs);
+    let lags = combine(&offsets, &shares, logs);
     let net_rate = net_rate(service, group, &lags).await;
     let mut timestamps = oldest_unread_timestamps(context, &lags).await;
-    lags.retain(|id, lag| {
+    let mut named = Vec::with_capacity(lags.len());
+    for (id, mut lag) in lags {
+        consume_budget().await;
         if let Ok(stats) = &mut lag.stats {
-            stats.oldest_unread_ms = timestamps.remove(id);
+            stats.oldest_unread_ms = timestamps.remove(&id);
         }
         // Ignore the offsets of deleted topics.
-        service
-            .catalog(|catalog| {
-                catalog
-                    .topic(id.topic)
-                    .map(|it| lag.topic.clone_from(&it.name))
-            })
-            .is_ok()
-    });
-    let mut lags = Vec::from_iter(lags.into_values());
-    lags.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-    Ok((lags, net_rate))
+        let name =
+            service.catalog(|catalog| catalog.topic(id.topic).map(|topic| topic.name.clone()));
+        named.extend(name.map(|topic| PartitionLag { topic, ..lag }));
+    }
+    named.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    Ok((named, net_rate))
 }
 
 /// Builds the lags without topic names and ages. `logs` has one entry for each position.
@@ -144,11 +149,17 @@ async fn oldest_unread_timestamps(
     context: &RequestContext,
     lags: &Lags,
 ) -> BTreeMap<PartitionId, u64> {
-    let lagging = lags
-        .iter()
-        .filter(|(id, _)| context.service.permits_topic(TopicAccess::Read, id.topic))
-        .filter_map(|(id, lag)| Some((*id, lag.cursor()?)));
-    let lagging = RefCell::new(lagging.take(AGE_LOOKUPS_MAX));
+    let mut lagging = Vec::new();
+    for (id, lag) in lags {
+        consume_budget().await;
+        if let Some(cursor) = lag.cursor()
+            && lagging.len() < AGE_LOOKUPS_MAX
+            && context.service.permits_topic(TopicAccess::Read, id.topic)
+        {
+            lagging.push((*id, cursor));
+        }
+    }
+    let lagging = RefCell::new(lagging.into_iter());
     let next = || lagging.borrow_mut().next();
     let timestamps = RefCell::new(BTreeMap::new());
     let reader = async || {

@@ -6,10 +6,10 @@ use corelog_engine::tenant::TopicAccess;
 use corelog_engine::transaction::Isolation;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
 use corelog_net::http::single_message::{MessageFormat, message_response};
-use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Message, Problem};
 use hyper::header::ACCEPT;
 
-use super::context::RequestContext;
+use super::context::{RequestContext, entry_work, offload_if_large};
 use super::fetch::read_one;
 use super::payloads;
 
@@ -18,17 +18,19 @@ pub(super) async fn delete(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let requested = parse_body::<DeleteMessagesBody>(&body)?.validate()?;
+    let id = context
+        .service
+        .topic_for(TopicAccess::Delete, topic, |topic| topic.id)?;
+    let requested = context.parse(DeleteMessagesBody::validate).await?;
     let service = &context.service;
-    let id = service.topic_for(TopicAccess::Delete, topic, |topic| topic.id)?;
     let deletions = requested.iter().map(|(index, before)| {
         let partition = service.partition(id, index.get())?;
         Ok(DeleteRecords(partition, Some(*before)))
     });
     let results = service.call_each(deletions).await;
     let outcomes: Vec<_> = requested.into_keys().zip(results).collect();
-    Ok(delete_messages_response(&outcomes))
+    let work = entry_work(outcomes.len());
+    Ok(offload_if_large(service, work, move || delete_messages_response(&outcomes)).await)
 }
 
 /// Returns one message as JSON or as its raw payload, depending on the `Accept` header.

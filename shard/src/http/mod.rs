@@ -12,6 +12,8 @@
 //! 2. A client that sends a request or reads a response too slowly is disconnected within a time
 //!    limit that it cannot extend.
 //! 3. No client input can cause a panic.
+//! 4. Memory for the entries of a body, and for the stored state that a request expands into, is
+//!    reserved before they are processed. A handler yields between entries, or runs on the blocking pool.
 
 mod authentication;
 mod body;

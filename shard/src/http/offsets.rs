@@ -10,15 +10,16 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
 };
-use corelog_engine::tenant::TopicAccess;
+use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_engine::transaction::Isolation;
 use corelog_net::http::offsets::{CommitBody, commit_response};
 use corelog_net::http::reset::{
     ResetBody, ResetOffset, ResetRequest, reset_out_of_range, reset_response,
 };
-use corelog_net::http::{HttpResponse, Problem, RetainedRange, parse_body};
+use corelog_net::http::{HttpResponse, Problem, RetainedRange};
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 
-use super::context::RequestContext;
+use super::context::{RequestContext, entry_work, offload_if_large};
 use super::share;
 
 /// Commits the group's offsets.
@@ -26,8 +27,8 @@ pub(super) async fn commit(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let request = parse_body::<CommitBody>(&body)?.validate()?;
+    context.service.require_group(GroupAccess::Read, group)?;
+    let request = context.parse(CommitBody::validate).await?;
     let service = &context.service;
     let mut commit = Commit {
         fence: request.fence.clone(),
@@ -35,6 +36,7 @@ pub(super) async fn commit(
     };
     let mut partitions = Vec::with_capacity(request.offsets.len());
     for entry in &request.offsets {
+        consume_budget().await;
         let partition =
             service.partition_for(TopicAccess::Read, &entry.topic, entry.partition.get());
         partitions.push(partition);
@@ -50,7 +52,8 @@ pub(super) async fn commit(
     let results = BTreeMap::from_iter(service.commit_within_log(group, commit).await?);
     let result = |id| *results.get(&id).ok_or(Rejection::CoordinatorUnavailable)?;
     let outcomes: Vec<_> = partitions.iter().map(|id| id.and_then(result)).collect();
-    Ok(commit_response(&request, &outcomes))
+    let work = entry_work(outcomes.len());
+    Ok(offload_if_large(service, work, move || commit_response(&request, &outcomes)).await)
 }
 
 /// Resets the group's offsets to an offset or a timestamp. For a consumer group, this is atomic
@@ -59,9 +62,9 @@ pub(super) async fn reset(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let request = parse_body::<ResetBody>(&body)?.validate()?;
-    let partitions = partitions_to_reset(context, &request)?;
+    let request = context.parse(ResetBody::validate).await?;
+    let partitions = partitions_to_reset(context, &request).await?;
+    context.reserve_entries(2 * partitions.len()).await?;
     let described = context.service.call_group(group, DescribeGroup).await?;
     if !described.members.is_empty() {
         return Err(Rejection::NonEmptyGroup.into());
@@ -89,7 +92,9 @@ pub(super) async fn reset(
         }
     }
     if !retained.is_empty() {
-        return Err(reset_out_of_range(&request, &retained));
+        let work = entry_work(retained.len());
+        let encode = move || reset_out_of_range(&request, &retained);
+        return Ok(offload_if_large(&context.service, work, encode).await);
     }
     let previous = if described.group_type == GroupType::Share {
         share::reset(&context.service, group, &targets, request.dry_run).await?
@@ -109,14 +114,22 @@ pub(super) async fn reset(
     Ok(reset_response(&request, &offsets))
 }
 
-fn partitions_to_reset(
+async fn partitions_to_reset(
     context: &RequestContext,
     request: &ResetRequest,
 ) -> Result<Vec<PartitionId>, DetailedRejection> {
     let (service, topic) = (&context.service, &request.topic);
     let find = |index: &PartitionIndex| service.require_partition(topic, index.get());
     match &request.partitions {
-        Some(selected) => selected.iter().map(find).collect(),
+        Some(selected) => {
+            // Any further index would follow one that does not exist.
+            let count = service.topic(topic, |topic| topic.partition_count())?;
+            let up_to_first_unknown = selected.iter().take(count as usize + 1);
+            collect_yielding(up_to_first_unknown.map(find))
+                .await
+                .into_iter()
+                .collect()
+        }
         None => service.topic(topic, |topic| topic.iter().map(|(id, _)| id).collect()),
     }
 }

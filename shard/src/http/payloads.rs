@@ -6,7 +6,7 @@ use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
     DownloadBody, UploadBody, download_response, invalid_url, parse_object,
 };
-use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Message, Problem};
 use corelog_runtime::channel::bounded;
 use corelog_runtime::spawn_local;
 use hyper::header::{HOST, HeaderName};
@@ -19,6 +19,9 @@ use crate::service::{Download, Upload};
 /// object from a lost connection.
 const VERIFIES_DIGEST: HeaderName = HeaderName::from_static("corelog-verifies-digest");
 
+/// The longest host name (RFC 1035) with a port. Every URL of a response repeats it.
+const AUTHORITY_BYTES_MAX: usize = 254 + ":65535".len();
+
 /// The scheme and authority of signed URLs. Every broker serves them, so they use the address that
 /// the client has already reached, which may be that of a load balancer.
 pub(super) fn origin(context: &RequestContext) -> String {
@@ -28,6 +31,7 @@ pub(super) fn origin(context: &RequestContext) -> String {
     };
     match context
         .header(HOST)
+        .filter(|host| host.len() <= AUTHORITY_BYTES_MAX)
         .and_then(|host| str::from_utf8(host).ok())
         .filter(is_valid)
     {
@@ -51,7 +55,11 @@ pub(super) async fn create_upload(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let (size, sha256) = parse_body::<UploadBody>(&context.read_body(1).await?)?.validate()?;
+    let (size, sha256) = context
+        .read_json()
+        .await?
+        .parse::<UploadBody>()?
+        .validate()?;
     let session = context
         .service
         .open_upload(topic, size, sha256, &origin(context))
@@ -63,11 +71,8 @@ pub(super) async fn create_download(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let reference = parse_object(
-        parse_body::<DownloadBody>(&context.read_body(1).await?)?
-            .object
-            .as_bytes(),
-    )?;
+    let body: DownloadBody = context.read_json().await?.parse()?;
+    let reference = parse_object(body.object.as_bytes())?;
     let download = context
         .service
         .locate_object(topic, reference, &origin(context))

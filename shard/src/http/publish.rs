@@ -13,13 +13,16 @@ use corelog_engine::request::Published;
 use corelog_engine::time::Wall;
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::{
-    HttpResponse, MessageParameters, PlannedBatch, Problem, PublishContext, is_raw_payload,
-    parse_body, plan_publish, publish_response,
+    HttpResponse, JsonBody, MessageParameters, PlannedBatch, Problem, PublishContext,
+    is_raw_payload, plan_publish, publish_response,
 };
 use corelog_runtime::sleep;
+use corelog_runtime::tenants::consume_budget;
 use hyper::header::CONTENT_TYPE;
 
-use super::context::{RequestContext, next_request_number, offload_if_large};
+use super::context::{
+    RequestContext, body_work, entry_work, next_request_number, offload_if_large,
+};
 use super::{payloads, throttle};
 use crate::randomness::random_id;
 use crate::service::{Produce, Service};
@@ -36,9 +39,6 @@ const CUTOVER_BACKOFF: (Duration, Duration) =
 
 /// Largest batch built from a request, even if the topic allows larger ones.
 const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
-
-/// The data is in memory twice: as the body and as the batches built from it.
-pub(super) const MEMORY_FACTOR: usize = 2;
 
 /// Publishes the messages and responds with the outcome of each.
 pub(super) async fn publish(
@@ -62,10 +62,9 @@ pub(super) async fn publish(
     let is_announced_large = is_payload && size.is_some_and(|size| size > bytes_max as u64);
     let body = match is_announced_large {
         true => Bytes::new(),
-        false => context.read_prefix(MEMORY_FACTOR, bytes_max).await?,
+        false => context.read_prefix(bytes_max).await?,
     };
-    let mut upload_id = None;
-    let body = if is_announced_large || body.len() > bytes_max {
+    let content = if is_announced_large || body.len() > bytes_max {
         // An invalid message must not leave an object behind.
         let (_, publish_context) =
             publish_context(&context.service, topic, context.shard.now().wall)?;
@@ -77,26 +76,27 @@ pub(super) async fn publish(
         if plan.batches.is_empty() {
             return Ok(publish_response(&plan, &[]));
         }
-        upload_id = Some(Box::pin(upload(context, topic, size, body)).await?);
-        Bytes::new()
+        Content::Uploaded(Box::pin(upload(context, topic, size, body)).await?)
     } else {
         if size.is_none() {
             throttle::admit_chunked(&context.service, body.len()).await?;
         }
-        body
+        if is_payload {
+            Content::Payload(body)
+        } else {
+            Content::Json(context.admit_json(body).await?)
+        }
     };
     let (service, now, name) = (&context.service, context.shard.now(), topic);
     let (topic, mut current) = publish_context(service, name, now.wall)?;
     let source = Source {
-        body,
-        is_payload,
-        upload_id,
+        content,
         parameters: parameters.clone(),
     };
     // Only a topic that may have a cutover needs the body again.
     let retained = service.keeps_key_order(topic).then(|| source.clone());
     let first = current.clone();
-    let planned = offload_if_large(service, source.body.len(), move || {
+    let planned = offload_if_large(service, source.work(), move || {
         plan_publish(&source.parse()?, &first)
     });
     let mut plan = planned.await?;
@@ -125,31 +125,46 @@ pub(super) async fn publish(
         let rejected = Vec::from_iter(rejected.into_iter().map(|it| it.0));
         (current.partitions, current.routing) = (next.partitions, next.routing);
         let (source, current) = (source.clone(), current.clone());
-        let planned = offload_if_large(service, source.body.len(), move || {
+        let planned = offload_if_large(service, source.work(), move || {
             plan.replan(&rejected, &source.parse()?, &current)?;
             Ok::<_, Problem>(plan)
         });
         plan = planned.await?;
     }
-    Ok(publish_response(&plan, &outcomes))
+    let work = entry_work(plan.messages.len());
+    Ok(offload_if_large(service, work, move || publish_response(&plan, &outcomes)).await)
 }
 
 /// The messages of a request, before they are parsed.
 #[derive(Clone)]
 struct Source {
-    body: Bytes,
-    is_payload: bool,
-    upload_id: Option<String>,
+    content: Content,
     parameters: MessageParameters,
+}
+
+#[derive(Clone)]
+enum Content {
+    Json(JsonBody),
+    Payload(Bytes),
+    /// The upload id of a payload in the object store.
+    Uploaded(String),
 }
 
 impl Source {
     fn parse(&self) -> Result<PublishBody<'_>, Problem> {
-        Ok(match &self.upload_id {
-            Some(upload_id) => PublishBody::from_upload(&self.parameters, upload_id),
-            None if self.is_payload => PublishBody::from_raw_payload(&self.parameters, &self.body),
-            None => parse_body(&self.body)?,
+        Ok(match &self.content {
+            Content::Json(body) => body.parse()?,
+            Content::Payload(payload) => PublishBody::from_raw_payload(&self.parameters, payload),
+            Content::Uploaded(upload_id) => PublishBody::from_upload(&self.parameters, upload_id),
         })
+    }
+
+    fn work(&self) -> usize {
+        match &self.content {
+            Content::Json(body) => body_work(body),
+            Content::Payload(payload) => payload.len(),
+            Content::Uploaded(_) => 0,
+        }
     }
 }
 
@@ -183,6 +198,7 @@ async fn send(
         // Submit all batches, which fixes their order in each partition, before awaiting any response.
         let mut pending = Vec::with_capacity(round.len());
         for &index in &round {
+            consume_budget().await;
             // Move the buffer instead of cloning it: with a single owner, the base offset and epoch are
             // written in place.
             let bytes = std::mem::take(&mut batches[index].bytes);
@@ -203,6 +219,7 @@ async fn send(
             );
         }
         for (index, pending) in round.into_iter().zip(pending) {
+            consume_budget().await;
             let outcome = async { pending?.response().await }.await;
             let outcome = outcome.map_err(|error| error.rejection);
             outcomes[index] = outcome;

@@ -15,10 +15,12 @@ use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
 use corelog_net::http::paused::{PausedQuery, SkipBody, paused_response, skip_response};
 use corelog_net::http::share::{SettleRequest, settle_response};
-use corelog_net::http::{HttpResponse, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Problem};
+use corelog_runtime::tenants::consume_budget;
 use futures_lite::future::or;
+use serde::de::DeserializeOwned;
 
-use super::context::{RequestContext, offload_if_large};
+use super::context::{RequestContext, entry_work, offload_if_large};
 use super::decoder::BatchDecoder;
 use super::fetch::all_partitions;
 use super::payloads;
@@ -46,13 +48,14 @@ pub(super) async fn fetch(
     service.require_group(GroupAccess::Read, group)?;
     let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     // All topics are checked before the first subscription is created.
-    let (partitions, _) = all_partitions(context, &request.topics)?;
+    let (partitions, _) = all_partitions(context, &request.topics).await?;
     let from = match request.from {
         FetchFrom::Earliest => OffsetQuery::Earliest,
         FetchFrom::Latest => OffsetQuery::Latest,
     };
     let (mut sources, mut retry_topics) = (BTreeMap::new(), BTreeMap::new());
     for name in &request.topics {
+        consume_budget().await;
         let (id, contract) = service.topic(name, |topic| (topic.id, topic.settings.contract()))?;
         let retry_topic = service
             .subscribe(group, id, SubscriptionKind::Share, Some(from))
@@ -65,10 +68,10 @@ pub(super) async fn fetch(
             )));
         }
         sources.insert(retry_topic, Source { name, id, contract });
-        retry_topics.insert(name, retry_topic);
+        retry_topics.insert(name.as_str(), retry_topic);
     }
     let logs = Vec::from_iter(partitions.iter().map(|(name, partition)| PartitionId {
-        topic: retry_topics[name],
+        topic: retry_topics[&**name],
         partition: *partition,
     }));
     let parameters = ShareFetchParameters {
@@ -102,6 +105,7 @@ pub(super) async fn fetch(
     let mut decoder = BatchDecoder::new(request.reader(), reservation);
     let (mut ends, mut errors) = (Vec::new(), BTreeMap::new());
     for fetched in leases.logs() {
+        consume_budget().await;
         let mut end = Offset::ZERO;
         let decoded = match (&fetched.result, sources.get(&fetched.log.topic)) {
             (Ok(leased), Some(source)) => {
@@ -127,7 +131,8 @@ pub(super) async fn fetch(
     let (mut messages, reservation) = decoder.finish();
     payloads::link(context, &mut messages).await;
     context.response_reservation = Some(reservation);
-    let response = offload_if_large(service, leases.bytes(), move || {
+    let work = leases.bytes() + entry_work(messages.len() + partitions.len());
+    let response = offload_if_large(service, work, move || {
         fetch_response(&messages, &partitions)
     })
     .await;
@@ -167,14 +172,14 @@ async fn decode(
 }
 
 /// Acknowledges, fails or extends deliveries.
-pub(super) async fn settle(
+pub(super) async fn settle<B: DeserializeOwned + 'static>(
     context: &mut RequestContext,
     group: &str,
-    parse: fn(&[u8]) -> Result<SettleRequest, Problem>,
+    validate: fn(B) -> Result<SettleRequest, Problem>,
 ) -> Result<HttpResponse, Problem> {
-    let SettleRequest { receipts, outcome } = parse(&context.read_body(2).await?)?;
+    context.service.require_group(GroupAccess::Read, group)?;
+    let SettleRequest { receipts, outcome } = context.parse(validate).await?;
     let service = &context.service;
-    service.require_group(GroupAccess::Read, group)?;
     let chunk = if matches!(outcome, Outcome::Nack(_)) {
         NACKS_MAX
     } else {
@@ -191,7 +196,8 @@ pub(super) async fn settle(
     {
         return Err(Rejection::WrongGroupType.into());
     }
-    Ok(settle_response(&results))
+    let work = entry_work(results.len());
+    Ok(offload_if_large(service, work, move || settle_response(&results)).await)
 }
 
 /// Lists one page of blocked keys, ordered by partition and by the offset of the failed message.
@@ -225,8 +231,8 @@ pub(super) async fn skip(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(2).await?;
-    let body = parse_body::<SkipBody<'_>>(&body)?;
+    let body = context.read_json().await?;
+    let body = body.parse::<SkipBody<'_>>()?;
     let service = &context.service;
     service.require_group(GroupAccess::Read, group)?;
     let (topic, partitions) = find_subscription(service, group, &body.topic).await?;

@@ -1,25 +1,27 @@
 //! `/v1/tenants`: tenants, their quotas and their ACLs.
 
-use corelog_engine::tenant::AclFilter;
+use corelog_engine::tenant::{Acl, AclFilter};
 use corelog_net::http::acls::{CreateAclsBody, DeleteAclsBody, acls_response};
 use corelog_net::http::tenants::{
     ChangeTenantBody, CreateTenantBody, QuotasBody, TenantView, describe_tenant_response,
     list_tenants_response,
 };
-use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Page, Problem};
 
-use super::context::RequestContext;
+use super::context::{RequestContext, entry_work, offload_if_large};
 
 /// `GET /v1/tenants`.
-pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
     let tenants = context.service.tenants(TenantView::new)?;
-    Ok(list_tenants_response(tenants, page))
+    let (work, page) = (entry_work(tenants.len()), page.clone());
+    let encode = move || list_tenants_response(tenants, &page);
+    Ok(offload_if_large(&context.service, work, encode).await)
 }
 
 /// `POST /v1/tenants`.
 pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let requested: CreateTenantBody = parse_body(&body)?;
+    let body = context.read_json().await?;
+    let requested: CreateTenantBody = body.parse()?;
     let (tenant, settings) = (requested.name.as_str(), requested.settings()?);
     context.service.create_tenant(tenant, settings).await?;
     let view = context.service.tenant(Some(tenant), TenantView::new)?;
@@ -38,8 +40,8 @@ pub(super) async fn change(
     context: &mut RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let patch = parse_body::<ChangeTenantBody>(&body)?.patch()?;
+    let body = context.read_json().await?;
+    let patch = body.parse::<ChangeTenantBody>()?.patch()?;
     context.service.alter_tenant(tenant, patch, false).await?;
     let view = context.service.tenant(Some(tenant), TenantView::new)?;
     Ok(HttpResponse::json(200, &view))
@@ -68,16 +70,19 @@ pub(super) async fn change_quotas(
     context: &mut RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let patch = parse_body::<QuotasBody>(&body)?.patch()?;
+    let body = context.read_json().await?;
+    let patch = body.parse::<QuotasBody>()?.patch()?;
     context.service.alter_tenant(tenant, patch, false).await?;
     describe_quotas(context, tenant)
 }
 
 /// `GET /v1/tenants/{tenant}/acls`.
-pub(super) fn list_acls(context: &RequestContext, tenant: &str) -> Result<HttpResponse, Problem> {
+pub(super) async fn list_acls(
+    context: &RequestContext,
+    tenant: &str,
+) -> Result<HttpResponse, Problem> {
     let acls = context.service.acls(Some(tenant), &AclFilter::default())?;
-    Ok(acls_response(acls))
+    Ok(encode_acls(context, acls).await)
 }
 
 /// `POST /v1/tenants/{tenant}/acls`.
@@ -85,8 +90,8 @@ pub(super) async fn create_acls(
     context: &mut RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let acls = parse_body::<CreateAclsBody>(&body)?.into_acls();
+    let body = context.read_json().await?;
+    let acls = body.parse::<CreateAclsBody>()?.into_acls();
     context.service.create_acls(Some(tenant), acls).await?;
     Ok(HttpResponse::no_content())
 }
@@ -96,8 +101,16 @@ pub(super) async fn delete_acls(
     context: &mut RequestContext,
     tenant: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let filters = parse_body::<DeleteAclsBody>(&body)?.into_filters();
+    let body = context.read_json().await?;
+    let filters = body.parse::<DeleteAclsBody>()?.into_filters();
+    context.reserve_listing().await?;
     let deleted = context.service.delete_acls(Some(tenant), filters).await?;
-    Ok(acls_response(deleted.into_iter().flatten()))
+    Ok(encode_acls(context, deleted.into_iter().flatten().collect()).await)
+}
+
+async fn encode_acls(context: &RequestContext, acls: Vec<Acl>) -> HttpResponse {
+    offload_if_large(&context.service, entry_work(acls.len()), || {
+        acls_response(acls)
+    })
+    .await
 }

@@ -1,6 +1,7 @@
 //! `/v1/topics`: create, list, describe, change, delete.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
@@ -18,16 +19,23 @@ use corelog_net::http::topics::{
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
     list_topics_response,
 };
-use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Page, Problem};
+use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::zip;
 use hyper::header::IF_MATCH;
 
-use super::context::RequestContext;
+use super::context::{RequestContext, entry_work, offload_if_large};
+
+/// A page of topics ends once their settings have this many bytes.
+const PAGE_SETTINGS_BYTES: usize = 1 << 20;
+
+/// A partition with its replicas and hot keys counts as this many entries.
+const PARTITION_ENTRIES: usize = 4;
 
 /// `POST /v1/topics`.
 pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let requested: CreateTopicBody = parse_body(&body)?;
+    let body = context.read_json().await?;
+    let requested: CreateTopicBody = body.parse()?;
     let partitions = match requested.partitions.map(i32::try_from) {
         None => -1,
         Some(Ok(partitions)) => partitions,
@@ -54,8 +62,8 @@ pub(super) async fn change(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let requested: ChangeTopicBody = parse_body(&body)?;
+    let body = context.read_json().await?;
+    let requested: ChangeTopicBody = body.parse()?;
     let access = match requested.partitions.is_some() || !requested.move_slots.is_empty() {
         true => TopicAccess::Alter,
         false => TopicAccess::AlterConfigs,
@@ -78,18 +86,26 @@ pub(super) async fn change(
 }
 
 /// `GET /v1/topics`. Internal topics are not listed.
-pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    let mut topics: Vec<TopicInfo> = context.service.catalog(|catalog| {
-        let is_after = |topic: &&Topic| page.after.as_ref().is_none_or(|name| topic.name > *name);
-        let listed = catalog.topics().filter(|topic| !topic.internal);
-        let on_page = listed.filter(is_after).take(page.size + 1);
-        on_page
-            .map(|topic| topic_info(context, &topic.name, topic))
-            .collect()
-    });
-    let has_more = topics.len() > page.size;
-    topics.truncate(page.size);
-    Ok(list_topics_response(&topics, has_more))
+pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    let (mut topics, mut settings_bytes, mut has_more) = (Vec::new(), 0, false);
+    let visit = |topic: &Topic| {
+        if topic.internal {
+            return ControlFlow::Continue(());
+        }
+        has_more = topics.len() == page.size || settings_bytes >= PAGE_SETTINGS_BYTES;
+        if has_more {
+            return ControlFlow::Break(());
+        }
+        let info = topic_info(context, &topic.name, topic);
+        settings_bytes += info.settings.values().map(String::len).sum::<usize>();
+        topics.push(info);
+        ControlFlow::Continue(())
+    };
+    let after = page.after.as_deref().unwrap_or_default();
+    context.service.visit_topics(after, visit).await?;
+    let work = settings_bytes + entry_work(topics.len());
+    let encode = move || list_topics_response(&topics, has_more);
+    Ok(offload_if_large(&context.service, work, encode).await)
 }
 
 /// `GET /v1/topics/{topic}`.
@@ -103,6 +119,8 @@ pub(super) async fn describe(
             slots: found.slot_map.as_deref().map(SlotsView::new),
             ..topic_info(context, topic, found)
         })?;
+    let entries = PARTITION_ENTRIES * info.partitions as usize;
+    context.reserve_entries(entries).await?;
     let partitions: Vec<PartitionId> = (0..info.partitions)
         .map(|partition| PartitionId {
             topic: info.id,
@@ -126,19 +144,15 @@ pub(super) async fn describe(
         .zip(described)
         .collect();
     let view = context.shard.cluster_view();
-    let replicas: Vec<Vec<ReplicaState>> = partitions
-        .iter()
-        .zip(responses)
-        .map(|(id, response)| {
-            let match_offsets = response.unwrap_or_default();
-            context
-                .service
-                .catalog(|catalog| replica_states(catalog.placement(), &view, *id, &match_offsets))
-        })
-        .collect();
-    Ok(describe_topic_response(
-        &info, &states, &replicas, &hot_keys,
-    ))
+    let replicas = partitions.iter().zip(responses).map(|(id, response)| {
+        let match_offsets = response.unwrap_or_default();
+        context
+            .service
+            .catalog(|catalog| replica_states(catalog.placement(), &view, *id, &match_offsets))
+    });
+    let replicas = collect_yielding(replicas).await;
+    let encode = move || describe_topic_response(&info, &states, &replicas, &hot_keys);
+    Ok(offload_if_large(&context.service, entry_work(entries), encode).await)
 }
 
 /// Returns the placement, role and progress of a partition's replicas, using the match offsets

@@ -5,7 +5,7 @@
 //! 2. The commit is requested only after every batch and offset has been stored.
 //! 3. A transaction that fails, or whose client disconnects, is aborted without waiting for its timeout.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, Producer, TopicId};
 use corelog_engine::metadata::slots::KeyRouting;
@@ -21,11 +21,12 @@ use corelog_net::http::transactions::{
     describe_transaction_response, list_transactions_response, no_open_transaction, not_hanging,
     open_transactions_response, outcome_unknown, transaction_response,
 };
-use corelog_net::http::{HttpResponse, Page, Problem, PublishPlan, parse_body};
+use corelog_net::http::{HttpResponse, Page, Problem, PublishPlan};
 use corelog_runtime::spawn_local;
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 
-use super::context::{RequestContext, offload_if_large};
-use super::publish::{MEMORY_FACTOR, PUBLISH_TIMEOUT_MS, publish_context};
+use super::context::{RequestContext, body_work, entry_work, offload_if_large};
+use super::publish::{PUBLISH_TIMEOUT_MS, publish_context};
 use super::throttle;
 use crate::service::{Produce, Service, TransactionFilter};
 
@@ -85,30 +86,34 @@ pub(super) async fn run(context: &mut RequestContext, id: &str) -> Result<HttpRe
         _ => outcome_unknown(rejection),
     })?;
     guard.transaction = None;
-    let Prepared { request, plan, .. } = &prepared;
-    Ok(transaction_response(request, plan, &first_offsets, next))
+    let Prepared { request, plan, .. } = prepared;
+    let work = entry_work(plan.messages.len());
+    let encode = move || transaction_response(&request, &plan, &first_offsets, next);
+    Ok(offload_if_large(service, work, encode).await)
 }
 
 async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Problem> {
     (context.service).require_transaction(TransactionAccess::Write, id)?;
     let is_chunked = context.content_length().is_none();
-    let body = context.read_body(MEMORY_FACTOR).await?;
-    let (service, bytes) = (&context.service, body.len());
+    let body = context.read_json().await?;
+    let (service, bytes) = (&context.service, body.text_bytes());
+    let work = body_work(&body);
     if is_chunked && bytes > 0 {
         throttle::admit_chunked(service, bytes).await?;
     }
     // The body is parsed twice, because the settings of its topics are available only on this thread.
     let text = body.clone();
-    let validate = move || parse_body::<TransactionBody<'_>>(&text)?.validate();
-    let request = offload_if_large(service, bytes, validate).await?;
+    let validate = move || text.parse::<TransactionBody<'_>>()?.validate();
+    let request = offload_if_large(service, work, validate).await?;
     let now = context.shard.now();
     let topics = request.topics.iter();
     let topics = topics.map(|name| publish_context(service, name, now.wall));
+    let topics = collect_yielding(topics).await.into_iter();
     let (topics, contexts): (Vec<_>, Vec<_>) = topics.collect::<Result<_, _>>()?;
     let routings = contexts.iter().map(|it| it.routing.clone()).collect();
     let names = request.topics.clone();
-    let plan = move || parse_body::<TransactionBody<'_>>(&body)?.plan(&names, &contexts);
-    let plan = offload_if_large(service, bytes, plan).await?;
+    let plan = move || body.parse::<TransactionBody<'_>>()?.plan(&names, &contexts);
+    let plan = offload_if_large(service, work, plan).await?;
     let commit = match &request.commit {
         Some((group, offsets)) => {
             Some((group.clone(), check_commit(service, group, offsets).await?))
@@ -142,6 +147,7 @@ async fn check_commit(
         offsets: Vec::with_capacity(request.offsets.len()),
     };
     for entry in &request.offsets {
+        consume_budget().await;
         service.topic_for(TopicAccess::Read, &entry.topic, |_| ())?;
         commit.offsets.push(OffsetToCommit {
             partition: service.require_partition(&entry.topic, entry.partition.get())?,
@@ -175,13 +181,12 @@ async fn write(
     if let Some(produce) = &mut prepared.produce {
         produce.set_transaction(transaction.clone())?;
         assign_producer(&mut prepared.plan, producer);
-        for (position, topic) in prepared.topics.iter().enumerate() {
-            let batches = prepared
-                .plan
-                .batches
-                .iter()
-                .filter(|it| it.topic == position);
-            let partitions = Vec::from_iter(batches.map(|batch| batch.partition));
+        let mut partitions = vec![BTreeSet::new(); prepared.topics.len()];
+        for batch in &prepared.plan.batches {
+            partitions[batch.topic].insert(batch.partition);
+        }
+        for (topic, partitions) in prepared.topics.iter().zip(partitions) {
+            consume_budget().await;
             service
                 .wait_for_leaders(*topic, partitions.into_iter())
                 .await;
@@ -196,6 +201,7 @@ async fn write(
         for round in [first, others] {
             let mut pending = Vec::with_capacity(round.len());
             for (index, batch) in round {
+                consume_budget().await;
                 let target = produce.target(prepared.topics[batch.topic], batch.partition.get())?;
                 let target = target.routed_by(prepared.routings[batch.topic].clone());
                 let bytes = std::mem::take(&mut batch.bytes);
@@ -221,29 +227,39 @@ async fn write(
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
     let filter = TransactionFilter::default();
     let mut listed = context.service.list_transactions(filter).await?;
-    listed.sort_unstable_by(|left, right| left.id.cmp(&right.id));
-    Ok(list_transactions_response(listed, page))
+    let (work, page) = (entry_work(listed.len()), page.clone());
+    let encode = move || {
+        listed.sort_unstable_by(|left, right| left.id.cmp(&right.id));
+        list_transactions_response(listed, &page)
+    };
+    Ok(offload_if_large(&context.service, work, encode).await)
 }
 
 /// `GET /v1/transactions/{transactional_id}`.
 pub(super) async fn describe(context: &RequestContext, id: &str) -> Result<HttpResponse, Problem> {
     let description = context.service.describe_transaction(id).await?;
-    let participants = description.participants.iter();
-    let groups = participants.clone().filter_map(|it| it.group.as_deref());
-    let partitions = context.service.catalog(|catalog| {
-        let partitions = participants.filter(|it| it.group.is_none());
-        Vec::from_iter(partitions.filter_map(|it| {
-            Some(TransactionPartition {
-                topic: catalog.topic(it.partition.topic).ok()?.name.clone(),
-                partition: it.partition.partition.get(),
-            })
-        }))
-    });
-    Ok(describe_transaction_response(
-        &description,
-        partitions,
-        groups.collect(),
-    ))
+    let (service, count) = (&context.service, description.participants.len());
+    context.reserve_entries(count).await?;
+    let mut partitions = Vec::new();
+    for participant in description
+        .participants
+        .iter()
+        .filter(|part| part.group.is_none())
+    {
+        consume_budget().await;
+        let id = participant.partition;
+        let name = service.catalog(|catalog| Some(catalog.topic(id.topic).ok()?.name.clone()));
+        partitions.extend(name.map(|topic| TransactionPartition {
+            topic,
+            partition: id.partition.get(),
+        }));
+    }
+    let encode = move || {
+        let participants = description.participants.iter();
+        let groups = participants.filter_map(|participant| participant.group.as_deref());
+        describe_transaction_response(&description, partitions, groups.collect())
+    };
+    Ok(offload_if_large(service, entry_work(count), encode).await)
 }
 
 /// `DELETE /v1/transactions/{transactional_id}`.
@@ -304,20 +320,21 @@ async fn open_transactions(
         producers: Some(BTreeSet::from_iter(open.iter().map(|it| it.producer.id))),
         ..TransactionFilter::default()
     };
-    let mut owners = Vec::new();
+    let mut owners = BTreeMap::new();
     for listed in service.list_transactions(filter).await? {
         let described = service.describe_transaction(&listed.id).await?;
         if (described.participants.iter()).any(|it| it.partition == partition) {
-            owners.push((listed.producer.id, listed.id));
+            owners.insert(listed.producer.id, listed.id);
         }
     }
     // A transaction that has ended meanwhile must not be reported as hanging.
     let remaining = service.call(DescribeOpenTransactions(partition)).await?;
-    open.retain(|it| remaining.contains(it));
+    let remaining = BTreeMap::from_iter(remaining.iter().map(|open| (open.first_offset, open)));
+    open.retain(|transaction| remaining.get(&transaction.first_offset) == Some(&transaction));
     open.sort_unstable_by_key(|it| it.first_offset);
     let with_owner = |transaction: OpenTransaction| {
-        let owner = owners.iter().find(|it| it.0 == transaction.producer.id);
-        (transaction, owner.map(|it| it.1.clone()))
+        let owner = owners.get(&transaction.producer.id).cloned();
+        (transaction, owner)
     };
     Ok(open.into_iter().map(with_owner).collect())
 }

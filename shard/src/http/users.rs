@@ -4,9 +4,9 @@ use corelog_engine::tenant::{Role, UserPatch};
 use corelog_net::http::users::{
     ChangeUserBody, CreateUserBody, list_users_response, user_response, whoami_response,
 };
-use corelog_net::http::{Field, HttpResponse, Page, Problem, parse_body};
+use corelog_net::http::{Field, HttpResponse, Page, Problem};
 
-use super::context::RequestContext;
+use super::context::{RequestContext, entry_work, offload_if_large};
 
 /// `GET /v1/whoami`.
 pub(super) fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> {
@@ -15,16 +15,18 @@ pub(super) fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> 
 }
 
 /// `GET /v1/users`.
-pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
     let after = page.after.as_deref().unwrap_or_default();
     let users = context.service.users_after(after, page.size + 1)?;
-    Ok(list_users_response(users, page))
+    let (work, page) = (entry_work(users.len()), page.clone());
+    let encode = move || list_users_response(users, &page);
+    Ok(offload_if_large(&context.service, work, encode).await)
 }
 
 /// `POST /v1/users`.
 pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let requested: CreateUserBody = parse_body(&body)?;
+    let body = context.read_json().await?;
+    let requested: CreateUserBody = body.parse()?;
     let (service, name) = (&context.service, &requested.name);
     let credentials = match &requested.password {
         Field::Text(password) => service.hash_password(name, &password.0).await?,
@@ -47,8 +49,8 @@ pub(super) async fn change(
     context: &mut RequestContext,
     user: &str,
 ) -> Result<HttpResponse, Problem> {
-    let body = context.read_body(1).await?;
-    let requested: ChangeUserBody = parse_body(&body)?;
+    let body = context.read_json().await?;
+    let requested: ChangeUserBody = body.parse()?;
     let service = &context.service;
     let mut patch = UserPatch {
         role: requested.role.map(Role::from),

@@ -13,7 +13,7 @@ use corelog_engine::request::{
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
-use corelog_runtime::tenants::collect_yielding;
+use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::consumer_protocol::decode_subscription;
 use futures_lite::future::zip;
 
@@ -67,6 +67,7 @@ impl Service {
             .first()
             .and_then(|it| decode_subscription(&it.1).ok());
         for topic in topics.ok_or(Rejection::InconsistentGroupProtocol)? {
+            consume_budget().await;
             self.authorize(Action::Topic(TopicAccess::Describe, &topic))?;
         }
         match self

@@ -18,6 +18,7 @@ use corelog_engine::share::{
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::redrives::{RedriveDescription, RedriveRequest};
+use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
 use super::Service;
@@ -108,12 +109,19 @@ impl Service {
     /// The recent redrives of a group's dead letters that the principal may see, oldest first.
     pub async fn list_redrives(&self, group: &str) -> Result<Vec<RedriveDescription>, Rejection> {
         self.require_group(GroupAccess::Describe, group)?;
-        let mut found = self.redrives_of(group, None);
-        // A filter may contain a message key.
-        found.retain(|(_, it)| {
-            self.permits(Action::Topic(TopicAccess::Read, &it.topic))
-                && self.permits(Action::Group(GroupAccess::Describe, &it.receiving_group))
-        });
+        let mut found = Vec::new();
+        for (receiver, redrive) in self.redrives_of(group, None) {
+            consume_budget().await;
+            // A filter may contain a message key.
+            if self.permits(Action::Topic(TopicAccess::Read, &redrive.topic))
+                && self.permits(Action::Group(
+                    GroupAccess::Describe,
+                    &redrive.receiving_group,
+                ))
+            {
+                found.push((receiver, redrive));
+            }
+        }
         self.add_progress(&mut found).await;
         found.sort_by_key(|(_, it)| it.redrive.created_ms);
         Ok(found.into_iter().map(|(_, it)| it).collect())

@@ -1,12 +1,15 @@
 //! Topic administration. Each operation returns after every core of this broker has applied it.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::ids::{PartitionIndex, TopicId};
-use corelog_engine::metadata::{DetailedRejection, TopicTag};
+use corelog_engine::metadata::{DetailedRejection, Image, Topic, TopicTag};
+use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
 
 use super::{Routing, Service};
@@ -17,6 +20,32 @@ use crate::mesh::{ToSupport, TopicResult};
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Service {
+    /// Passes `visit` the topics after the name `after` that the principal may describe, in name
+    /// order. Yields between topics, so concurrent changes may or may not be seen.
+    pub async fn visit_topics(
+        &self,
+        after: &str,
+        mut visit: impl FnMut(&Topic) -> ControlFlow<()>,
+    ) -> Result<(), Rejection> {
+        let mut after = after.to_owned();
+        let mut step = |image: &Image| {
+            let Some(topic) = image.topic_after(&self.principal.tenant, &after) else {
+                return ControlFlow::Break(());
+            };
+            after.clone_from(&topic.name);
+            if topic.is_hidden() || !self.permits(Action::Topic(TopicAccess::Describe, &topic.name))
+            {
+                return ControlFlow::Continue(());
+            }
+            visit(topic)
+        };
+        while self.shard.image(&mut step).is_continue() {
+            consume_budget().await;
+        }
+        // Without the lease, topics would have been omitted without an error.
+        self.check_control_lease(false)
+    }
+
     /// Creates a topic in the principal's tenant. `request.tenant` is ignored.
     pub async fn create_topic(&self, mut request: TopicRequest) -> TopicResult {
         self.authorize(Action::Topic(TopicAccess::Create, &request.name))?;

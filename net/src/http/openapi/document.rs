@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 use utoipa::openapi::path::ParameterIn;
 use utoipa::{IntoParams, ToSchema};
 
-use super::schema::{QualifiedTopicName, normalize, reference, take_components};
+use super::schema::{QualifiedTopicName, add_field_limits, normalize, reference, take_components};
 use crate::http::head::JSON;
+use crate::http::limits::NAME_BYTES_MAX;
 use crate::http::problem::{PROBLEM_CONTENT_TYPE, Problem};
 use crate::http::route::{ROUTES, RouteSpec};
 
@@ -142,7 +143,7 @@ fn path_parameter(name: &str) -> Value {
             json!({ "type": "string", "minLength": 1, "maxLength": ID_BYTES_MAX })
         }
         "offset" => json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }),
-        _ => json!({ "type": "string", "minLength": 1 }),
+        _ => json!({ "type": "string", "minLength": 1, "maxLength": NAME_BYTES_MAX }),
     };
     json!({ "name": name, "in": "path", "required": true, "schema": schema })
 }
@@ -163,6 +164,11 @@ pub fn document() -> Value {
         "headers": { "x-request-id": header("RequestId"), "retry-after": header("RetryAfter") },
         "content": { PROBLEM_CONTENT_TYPE: { "schema": reference::<Problem>() } },
     });
+    let mut schemas = take_components();
+    for route in ROUTES {
+        let operation = &paths[route.path][route.method.to_lowercase()];
+        add_field_limits(&mut schemas, &operation["requestBody"]);
+    }
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {
@@ -181,7 +187,7 @@ pub fn document() -> Value {
                 "token": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" },
                 "certificate": { "type": "mutualTLS" },
             },
-            "schemas": take_components(),
+            "schemas": schemas,
             "responses": { "Problem": problem },
             "headers": {
                 "RequestId": {

@@ -17,7 +17,11 @@ use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::{ObjectBuilder, RefOr};
 use utoipa::{PartialSchema, ToSchema};
 
-use crate::http::limits::{MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PAGE_SIZE_MAX, RECEIPTS_MAX};
+use crate::http::json_body::{entries_max, string_bytes_max};
+use crate::http::limits::{
+    MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX as STRING_BYTES_MAX, PAGE_SIZE_MAX,
+    RECEIPTS_MAX,
+};
 use crate::http::problem::{HTTP_ERROR_TYPES, RetainedRange};
 use crate::http::{deletion, fetch, offsets, publish, publish_response};
 
@@ -50,7 +54,8 @@ named_schemas! {
     Quotas = quotas(|limit| limit);
     QuotaChanges = quotas(nullable);
     QualifiedTopicName = pattern(&format!(r"^([a-zA-Z0-9._-]+/)?(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}(~[a-zA-Z0-9_~-]+\.retry)?$"));
-    HeaderName = pattern(r"^(?!corelog\.)");
+    HeaderName =
+        json!({ "type": "string", "pattern": r"^(?!corelog\.)", "maxLength": STRING_BYTES_MAX });
     MessageId = json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX });
     Base64 = json!({
         "type": "string",
@@ -240,6 +245,47 @@ pub fn take_components() -> Value {
     normalize(&mut schemas);
     add_cross_field_rules(&mut schemas);
     schemas
+}
+
+/// Documents the limits of `json_body` in the schemas that `request` refers to, unless they have their own.
+pub fn add_field_limits(schemas: &mut Value, request: &Value) {
+    for reference in request.to_string().split("#/components/schemas/").skip(1) {
+        let name = reference.split('"').next().unwrap_or_default();
+        limit_fields(&mut schemas[name], "", None);
+        let schema = schemas[name].clone();
+        add_field_limits(schemas, &schema);
+    }
+}
+
+fn limit_fields(schema: &mut Value, field: &str, length_max: Option<usize>) {
+    let Some(schema) = schema.as_object_mut() else {
+        return;
+    };
+    let types = schema.get("type").map(Value::to_string).unwrap_or_default();
+    if types.contains("array") {
+        let max = entries_max(field.as_bytes());
+        schema.entry("maxItems").or_insert(json!(max));
+    }
+    let is_free_text = !schema.contains_key("enum") && !schema.contains_key("pattern");
+    if let Some(max) = length_max.filter(|_| types.contains("string") && is_free_text) {
+        schema.entry("maxLength").or_insert(json!(max));
+    }
+    for (keyword, value) in schema {
+        match (keyword.as_str(), value) {
+            ("items", items) => limit_fields(items, "", Some(STRING_BYTES_MAX)),
+            ("properties", Value::Object(properties)) => {
+                for (name, property) in properties {
+                    limit_fields(property, name, string_bytes_max(b"", name.as_bytes()));
+                }
+            }
+            ("anyOf" | "oneOf", Value::Array(alternatives)) => {
+                for alternative in alternatives {
+                    limit_fields(alternative, field, length_max);
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Adapts derived schemas to the conventions of this API.

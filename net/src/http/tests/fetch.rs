@@ -7,7 +7,8 @@ use corelog_engine::rejection::Rejection;
 use serde_json::json;
 
 use super::super::fetch::{
-    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, fetch_response, plan_fetch,
+    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, TopicPartition,
+    fetch_response, plan_fetch,
 };
 use super::super::limits::{FETCH_BYTES_MAX, TOPICS_MAX};
 use super::super::offsets::CommitBody;
@@ -18,8 +19,8 @@ fn validate(body: &str) -> Result<FetchRequest, Problem> {
     parse_body::<FetchBody>(body.as_bytes())?.validate()
 }
 
-fn topic_partition(topic: &str, partition: u32) -> (String, PartitionIndex) {
-    (topic.to_owned(), PartitionIndex(partition))
+fn topic_partition(topic: &str, partition: u32) -> TopicPartition {
+    (topic.into(), PartitionIndex(partition))
 }
 
 fn fetched(partition: u32, rejection: Option<Rejection>) -> FetchedPartition {
@@ -133,7 +134,7 @@ fn member_fetch_is_limited_to_assigned_and_requested_partitions() {
     let planned = plan_fetch(&request, &assigned, &BTreeMap::new(), 0).unwrap();
     assert_eq!(planned.len(), 1);
     assert_eq!(
-        (planned[0].topic.as_str(), planned[0].start),
+        (&*planned[0].topic, planned[0].start),
         ("b", FetchStart::Earliest)
     );
     let position = r#""positions":[{"topic":"a","partition":5,"offset":1}]"#;
