@@ -3,6 +3,8 @@
 //! The broker counts its allocations and its work (`shard/runtime/src/cost.rs`), so the results do
 //! not depend on the speed of the machine.
 
+mod http;
+mod http_bodies;
 mod readers;
 
 use std::fs::{self, File, OpenOptions};
