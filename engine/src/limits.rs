@@ -1,4 +1,9 @@
 //! Size, count and time limits. Sizes and counts are checked before memory is allocated.
+//!
+//! Whatever one limit admits must pass all later ones. Each such pair has a compile-time assertion beside the later limit,
+//! and `tests/system/size_limits.rs` takes the largest inputs through replication, tiering, a restore and a mirror.
+
+pub use corelog_batch::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
 
 /// Block size for direct I/O, in bytes. The position and length of every write are multiples of it.
 pub const BLOCK_BYTES: usize = 4096;
@@ -6,22 +11,13 @@ pub const BLOCK_BYTES: usize = 4096;
 /// Largest frame accepted on the Kafka and HTTP listeners, in bytes. One produce request may carry
 /// many batches.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
-
-/// Largest single record batch, in bytes: the upper bound of `max.message.bytes`.
-pub const BATCH_BYTES_MAX: usize = 32 << 20;
-
-/// Largest message that a share group can retry or delay, in bytes. It must fit into a batch of the
-/// retry log together with its history and other entries.
-pub const COPY_BYTES_MAX: usize = BATCH_BYTES_MAX - (1 << 20);
+const _: () = assert!(FRAME_BYTES_MAX > BATCH_BYTES_MAX);
 
 /// Default of `max.message.bytes`, as in Kafka: 1 MiB plus the batch's offset and length fields.
 pub const BATCH_BYTES_DEFAULT: usize = (1 << 20) + 12;
 
 /// Longest value of a topic setting, in bytes: the longest string in non-flexible Kafka messages.
 pub const SETTING_VALUE_BYTES_MAX: usize = i16::MAX as usize;
-
-/// Maximum decompressed size of a batch body, in bytes.
-pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// Largest record published over HTTP (key, value and headers), in bytes.
 pub const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -45,8 +41,8 @@ pub const SLOTS_PER_PARTITION: u32 = 64;
 /// Number of partitions of the internal offsets topic.
 pub const OFFSETS_TOPIC_PARTITIONS: u32 = 16;
 
-/// Maximum number of producers in one partition's table. This is a format limit: a snapshot, at up
-/// to 136 bytes per producer, must fit in one replication frame. The capacity is set by
+/// Maximum number of producers in one partition's table. This is a format limit, which bounds
+/// [`crate::producer::SNAPSHOT_BYTES_MAX`]. The capacity is set by
 /// [`crate::producer::ProducerLimits`].
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 100_000;
 
@@ -65,6 +61,7 @@ pub const PUBLISHES_WAITING_PER_PARTITION_MAX: usize = 4_096;
 
 /// Maximum number of bytes per partition that are waiting to be written.
 pub const STAGED_BYTES_PER_PARTITION_MAX: usize = 64 << 20;
+const _: () = assert!(STAGED_BYTES_PER_PARTITION_MAX >= BATCH_BYTES_MAX);
 
 /// Maximum size of one durable write, in bytes.
 pub const WRITE_BYTES_MAX: usize = 8 << 20;
@@ -74,6 +71,7 @@ pub const FETCHES_WAITING_PER_CORE_MAX: usize = 100_000;
 
 /// Maximum size of a fetch response, in bytes.
 pub const FETCH_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(FETCH_BYTES_MAX >= BATCH_BYTES_MAX);
 
 /// Maximum size of one disk read for a fetch, in bytes. Larger reads would delay durable writes in
 /// the device queue.

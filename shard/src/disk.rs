@@ -23,6 +23,14 @@ use crate::disk_queue::DiskOperation;
 /// Size of each write when preallocating with zeros, in bytes.
 const ZERO_CHUNK_BYTES: u64 = 1 << 20;
 
+// One read returns a batch with the data around it, or a producer snapshot.
+const _: () = {
+    use corelog_engine::limits::{BATCH_BYTES_MAX, DISK_READ_BYTES_MAX};
+    let read_bytes_max = BUFFER_BYTES_MAX - BLOCK_BYTES;
+    assert!(read_bytes_max > BATCH_BYTES_MAX + DISK_READ_BYTES_MAX);
+    assert!(read_bytes_max > corelog_engine::producer::SNAPSHOT_BYTES_MAX);
+};
+
 /// One core's handle to the data directory.
 #[derive(Debug)]
 pub struct Disk {

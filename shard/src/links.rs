@@ -47,6 +47,9 @@ const QUEUED_MESSAGES_MAX: usize = 16_384;
 /// Maximum queued bytes per link. Two batches of the maximum size still leave space for other
 /// messages.
 const QUEUED_BYTES_MAX: usize = 3 * BATCH_BYTES_MAX;
+const _: () = assert!(
+    QUEUED_BYTES_MAX > corelog_engine::producer::SNAPSHOT_BYTES_MAX + MESSAGE_OVERHEAD_BYTES
+);
 
 /// Queued messages are coalesced into one write until it reaches this size.
 const WRITE_COALESCE_BYTES: usize = 1 << 20;

@@ -70,4 +70,7 @@ pub use slot_table::{ROUTED_SLOTS, SlotTable};
 pub use split::{Batches, batches};
 pub use stamp::{stamp, stamp_log_append_time, stamp_transactional};
 pub use varint::RECORD_BYTES_MIN;
-pub use verify::{BatchLimits, verify_producer_batch, verify_stored_batch};
+pub use verify::{
+    BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, BatchLimits, COPY_BYTES_MAX,
+    verify_producer_batch, verify_stored_batch,
+};

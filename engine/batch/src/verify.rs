@@ -18,6 +18,16 @@ pub struct BatchLimits {
     pub records_max: i32,
 }
 
+/// Largest batch that a broker stores, in bytes: the upper bound of `max.message.bytes`.
+pub const BATCH_BYTES_MAX: usize = 32 << 20;
+
+/// Largest decompressed body of a batch that a broker stores, in bytes.
+pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+
+/// Largest message that a share group can retry or delay, in bytes. It must fit into a batch of the
+/// retry log together with its history and other entries.
+pub const COPY_BYTES_MAX: usize = BATCH_BYTES_MAX - (1 << 20);
+
 impl Default for BatchLimits {
     /// Kafka's default `max.message.bytes` (1 MiB and a 12-byte prefix), and 2^20 records.
     fn default() -> Self {

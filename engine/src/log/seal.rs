@@ -22,6 +22,9 @@ const PRODUCERS: Format = Format {
 pub(super) const SEAL_FILE_BYTES: usize = FRAME_HEADER_BYTES + 8 + 8 + 8 + 4 + 8 + 8;
 /// Maximum size of a producer snapshot file that recovery reads.
 pub(super) const PRODUCERS_FILE_BYTES_MAX: u64 = 64 << 20;
+const _: () = assert!(
+    PRODUCERS_FILE_BYTES_MAX > (FRAME_HEADER_BYTES + crate::producer::SNAPSHOT_BYTES_MAX) as u64
+);
 
 /// Summary of a closed segment, for scrubbing, repair, tiering and retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,7 +38,7 @@ const CONTIGUOUS_SEQUENCES_MAX: u32 = 0x2000_0000;
 
 pub use budget::{ENTRY_BYTES, ProducerBudget, ProducerLimits};
 pub use rejections::{BatchStart, ConnectionOrder, REJECTION_TTL_MS, RejectedBatches, Submission};
-pub use snapshot::{SnapshotError, SnapshotFormat};
+pub use snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError, SnapshotFormat};
 
 /// The metadata of an appended batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,11 +15,18 @@ use bytes::Bytes;
 use super::{BatchMetadata, CONTIGUOUS_SEQUENCES_MAX, OlderBatches, ProducerState, ProducerTable};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
+use crate::transaction::TransactionTable;
 
 const MAGIC: [u8; 4] = *b"clpr";
 const HEADER_BYTES: usize = 4 + 2 + 4;
 const PRODUCER_HEADER_BYTES: usize = 8 + 2 + 8 + 1;
 const BATCH_METADATA_BYTES: usize = 4 + 4 + 4 + 8;
+
+/// Upper bound of the size of a snapshot, in bytes. A producer has 17 bytes that are absent in version 1.
+pub const SNAPSHOT_BYTES_MAX: usize = HEADER_BYTES
+    + PRODUCERS_PER_PARTITION_MAX
+        * (PRODUCER_HEADER_BYTES + 17 + PRODUCER_BATCHES * BATCH_METADATA_BYTES)
+    + TransactionTable::ENCODED_BYTES_MAX;
 
 /// The highest supported version.
 const VERSION_MAX: u16 = 4;

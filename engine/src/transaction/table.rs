@@ -79,6 +79,13 @@ pub struct TransactionTable {
 }
 
 impl TransactionTable {
+    /// Upper bound of the encoded size, in bytes. A number takes at most nine bytes, so an entry of a map takes at most 32.
+    /// Each transaction that is open at the limit of aborted ranges can add another.
+    pub(crate) const ENCODED_BYTES_MAX: usize = {
+        let (open, markers) = (PRODUCERS_PER_PARTITION_MAX, 2 * PRODUCERS_PER_PARTITION_MAX);
+        32 * (open + markers + ABORTED_MAX + open) + 64 * UNSETTLED_MAX
+    };
+
     /// Whether the table knows of no transaction.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()

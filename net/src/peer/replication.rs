@@ -29,6 +29,15 @@ pub const LENGTH_BYTES: usize = 4;
 /// Maximum header size, in bytes. Fits a full epoch history.
 const HEADER_BYTES_MAX: usize = 1_024 + 16 * HISTORY_ENTRIES_MAX;
 
+// A frame holds a producer table, a forwarded publish, or a forwarded response that one batch takes above its limit.
+const _: () = {
+    use corelog_engine::limits;
+    let payload_bytes = FRAME_BYTES_MAX - HEADER_BYTES_MAX;
+    assert!(payload_bytes > corelog_engine::producer::SNAPSHOT_BYTES_MAX);
+    assert!(payload_bytes > limits::FRAME_BYTES_MAX);
+    assert!(payload_bytes > limits::FETCH_BYTES_MAX + BATCH_BYTES_MAX);
+};
+
 /// A payload of up to this many bytes is copied, because a system call sends a limited number of buffers.
 const COPIED_BYTES_MAX: usize = 2 << 10;
 

@@ -67,7 +67,7 @@ impl Default for ConsumerSettings {
             fetch_bytes_max: 16 << 20,
             partition_bytes_max: 4 << 20,
             buffered_bytes_max: 32 << 20,
-            decompressed_bytes_max: 64 << 20,
+            decompressed_bytes_max: corelog_batch::BATCH_DECOMPRESSED_BYTES_MAX,
             verify_checksums: true,
             reset_to: None,
             retry_backoff_ms: 100,

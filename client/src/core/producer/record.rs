@@ -9,7 +9,7 @@ use corelog_wire::WireString;
 use super::message_id::MESSAGE_ID_BYTES_MAX;
 
 /// The largest batch that a topic can be configured to accept (`max.message.bytes`).
-pub(crate) const BATCH_BYTES_MAX: usize = 32 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = corelog_batch::BATCH_BYTES_MAX;
 
 /// A record to publish. Its bytes are copied into the batch.
 ///

@@ -51,7 +51,7 @@ impl ShareSettings {
             start: None,
             lease_ms: None,
             fetch_bytes_max: 16 << 20,
-            decompressed_bytes_max: 64 << 20,
+            decompressed_bytes_max: corelog_batch::BATCH_DECOMPRESSED_BYTES_MAX,
             metadata_max_age_ms: 30_000,
             load_payloads: true,
         }
