@@ -1,5 +1,7 @@
 //! `store check|list|restore`.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -7,8 +9,8 @@ use serde_json::{Map, Value, json};
 use super::http_client::{ConnectionArguments, HttpBrokers};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::table::{Table, cell, plain_text, time_cell};
-use crate::units::{counted, parse_setting};
+use crate::table::{Table, cell, comma_separated, plain_text, time_cell};
+use crate::units::{counted, format_time, parse_setting};
 
 /// Subcommands of `store`.
 #[derive(Debug, Subcommand)]
@@ -65,7 +67,35 @@ struct Step {
     bytes: u64,
     total_bytes: Option<u64>,
     findings: Vec<Value>,
+    restored: Option<RestoredTopic>,
     next_page_token: Option<String>,
+}
+
+/// The settings of a restored topic, and their effect on its records.
+#[derive(Deserialize, PartialEq, Serialize)]
+struct RestoredTopic {
+    settings: BTreeMap<String, String>,
+    trimmed_partitions: Vec<u32>,
+    first_expiry_ms: Option<u64>,
+}
+
+impl RestoredTopic {
+    fn report(&self, output: &Output) {
+        let settings = self.settings.iter();
+        let settings = Vec::from_iter(settings.map(|(name, value)| format!("{name}={value}")));
+        output.note(&format!("settings: {}", settings.join(" ")));
+        if !self.trimmed_partitions.is_empty() {
+            output.note(&format!(
+                "retention deletes the oldest records of these partitions immediately: {}",
+                comma_separated(&self.trimmed_partitions)
+            ));
+        } else if let Some(time_ms) = self.first_expiry_ms {
+            output.note(&format!(
+                "retention starts to delete the restored records at {}; set retention.ms=-1 to keep them",
+                format_time(time_ms / 1_000)
+            ));
+        }
+    }
 }
 
 /// The totals of all steps.
@@ -76,6 +106,8 @@ struct Summary {
     missing: u64,
     corrupt: u64,
     orphans: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored: Option<RestoredTopic>,
 }
 
 /// Runs the command.
@@ -147,10 +179,15 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
         .clone()
         .unwrap_or_else(|| plain_text(&source["name"]));
     let (tenant, name) = name.split_once('/').unwrap_or((&tenant, &name));
+    let updated_at_ms = source["updated_at_ms"].as_u64().unwrap_or(0);
+    output.note(&format!(
+        "the topic last changed in the store at {}; later records and settings are not restored",
+        format_time(updated_at_ms / 1_000)
+    ));
     let empty = plain_text(&source["empty_partitions"]);
     if !empty.is_empty() {
         output.note(&format!(
-            "these partitions have no records in the store and start at offset 0: {empty}"
+            "these partitions have no records in the store and start empty: {empty}"
         ));
     }
     let settings = arguments
@@ -196,7 +233,7 @@ fn find_source(mut topics: Vec<Value>, arguments: &RestoreArguments) -> Result<V
     });
     match topics.len() {
         0 => Err(Failure::new(format!(
-            "the store has no topic {wanted} of {}; see `corelog store list`, which omits topics without uploaded segments, and check that both clusters have the same object_store_url",
+            "the store has no topic {wanted} of {}; see `corelog store list`, which omits topics that were deleted or are not tiered, and check that both clusters have the same object_store_url",
             if arguments.cluster.is_some() {
                 "that cluster"
             } else {
@@ -230,6 +267,12 @@ fn run_steps(
                 .max(summary.bytes),
         );
         bar.set_position(summary.bytes);
+        if let Some(restored) = step.restored
+            && summary.restored.as_ref() != Some(&restored)
+        {
+            bar.suspend(|| restored.report(output));
+            summary.restored = Some(restored);
+        }
         for finding in &step.findings {
             let [kind, path, detail] =
                 ["kind", "path", "detail"].map(|it| plain_text(&finding[it]));

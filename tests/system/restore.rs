@@ -7,16 +7,19 @@ use std::time::SystemTime;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{ManifestSummary, RemoteLog, TopicSettings};
-use corelog_engine::tier::format::{Manifest, ObjectName, TopicDescription, encode};
+use corelog_engine::tier::TopicState;
+use corelog_engine::tier::format::{Manifest, ObjectName, TopicDescription, decode, encode};
 use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::kafka::Connection;
 use corelog_tests::object_store::{S3Server, directory_arguments, files};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
-use corelog_tests::zones::{BrokerSpec, TestCluster};
+use corelog_tests::zones::{BrokerSpec, TestCluster, leader};
+use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::delivery::Fixture;
 use crate::delivery::transactions::transact;
+use crate::delivery::{Fixture, payloads};
 use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 
 const TOPIC: &str = "/v1/topics/events";
@@ -25,7 +28,7 @@ const TOPIC: &str = "/v1/topics/events";
 const REFERENCES: usize = 300;
 
 /// Starts a cluster that deletes garbage within seconds.
-fn start(mut arguments: Vec<String>, zones: &[&'static str]) -> Fixture {
+pub fn start(mut arguments: Vec<String>, zones: &[&'static str]) -> Fixture {
     arguments.extend(["--object-url-ttl-ms=2s", "--object-grace-ms=3s"].map(String::from));
     let spec = |zone: &&'static str| BrokerSpec {
         arguments: arguments.clone(),
@@ -66,7 +69,7 @@ fn store(fixture: &Fixture, arguments: &str) -> (Vec<Value>, Option<String>) {
 }
 
 #[track_caller]
-fn succeed(fixture: &Fixture, arguments: &str) -> Vec<Value> {
+pub fn succeed(fixture: &Fixture, arguments: &str) -> Vec<Value> {
     let (lines, error) = store(fixture, arguments);
     assert_eq!(error, None, "{lines:?}");
     lines
@@ -126,6 +129,18 @@ fn read(fixture: &Fixture, offsets: std::ops::Range<u64>) -> Vec<Value> {
     offsets.map(read).collect()
 }
 
+/// Checks that the first fetch from a partition succeeds, and its log start offset.
+#[track_caller]
+fn assert_ready(fixture: &Fixture, index: i32, start: i64) {
+    let address = leader(&fixture.cluster.addresses(), "events", index).unwrap();
+    let mut connection = Connection::open(&address).unwrap();
+    let fetched = connection.fetch("events", index, start).unwrap();
+    assert_eq!(
+        (fetched.error_code, fetched.log_start_offset),
+        (ErrorCode::NONE, start)
+    );
+}
+
 /// Creates a topic with an empty partition 1. Partition 0 has the remote offsets 15 to 380, of which 30 to 330 refer to
 /// one large payload, and ten local messages. Its leader epoch is above zero.
 fn create_source(arguments: Vec<String>) -> Fixture {
@@ -173,6 +188,7 @@ fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Op
         (1, &json!("events"), &json!([1]))
     );
     succeed(&target, "restore events -c retention.bytes=1GiB");
+    assert_ready(&target, 0, 15);
     assert!(
         store(&target, "restore events")
             .1
@@ -291,9 +307,10 @@ fn incomplete_restore_keeps_its_payloads_and_resumes() {
     });
     assert_eq!(files_named(directory, "/payloads/").len(), 2);
 
-    let copied = files(directory);
+    let copies = || ["/data/", "/payloads/"].map(|name| files_named(directory, name));
+    let copied = copies();
     succeed(&target, "restore events --accept-loss");
-    assert_eq!(files(directory), copied);
+    assert_eq!(copies(), copied);
     assert_refers_to(&message(&target, 30), &sample(LARGE_BYTES, 1));
     assert_eq!(
         store(&target, "check events").0.pop().unwrap()["missing"],
@@ -303,9 +320,18 @@ fn incomplete_restore_keeps_its_payloads_and_resumes() {
 
 /// Writes the manifest of a topic of another cluster, whose records have expired. Returns a request to restore it.
 pub fn write_expired_topic(directory: &Path) -> Value {
+    write_manifest(directory, 0, |_| {})
+}
+
+/// Like [`write_expired_topic`], for any partition and description.
+fn write_manifest(
+    directory: &Path,
+    partition: u32,
+    edit: impl FnOnce(&mut TopicDescription),
+) -> Value {
     let (cluster, topic) = ("1".repeat(32), TopicId([2; 16]));
     let configs = [("remote.storage.enable".into(), Some("true".into()))];
-    let manifest = Manifest {
+    let mut manifest = Manifest {
         log: RemoteLog {
             end: Offset(1),
             manifest: Some(ManifestSummary::default()),
@@ -319,9 +345,10 @@ pub fn write_expired_topic(directory: &Path) -> Value {
         },
         ..Manifest::default()
     };
+    edit(&mut manifest.topic);
     let id = PartitionId {
         topic,
-        partition: PartitionIndex(0),
+        partition: PartitionIndex(partition),
     };
     let path = directory
         .join(&cluster)
@@ -358,6 +385,164 @@ fn restore_rejects_settings_that_would_delete_its_records() {
             "{problem}"
         );
     }
+}
+
+/// Waits until the newest state of the only topic in the store satisfies `condition`.
+fn wait_for_topic_state(directory: &Path, condition: impl Fn(&TopicState) -> bool) {
+    wait::until("the store has the state of the topic", || {
+        let newest = files_named(directory, ".state").pop();
+        let bytes = newest.and_then(|path| fs::read(path).ok());
+        bytes.is_some_and(|bytes| condition(&decode(&bytes).unwrap()))
+    });
+}
+
+#[test]
+fn restore_has_the_last_state_of_an_idle_topic() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let mut source = start(arguments.clone(), &[]);
+    let settings = json!({
+        "remote.storage.enable": "true",
+        "segment.bytes": "65536",
+        "retention.ms": "600000",
+        "corelog.partitioner": "routed",
+        "corelog.key_order": "strict",
+    });
+    source.create_topic("events", 2, settings);
+    publish_segments(&source, 3);
+    source.publish_json(
+        "events",
+        json!(vec![json!({ "partition": 1, "payload": "deleted" }); 3]),
+    );
+    wait::for_state(
+        || partition(&source, 0),
+        |state| state["remote"]["end_offset"] == 20,
+    );
+
+    let offsets = json!([{ "partition": 0, "offset": 4 }, { "partition": 1, "offset": 3 }]);
+    source.post(
+        &format!("{TOPIC}/messages:delete"),
+        json!({ "offsets": offsets }),
+    );
+    let change = json!({ "partitions": 3, "settings": { "retention.ms": "-1" } });
+    source.call("PATCH", TOPIC, &change);
+    source.restart();
+    wait_for_topic_state(directory, |state| state.description.partitions == 3);
+    let original = source.get(TOPIC);
+    source.cluster.brokers[0].kill9().unwrap();
+
+    let mut target = start(arguments.clone(), &["a", "b", "c"]);
+    let summary = succeed(&target, "restore events").pop().unwrap();
+    for (index, start) in [(0, 4), (1, 3), (2, 0)] {
+        assert_ready(&target, index, start);
+    }
+    assert_eq!(summary["restored"]["settings"]["retention.ms"], "-1");
+    assert_eq!(summary["restored"]["first_expiry_ms"], Value::Null);
+    let restored = target.get(TOPIC);
+    assert_eq!(restored["settings"], original["settings"]);
+    for field in ["hash_seed", "ranges"] {
+        assert!(!original["slots"][field].is_null(), "{original}");
+        assert_eq!(restored["slots"][field], original["slots"][field]);
+    }
+
+    // The cutover offset of partition 0 was above its uploaded records, and must not hold back the new partition.
+    let earliest = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
+    target.call("PATCH", "/v1/groups/readers/settings", &earliest);
+    target.publish_json("events", json!([{ "partition": 2, "payload": "new" }]));
+    wait::until("a group reads the new partition", || {
+        let messages = target.poll("readers", "events", 100);
+        if !messages.is_empty() {
+            target.ack("readers", &messages);
+        }
+        payloads(&messages).contains(&"new")
+    });
+
+    // The copied manifests must not outrank the changes of the new cluster.
+    target.call(
+        "PATCH",
+        TOPIC,
+        &json!({ "settings": { "retention.ms": "700000" } }),
+    );
+    let mut listed = succeed(&target, "list");
+    listed.retain(|topic| topic["is_own_cluster"] == true);
+    let cluster = listed[0]["cluster_id"].as_str().unwrap();
+    wait_for_topic_state(&directory.join(cluster), |state| {
+        state.description.settings.retention_ms == Some(700_000)
+    });
+    target.cluster.brokers.clear();
+    let third = start(arguments, &[]);
+    let summary = succeed(&third, &format!("restore events --cluster {cluster}"))
+        .pop()
+        .unwrap();
+    assert_eq!(third.get(TOPIC)["settings"]["retention.ms"], "700000");
+    assert!(summary["restored"]["first_expiry_ms"].is_u64(), "{summary}");
+}
+
+#[test]
+fn restore_uses_the_manifest_with_the_highest_revision_and_reports_its_retention() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    let write = |partition, revision, retention_ms| {
+        write_manifest(directory.path(), partition, |topic| {
+            (topic.partitions, topic.revision) = (2, Some(revision));
+            topic.settings.retention_ms = retention_ms;
+        })
+    };
+    write(0, 2, None);
+    // The write of a leader that had not applied the change arrives last.
+    let mut body = write(1, 1, Some(1));
+    let target = start(directory_arguments(directory.path()), &[]);
+    body["settings"] = json!({});
+    let restored = target.post("/v1/store:restore", body.clone())["restored"].take();
+    assert_eq!(restored["settings"]["retention.ms"], "-1");
+    assert_eq!(restored["trimmed_partitions"], json!([]));
+    body["settings"] = json!({ "retention.ms": "1000" });
+    let restored = target.post("/v1/store:restore", body)["restored"].take();
+    assert_eq!(restored["trimmed_partitions"], json!([0, 1]));
+}
+
+#[test]
+fn restore_reports_a_lost_manifest_and_omits_topics_that_were_being_removed() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let source = start(arguments.clone(), &[]);
+    let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536" });
+    source.create_topic("events", 1, settings);
+    publish_segments(&source, 2);
+    wait_for_topic_state(directory, |state| state.logs[0].manifest.is_some());
+    let manifest = files_named(directory, ".manifest").remove(0);
+    let manifest_bytes = fs::read(&manifest).unwrap();
+    let state = files_named(directory, ".state").pop().unwrap();
+    let state_bytes = fs::read(&state).unwrap();
+    let disable =
+        json!({ "remote.storage.enable": "false", "remote.log.delete.on.disable": "true" });
+    source.call("PATCH", TOPIC, &json!({ "settings": disable }));
+    wait_for_topic_state(directory, |state| !state.description.settings.is_tiered());
+    drop(source);
+
+    // The cluster was lost before it had deleted the manifest.
+    fs::create_dir_all(manifest.parent().unwrap()).unwrap();
+    fs::write(&manifest, manifest_bytes).unwrap();
+    let target = start(arguments, &[]);
+    assert_eq!(succeed(&target, "list"), [Value::Null; 0]);
+
+    files_named(directory, ".state")
+        .iter()
+        .for_each(|path| fs::remove_file(path).unwrap());
+    fs::write(&state, state_bytes).unwrap();
+    let marker = manifest.ancestors().nth(3).unwrap().join("deleted");
+    fs::write(&marker, "deleted").unwrap();
+    assert_eq!(succeed(&target, "list"), [Value::Null; 0]);
+
+    fs::remove_file(marker).unwrap();
+    fs::remove_file(&manifest).unwrap();
+    let (lines, error) = store(&target, "restore events");
+    assert!(error.unwrap().contains("--accept-loss"));
+    assert_eq!(
+        findings(directory, &lines),
+        [("missing".into(), manifest.parent().unwrap().into())]
+    );
+    succeed(&target, "restore events --accept-loss");
+    assert_eq!(partition(&target, 0)["log_start_offset"], 10);
 }
 
 #[test]

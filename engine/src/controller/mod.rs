@@ -67,7 +67,7 @@ pub use brokers::{
 };
 pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
-pub use restores::{RestoreRequest, restore_topic, restored_id_prefix};
+pub use restores::{RestoreOutcome, RestoreRequest, restore_topic, restored_id_prefix};
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
 pub use subscriptions::{

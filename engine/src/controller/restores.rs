@@ -1,7 +1,7 @@
 //! Creates a topic whose records are already in the object store.
 
-use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use siphasher::sip::SipHasher24;
@@ -10,26 +10,97 @@ use super::RandomId;
 use super::topics::{TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{LeaderEpoch, TenantId, TopicId};
+use crate::metadata::slots::SlotMap;
 use crate::metadata::{
-    DetailedRejection, Image, MetadataRecord, RemoteLog, Setting, TopicRestored, TopicSettings,
+    DetailedRejection, FeatureLevel, Image, MetadataRecord, Partitioner, RemoteLog, Setting,
+    TopicRestored, TopicSettings,
 };
 use crate::rejection::Rejection;
+use crate::tier::TopicState;
 
 /// A request to restore a topic.
 #[derive(Clone, Debug)]
 pub struct RestoreRequest {
     /// The id under which the objects were copied.
     pub id: TopicId,
-    /// The new topic. Its `configs` override `settings`.
+    /// The new topic. Its `configs` override the original settings.
     pub topic: TopicRequest,
-    /// The settings of the original topic.
-    pub settings: TopicSettings,
-    /// Whether the original topic had the `routed` partitioner or a cutover.
-    pub had_slot_map: bool,
-    /// The remote log of each partition.
+    /// The last state of the original topic.
+    pub original: TopicState,
+    /// The remote log of each partition according to its newest manifest. It is empty if there is none.
     pub logs: Vec<RemoteLog>,
     /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
+}
+
+/// The topic that a [`RestoreRequest`] results in.
+#[derive(Clone, Debug)]
+pub struct RestoreOutcome {
+    /// The original settings with the overrides of the request.
+    pub settings: TopicSettings,
+    /// The partitioner.
+    pub partitioner: Partitioner,
+    logs: Vec<RemoteLog>,
+    slot_map: Option<SlotMap>,
+}
+
+impl RestoreRequest {
+    /// Combines the original state, the manifests and the overrides.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidConfig`] for an invalid override.
+    pub fn outcome(&self, image: &Image) -> Result<RestoreOutcome, DetailedRejection> {
+        let original = &self.original;
+        let (settings, chosen) = original
+            .description
+            .settings
+            .with_configs(&self.topic.configs)?;
+        let stored_logs = self.logs.iter().enumerate();
+        let logs =
+            Vec::from_iter(stored_logs.map(|(index, log)| original.restored_log(index, *log)));
+        let slot_map = original.slot_map.clone();
+        let partitioner = chosen.or(slot_map.as_ref().map(SlotMap::partitioner));
+        let slot_map = slot_map
+            .filter(|map| Some(map.partitioner()) == partitioner)
+            .filter(|_| image.feature_level() >= FeatureLevel::HARDENING)
+            .and_then(|map| map.restored(&logs));
+        Ok(RestoreOutcome {
+            settings,
+            partitioner: partitioner.unwrap_or_default(),
+            logs,
+            slot_map,
+        })
+    }
+
+    fn overrides(&self, setting: Setting) -> bool {
+        let mut configs = self.topic.configs.iter();
+        configs.any(|(name, _)| name == setting.name())
+    }
+}
+
+impl RestoreOutcome {
+    /// The partitions whose oldest segment retention deletes at `now_ms`, each with the setting that causes it. A partition
+    /// that exceeds both limits is returned twice.
+    pub fn deletions(&self, now_ms: u64) -> impl Iterator<Item = (u32, Setting)> {
+        let limits = self.settings.retention();
+        let manifests = (0..).zip(&self.logs);
+        let manifests = manifests.filter_map(|(index, log)| Some((index, log.manifest?)));
+        manifests.flat_map(move |(index, manifest)| {
+            let later_bytes = manifest.bytes.saturating_sub(manifest.first_bytes);
+            let is_expired = limits.is_expired(manifest.first_append_ms, now_ms);
+            let is_too_large = limits.bytes.is_some_and(|limit| later_bytes >= limit);
+            let by_time = is_expired.then_some((index, Setting::RetentionMs));
+            let by_size = is_too_large.then_some((index, Setting::RetentionBytes));
+            by_time.into_iter().chain(by_size)
+        })
+    }
+
+    /// When the oldest segment exceeds `retention.ms`, in milliseconds since the Unix epoch.
+    pub fn first_expiry_ms(&self) -> Option<u64> {
+        let manifests = self.logs.iter().filter_map(|log| log.manifest);
+        let oldest_ms = manifests.map(|manifest| manifest.first_append_ms).min()?;
+        Some(oldest_ms.saturating_add(self.settings.retention().ms?))
+    }
 }
 
 /// The first half of the id of a restored topic, by which a restore finds the objects of an interrupted attempt. The
@@ -52,57 +123,57 @@ pub fn restore_topic(
     disk: DiskLevel,
     random_id: RandomId<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let outcome = request.outcome(image)?;
     let defaults = TopicDefaults {
-        topic: request.settings.clone(),
+        topic: request.original.description.settings.clone(),
         ..defaults.clone()
     };
-    let mut plan = create_topic(image, &request.topic, &defaults, disk, random_id)?;
-    check_settings(request, &plan.settings)?;
+    let mut creation = request.topic.clone();
+    if outcome.partitioner == Partitioner::Routed && !request.overrides(Setting::Partitioner) {
+        let value = Some(outcome.partitioner.name().into());
+        creation
+            .configs
+            .push((Setting::Partitioner.name().into(), value));
+    }
+    let mut plan = create_topic(image, &creation, &defaults, disk, random_id)?;
+    check_settings(request, &outcome)
+        .map_err(|detail| DetailedRejection::new(Rejection::InvalidConfig, detail))?;
     let Some(MetadataRecord::TopicCreated(mut topic)) = plan.records.pop() else {
         return Ok(Vec::new());
     };
     topic.topic = request.id;
-    let logs = request.logs.clone();
-    let epochs = logs
-        .iter()
-        .flat_map(|it| [it.end_epoch, it.manifest.map(|it| it.epoch)]);
+    // A leader deletes only objects of earlier epochs, and the copied ones include those of deleted records.
+    let logs = request.logs.iter().chain(&outcome.logs);
+    let epochs = logs.flat_map(|log| [log.end_epoch, log.manifest.map(|manifest| manifest.epoch)]);
     let newest = epochs.flatten().max().unwrap_or_default();
-    let epoch = LeaderEpoch(newest.0.saturating_add(1).min(i32::MAX as u32));
-    let restored = Box::new(TopicRestored { topic, epoch, logs });
-    Ok(alloc::vec![MetadataRecord::TopicRestored(restored)])
+    let restored = TopicRestored {
+        topic,
+        epoch: LeaderEpoch(newest.0.saturating_add(1).min(i32::MAX as u32)),
+        logs: outcome.logs,
+        slot_map: outcome.slot_map,
+    };
+    Ok(alloc::vec![MetadataRecord::TopicRestored(restored.into())])
 }
 
-fn check_settings(
-    request: &RestoreRequest,
-    settings: &TopicSettings,
-) -> Result<(), DetailedRejection> {
-    let invalid = |detail| Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
-    if !settings.is_tiered() {
-        return invalid("remote.storage.enable must be true for a restored topic".into());
+fn check_settings(request: &RestoreRequest, outcome: &RestoreOutcome) -> Result<(), String> {
+    if !outcome.settings.is_tiered() {
+        return Err("remote.storage.enable must be true for a restored topic".into());
     }
-    if request.had_slot_map && settings.contract().is_ordered() {
-        return invalid(
-            "the original topic placed keys with a slot table, which is not restored, so the messages of a key would lose \
+    let had_slot_map = request.original.description.has_slot_map == Some(true);
+    if had_slot_map && outcome.slot_map.is_none() && outcome.settings.contract().is_ordered() {
+        return Err(
+            "the original topic placed keys with a slot table that cannot be restored, so the messages of a key would lose \
              their order; restore it with corelog.key_order=relaxed and corelog.on_failure=dead-letter"
                 .into(),
         );
     }
-    let limits = settings.retention();
-    for oldest in request.logs.iter().filter_map(|it| it.manifest) {
-        let later_bytes = oldest.bytes.saturating_sub(oldest.first_bytes);
-        let is_expired = limits.is_expired(oldest.first_append_ms, request.now_ms);
-        let is_too_large = limits.bytes.is_some_and(|it| later_bytes >= it);
-        for (setting, deletes) in [
-            (Setting::RetentionMs, is_expired),
-            (Setting::RetentionBytes, is_too_large),
-        ] {
-            let name = setting.name();
-            if deletes && !request.topic.configs.iter().any(|it| it.0 == name) {
-                return invalid(format!(
-                    "the original {name} would delete restored records immediately; specify {name}, or set it to -1 to keep them all"
-                ));
-            }
-        }
+    let mut deletions = outcome.deletions(request.now_ms);
+    if let Some((partition, setting)) = deletions.find(|(_, setting)| !request.overrides(*setting))
+    {
+        let name = setting.name();
+        return Err(format!(
+            "the original {name} would delete restored records of partition {partition} immediately; specify {name}, or set it to -1 to keep them all"
+        ));
     }
     Ok(())
 }

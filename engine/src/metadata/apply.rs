@@ -427,6 +427,7 @@ impl Image {
             partitions: self.new_partitions(&created.partitions),
             subscription: None,
             slot_map: super::slots::SlotMap::initial(created),
+            revision: None,
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }
@@ -526,6 +527,7 @@ impl Image {
             return Applied::Nothing;
         };
         topic.settings.clone_from(settings);
+        topic.revise(self.feature_level, 1);
         if added.is_empty() {
             return Applied::TopicSettings(id);
         }

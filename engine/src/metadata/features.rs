@@ -107,6 +107,9 @@ impl MetadataRecord {
             Self::TopicCreated(created) if created.partitioner == Partitioner::Routed => {
                 FeatureLevel::SCALE.max(created.settings.min_feature_level())
             }
+            Self::TopicRestored(restored) if restored.slot_map.is_some() => {
+                FeatureLevel::HARDENING.max(restored.topic.settings.min_feature_level())
+            }
             Self::TopicRestored(it) if it.topic.partitioner == Partitioner::Routed => {
                 FeatureLevel::SCALE.max(it.topic.settings.min_feature_level())
             }

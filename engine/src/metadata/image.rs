@@ -142,6 +142,10 @@ pub struct Topic {
     /// The slot table and the cutovers, if the topic has the `routed` partitioner or has had a cutover.
     #[n(9)]
     pub slot_map: Option<Box<super::slots::SlotMap>>,
+    /// Increases with every change of the settings, the partition count or the slot map, from
+    /// [`FeatureLevel::HARDENING`](super::FeatureLevel::HARDENING). It orders the topic's descriptions in the object store.
+    #[n(10)]
+    pub revision: Option<u64>,
 }
 
 /// A checksum of a topic's id, partition count and settings. Like an HTTP ETag, it makes a change
@@ -283,6 +287,13 @@ impl Topic {
     /// The number of partitions.
     pub fn partition_count(&self) -> u32 {
         self.partitions.len() as u32
+    }
+
+    /// Advances the revision, unless a broker at `level` may not know the field.
+    pub(super) fn revise(&mut self, level: super::FeatureLevel, steps: u64) {
+        if level >= super::FeatureLevel::HARDENING {
+            self.revision = Some(self.revision.unwrap_or(0).saturating_add(steps));
+        }
     }
 
     /// The tag of the topic's current state.

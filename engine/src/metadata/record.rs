@@ -28,12 +28,15 @@ use crate::tenant::{Author, RegistryChange};
 
 pub(super) const PARTITIONS_MAX: usize = TOPIC_PARTITIONS_MAX as usize;
 
+/// Largest encoded record without its frame, in bytes. It is large enough for a `CoresChanged` record that lists every
+/// replica of a broker, and for the largest `TopicRestored` record.
+pub const RECORD_BYTES_MAX: usize = 8 << 20;
+
 const FORMAT: Format = Format {
     name: "a metadata record",
     magic: b"",
     versions: 1..=u32::MAX,
-    // Large enough for a `CoresChanged` record that lists every replica of a broker.
-    body_bytes_max: 8 << 20,
+    body_bytes_max: RECORD_BYTES_MAX,
 };
 
 /// One change to the cluster metadata.
@@ -346,6 +349,9 @@ pub struct TopicRestored {
     /// The remote log of each partition.
     #[cbor(n(2), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
     pub logs: Vec<super::RemoteLog>,
+    /// The slot map of the original topic.
+    #[n(3)]
+    pub slot_map: Option<super::slots::SlotMap>,
 }
 
 /// A new subscription. The name and settings of its retry topic are derived from the source.

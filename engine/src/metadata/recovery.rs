@@ -4,7 +4,8 @@
 //! are advanced by a wide margin. The result becomes the first snapshot of a cluster with a new id.
 //!
 //! Invariants:
-//! 1. Every leader epoch grows by [`LEADER_EPOCH_GAP`] and the next producer id by [`PRODUCER_ID_GAP`].
+//! 1. Every leader epoch grows by [`LEADER_EPOCH_GAP`], the next producer id by [`PRODUCER_ID_GAP`], and the revision of
+//!    every topic by [`REVISION_GAP`].
 //! 2. A partition whose quorums survive keeps its voters, and with them every committed record.
 //! 3. A partition that loses its quorum keeps its replication factor: each lost voter becomes an empty learner.
 
@@ -32,6 +33,9 @@ pub const LEADER_EPOCH_GAP: u32 = 1_000_000;
 
 /// Upper bound on the producer ids that the survivor missed. Ids stay exact as JSON numbers for over 100 recoveries.
 pub const PRODUCER_ID_GAP: u64 = (1 << 16) * PRODUCER_ID_BLOCK * PRODUCER_ID_SPREAD;
+
+/// Upper bound on the changes of one topic that the survivor missed.
+pub const REVISION_GAP: u64 = 1 << 32;
 
 /// An operator's request to recover the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -131,6 +135,7 @@ impl Image {
         let (mut unclean_partitions, mut offline_partitions) = (0, 0);
         let mut topics = core::mem::take(&mut self.topics);
         for topic in topics.values_mut() {
+            topic.revise(self.feature_level, REVISION_GAP);
             let is_tiered = topic.settings.is_tiered();
             for partition in topic
                 .partitions

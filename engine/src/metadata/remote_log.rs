@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 
 use minicbor::{Decode, Encode};
 
+use super::slots::SlotMap;
 use super::{Applied, ApplyError, Image, Leadership, TopicRestored};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
 use crate::partition::protocol::mutations::{Rule, holds};
@@ -85,7 +86,7 @@ impl RemoteLog {
         self.manifest.is_some() || self.is_stale
     }
 
-    fn advance_start(&mut self, start: Offset, epoch: Option<LeaderEpoch>) {
+    pub(crate) fn advance_start(&mut self, start: Offset, epoch: Option<LeaderEpoch>) {
         self.start = self.start.max(start);
         if self.start > self.end {
             (self.end, self.end_epoch) = (self.start, epoch);
@@ -136,10 +137,17 @@ impl Image {
         if self.deleted_remote_topics.contains(&id) {
             return Err(ApplyError::TopicIdTaken(id));
         }
-        if count != restored.topic.partitions.len() {
+        let slot_map = restored.slot_map.as_ref();
+        let fits_topic = |map: &SlotMap| {
+            map.is_valid(count as u32) && map.partitioner() == restored.topic.partitioner
+        };
+        if count != restored.topic.partitions.len() || !slot_map.is_none_or(fits_topic) {
             return Err(ApplyError::InvalidPartitionCount(id, count));
         }
         let applied = self.create_topic(&restored.topic)?;
+        if let Some((topic, map)) = self.topics.get_mut(&id).zip(slot_map) {
+            topic.slot_map = Some(Box::new(map.clone()));
+        }
         let partitions = self
             .topics
             .get_mut(&id)

@@ -26,8 +26,8 @@ use minicbor::{Decode, Encode};
 
 use super::record::PARTITIONS_MAX;
 use super::{
-    Applied, ApplyError, DetailedRejection, Image, PartitionAssignment, Partitioner, Topic,
-    TopicCreated, TopicSettings, TopicTag,
+    Applied, ApplyError, DetailedRejection, Image, PartitionAssignment, Partitioner, RemoteLog,
+    Topic, TopicCreated, TopicSettings, TopicTag,
 };
 use crate::encoding::bounded;
 use crate::ids::{Offset, PartitionId, TopicId};
@@ -238,6 +238,28 @@ impl SlotMap {
         self.retained_cutovers().all(|it| it.2.is_some())
     }
 
+    /// The partitioner of the topic.
+    pub(crate) fn partitioner(&self) -> Partitioner {
+        if self.table.ranges().is_empty() {
+            Partitioner::Murmur2
+        } else {
+            Partitioner::Routed
+        }
+    }
+
+    /// The map of a topic that is restored with these logs, or `None` if it is for another partition count. A cutover offset
+    /// that is missing or above the end of its log becomes that end, which no earlier message of a moved key follows.
+    pub(crate) fn restored(mut self, logs: &[RemoteLog]) -> Option<Self> {
+        for cutover in &mut self.cutovers {
+            cutover.deleted = None;
+            for (source, offset) in &mut cutover.offsets {
+                let end = logs.get(*source as usize)?.end;
+                *offset = Some(offset.unwrap_or(end).min(end));
+            }
+        }
+        self.is_valid(logs.len() as u32).then_some(self)
+    }
+
     /// Checks that a map of another cluster can replace that of `topic`, once it has `partitions` partitions.
     pub(crate) fn check_mirrored(
         &self,
@@ -258,7 +280,7 @@ impl SlotMap {
             && self.is_complete()
             && self.cutovers.iter().all(has_sources)
             && pairs.map(BTreeSet::len).sum::<usize>() <= SOURCES_PER_TOPIC_MAX
-            && self.table.ranges().is_empty() == (topic.partitioner == Partitioner::Murmur2)
+            && self.partitioner() == topic.partitioner
             && (topic.slot_map.as_ref()).is_none_or(|it| it.epoch() <= self.epoch());
         is_valid.then_some(()).ok_or_else(|| {
             invalid(format!(
@@ -441,6 +463,7 @@ impl Image {
         let applied = self.change_topic(id, expected, &settings, &mirrored.added)?;
         if let Some(topic) = self.topics.get_mut(&id) {
             topic.slot_map = Some(Box::new(mirrored.map.clone()));
+            topic.revise(self.feature_level, 1);
         }
         Ok(match mirrored.added.is_empty() {
             true => Applied::TopicSettings(id),
@@ -450,15 +473,20 @@ impl Image {
 
     /// Leaders repeat their proposals, so a record that no longer applies is not an error.
     pub(super) fn record_cutover(&mut self, source: PartitionId, epoch: u32, offset: Offset) {
-        let topic = self.topics.get_mut(&source.topic);
-        if let Some(map) = topic.and_then(|it| it.slot_map.as_deref_mut())
+        let Some(topic) = self.topics.get_mut(&source.topic) else {
+            return;
+        };
+        if let Some(map) = topic.slot_map.as_deref_mut()
             && let Some(cutover) = map.cutovers.get_mut(epoch.wrapping_sub(1) as usize)
             && let Some(recorded) = cutover.offsets.get_mut(&source.partition.get())
             && (recorded.is_none() || offset == Offset::ZERO)
-            && let Some(earlier) = recorded.replace(offset).filter(|it| *it > offset)
+            && *recorded != Some(offset)
         {
-            let deleted = cutover.deleted.get_or_insert_default();
-            deleted.insert(source.partition.get(), earlier);
+            if let Some(earlier) = recorded.replace(offset) {
+                let deleted = cutover.deleted.get_or_insert_default();
+                deleted.insert(source.partition.get(), earlier);
+            }
+            topic.revise(self.feature_level, 1);
         }
     }
 }
@@ -520,6 +548,92 @@ mod tests {
                 }
                 map = next;
             }
+        }
+    }
+
+    #[test]
+    fn largest_topic_fits_in_the_record_that_restores_it() {
+        use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, LogId};
+        use crate::metadata::{
+            ManifestSummary, MetadataRecord, REPLICAS_MAX, ReplicaAssignment, TopicRestored,
+        };
+
+        let (epoch, offset) = (LeaderEpoch(i32::MAX as u32), Offset(u64::MAX));
+        let total = PARTITIONS_MAX as u32;
+        // Each added partition has a cutover of its own, with as many sources as the limit allows.
+        let sources = 1_000..1_000 + SOURCES_PER_TOPIC_MAX.div_ceil(8_000) as u32;
+        let cutover = |first| Cutover {
+            first,
+            sources: vec![sources.clone().collect()],
+            offsets: sources
+                .clone()
+                .map(|source| (source, Some(offset)))
+                .collect(),
+            deleted: Some(sources.clone().map(|source| (source, offset)).collect()),
+        };
+        let ranges = (0..ROUTED_SLOTS).map(|slot| (slot, slot % total)).collect();
+        let slot_map = SlotMap {
+            table: Arc::new(SlotTable::from_parts(total, 0, ranges).unwrap()),
+            cutovers: (2_000..total).map(cutover).collect(),
+        };
+        let replica = ReplicaAssignment {
+            broker: BrokerId(i32::MAX as u32),
+            log_id: LogId([255; 16]),
+            core: CoreIndex(1_000),
+        };
+        let partition = PartitionAssignment {
+            leader: replica.broker,
+            replicas: vec![replica; REPLICAS_MAX],
+        };
+        let log = RemoteLog {
+            start: offset,
+            end: offset,
+            end_epoch: Some(epoch),
+            version: u64::MAX,
+            manifest: Some(ManifestSummary {
+                epoch,
+                attempt: u64::MAX,
+                start: offset,
+                bytes: u64::MAX,
+                first_bytes: u64::MAX,
+                first_append_ms: u64::MAX,
+                max_timestamp_ms: i64::MAX,
+            }),
+            is_stale: false,
+        };
+        let record = MetadataRecord::TopicRestored(Box::new(TopicRestored {
+            topic: TopicCreated {
+                topic: TopicId([255; 16]),
+                tenant: "t".repeat(128),
+                name: "n".repeat(249),
+                partitioner: Partitioner::Routed,
+                slots: ROUTED_SLOTS,
+                internal: false,
+                settings: TopicSettings::default(),
+                partitions: vec![partition; PARTITIONS_MAX],
+                tenant_id: None,
+            },
+            epoch,
+            logs: vec![log; PARTITIONS_MAX],
+            slot_map: Some(slot_map),
+        }));
+        let settings_bytes = 4 * crate::limits::SETTING_VALUE_BYTES_MAX;
+        assert!(record.encode().len() + settings_bytes < crate::metadata::record::RECORD_BYTES_MAX);
+    }
+
+    #[test]
+    fn restored_cutovers_end_with_their_logs() {
+        let logs = [25, 4, 0].map(|end| RemoteLog {
+            end: Offset(end),
+            ..RemoteLog::default()
+        });
+        let map = routed(2);
+        let paused = map.clone().after(Arc::new(map.grown(3).unwrap())).unwrap();
+        let complete = cut_over(map.clone(), map.grown(3));
+        for (map, first) in [(paused, 25), (complete, 10)] {
+            assert_eq!(map.clone().restored(&logs[..2]), None);
+            let sources = Vec::from_iter(map.restored(&logs).unwrap().sources(2));
+            assert_eq!(sources, [(0, Some(Offset(first))), (1, Some(Offset(4)))]);
         }
     }
 

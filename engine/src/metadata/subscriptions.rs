@@ -314,6 +314,7 @@ impl Image {
             partitions: self.new_partitions(&created.partitions),
             subscription: Some(Box::new(subscription.clone())),
             slot_map: None,
+            revision: None,
         };
         Ok(self.insert_topic(topic, &created.partitions))
     }

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. Blocks and metadata have separate limits, so that loading a block cannot evict the index that leads to it. Each
-//!    limit is exceeded only by its newest entry.
+//!    limit is exceeded only by the newest entries that one read needs: a manifest, a page and an index, or a block.
 //! 2. Loads take at most half of the limit for blocks, unless a tenant has only one.
 //! 3. A block is cached only if it matches the size and the checksum in its index.
 
@@ -185,7 +185,8 @@ impl Cache {
     /// Caches a manifest that this core has written.
     pub(super) fn insert_manifest(&mut self, id: PartitionId, manifest: Manifest, now: Monotonic) {
         if let Some(name) = ObjectName::manifest_of(&manifest.log) {
-            let bytes = (manifest.pages.len() + manifest.segments.len()) * size_of::<Extent>();
+            let bytes = (manifest.pages.len() + manifest.segments.len()) * size_of::<Extent>()
+                + manifest.topic.settings.explicit.value_bytes();
             self.insert(
                 (id, name, 0),
                 Content::Manifest(manifest.into()),
@@ -291,8 +292,10 @@ impl Cache {
         let bytes = bytes.max(ENTRY_BYTES_MIN);
         let pool = pool_of(&key);
         let limit = [METADATA_CACHE_BYTES, self.block_bytes_max][pool];
+        let entries_kept = [2, 0][pool];
         self.remove(&key);
         while self.pools[pool].bytes + bytes > limit
+            && self.pools[pool].order.len() > entries_kept
             && let Some((_, &oldest)) = self.pools[pool].order.first_key_value()
         {
             self.remove(&oldest);

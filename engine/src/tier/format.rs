@@ -7,6 +7,7 @@
 //! | `data/{base}-{end}-{epoch}-{attempt}.index` | the [`SegmentIndex`] of a segment |
 //! | `data/{base}-{end}-{epoch}-{attempt}.log` | a part of a segment: record batches, as in the local log |
 //! | `data/{base}-{end}-{epoch}-{attempt}.producers` | the producer snapshot at the end of a segment, unless it is empty |
+//! | `states/{revision}-{progress}-{epoch}-{attempt}.state`, only in partition 0 | [`TopicState`](super::TopicState) |
 //!
 //! Numbers are padded, so that a listing is ordered by offset. Parts are separate objects, because an interrupted
 //! multipart upload leaves data that no listing shows.
@@ -19,11 +20,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
+use crate::fairness::Share;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
-use crate::metadata::{DecodeError, Format, RemoteLog, TopicSettings};
+use crate::metadata::{DecodeError, Format, Image, RemoteLog, Topic, TopicSettings};
 
-/// Largest manifest, page or index, in bytes.
+/// Largest manifest, page, index or topic state, in bytes.
 pub const METADATA_BYTES_MAX: u64 = 16 << 20;
+// A topic state has no more than the metadata record that restores it.
+const _: () = assert!(METADATA_BYTES_MAX > crate::metadata::record::RECORD_BYTES_MAX as u64);
 
 const FORMAT: Format = Format {
     name: "an object of the remote tier",
@@ -32,7 +36,7 @@ const FORMAT: Format = Format {
     body_bytes_max: METADATA_BYTES_MAX as usize,
 };
 
-/// Encodes a manifest, a page or an index with a version and a checksum.
+/// Encodes a manifest, a page, an index or a topic state with a version and a checksum.
 pub fn encode(value: &impl Encode<()>) -> Bytes {
     FORMAT.encode(1, value).into()
 }
@@ -50,6 +54,11 @@ pub fn topic_prefix(topic: TopicId) -> String {
     format!("topics/{topic}/")
 }
 
+/// The object that marks a topic as deleted while its other objects are being removed.
+pub fn deletion_marker(topic: TopicId) -> String {
+    format!("{}deleted", topic_prefix(topic))
+}
+
 /// The type of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the table above describes the types")]
@@ -59,21 +68,24 @@ pub enum Kind {
     Index,
     Part,
     Producers,
+    State,
 }
 
 impl Kind {
-    const EXTENSIONS: [(Self, &'static str); 5] = [
+    const EXTENSIONS: [(Self, &'static str); 6] = [
         (Self::Manifest, "manifest"),
         (Self::Page, "page"),
         (Self::Index, "index"),
         (Self::Part, "log"),
         (Self::Producers, "producers"),
+        (Self::State, "state"),
     ];
 
     /// The directory with a partition's objects of this type.
     pub fn prefix(self, id: PartitionId) -> String {
         let directory = match self {
             Self::Manifest => "manifests",
+            Self::State => "states",
             _ => "data",
         };
         format!("{}{}/{directory}/", topic_prefix(id.topic), id.partition)
@@ -85,9 +97,9 @@ impl Kind {
 pub struct ObjectName {
     /// The type.
     pub kind: Kind,
-    /// The first offset, or the version of a manifest.
+    /// The first offset, the version of a manifest, or the revision of a state.
     pub base: u64,
-    /// One past the last offset, or the version of a manifest.
+    /// One past the last offset, the version of a manifest, or the progress of a state.
     pub end: u64,
     /// The leader epoch in which the object was written.
     pub epoch: LeaderEpoch,
@@ -146,7 +158,7 @@ pub struct Manifest {
     pub segments: Vec<Extent>,
 }
 
-/// A topic at the time of a [`Manifest`].
+/// A topic at the time of a [`Manifest`] or a [`TopicState`](super::TopicState).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TopicDescription {
     /// The name of the tenant.
@@ -164,9 +176,26 @@ pub struct TopicDescription {
     /// The settings.
     #[n(4)]
     pub settings: TopicSettings,
-    /// `Some(true)` if a slot table placed the keys, which a restored topic does not have.
+    /// `Some(true)` if a slot table placed the keys. Only a topic state has that table.
     #[n(5)]
     pub has_slot_map: Option<bool>,
+    /// See [`Topic::revision`]. Of two descriptions of a topic, the one with the higher revision is newer.
+    #[n(6)]
+    pub revision: Option<u64>,
+}
+
+impl TopicDescription {
+    pub(super) fn new(image: &Image, topic: &Topic) -> Self {
+        Self {
+            tenant: topic.tenant.clone(),
+            tenant_id: Share::of_topic(image, topic.id).tenant,
+            name: topic.name.clone(),
+            partitions: topic.partition_count(),
+            settings: topic.settings.clone(),
+            has_slot_map: topic.slot_map.as_ref().map(|_| true),
+            revision: topic.revision,
+        }
+    }
 }
 
 /// A segment, or a page of consecutive segments.

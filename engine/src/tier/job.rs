@@ -8,11 +8,12 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::cache::{Cache, Miss};
-use super::format::{Extent, Kind, ObjectName, encode};
+use super::cache::{Cache, INCONSISTENT, Miss};
+use super::format::{Extent, Kind, METADATA_BYTES_MAX, ObjectName, encode};
 use super::manifest::{Retention, plan};
 use super::reads::Reader;
-use super::sweep::{Sweeps, garbage};
+use super::state::{TopicState, state_name};
+use super::sweep::Sweeps;
 use super::upload::{Upload, Write};
 use crate::context::Context;
 use crate::ids::{LeaderEpoch, PartitionId};
@@ -32,6 +33,8 @@ pub(super) enum Stage {
     Upload(Box<Upload>),
     /// Write a manifest, with this segment and the epoch of its last record.
     Commit(Option<(Extent, Option<LeaderEpoch>)>),
+    /// Write the state of the topic.
+    State,
     Sweep(Sweeps, Option<Vec<String>>),
     /// Find the newest manifest after a recovery of the cluster. Has the last listed path, and whether that is final.
     Resync(Option<String>, bool),
@@ -44,6 +47,8 @@ pub(super) enum Outcome {
     Propose(RemoteLog),
     /// The sweep is finished, except for these listings.
     Swept(Sweeps),
+    /// This state of the topic is verified.
+    StateStored(ObjectName),
     Failed,
 }
 
@@ -124,6 +129,10 @@ impl Job {
         while self.wait.is_none() {
             if let Some((name, parts)) = self.writes.front() {
                 let (path, bytes) = (name.path(self.id), total_bytes(parts));
+                let is_decoded = !matches!(name.kind, Kind::Part | Kind::Producers);
+                if is_decoded && bytes as u64 > METADATA_BYTES_MAX {
+                    return Some(Outcome::Failed);
+                }
                 self.request(
                     match self.is_written {
                         // The additional byte detects an object that is too long.
@@ -176,7 +185,10 @@ impl Job {
                 } else {
                     let cache_bytes = settings.store.cache_bytes.min(settings.memory_bytes / 4);
                     let block_bytes = settings.store.block_bytes.min(cache_bytes / 16).max(1);
-                    match replica.store.read(unread, block_bytes, cx) {
+                    match replica
+                        .store
+                        .read(unread, upload.block_bytes(block_bytes), cx)
+                    {
                         ReadStatus::Ready(chunks) => {
                             self.on_read(Some((chunks, &*replica)), pacer, cx)
                         }
@@ -197,13 +209,21 @@ impl Job {
                 self.stage = Stage::Done(Outcome::Propose(manifest.log));
                 cache.insert_manifest(id, manifest, cx.now);
             }
+            Stage::State => {
+                let image = &cx.env.image;
+                let topic = image.topic(id.topic).ok_or(INCONSISTENT)?;
+                let name = state_name(topic, self.epoch, self.attempt);
+                let state = encode(&TopicState::new(image, topic));
+                self.writes.push_back((name, vec![state]));
+                self.stage = Stage::Done(Outcome::StateStored(name));
+            }
             Stage::Sweep(sweeps, None) => {
                 let request = sweeps.request(id);
                 self.request(request, cx);
             }
             Stage::Sweep(sweeps, Some(listed)) => {
                 let reader = &mut Reader::new(cache, id, cx);
-                let (paths, orphans) = garbage(reader, listed, self.epoch)?;
+                let (paths, orphans) = sweeps.garbage(reader, listed, self.epoch)?;
                 cx.counters.store.orphans_deleted += orphans;
                 let remainder = sweeps.remainder(listed, !paths.is_empty());
                 self.stage = Stage::Done(Outcome::Swept(remainder));

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use super::cache::{INCONSISTENT, Miss};
 use super::format::{Extent, Manifest, TopicDescription};
 use super::reads::Reader;
-use crate::fairness::Share;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::log::RetentionLimits;
 use crate::metadata::{ManifestSummary, RemoteLog};
@@ -92,9 +91,11 @@ pub(super) fn plan(
     });
 
     let env = reader.cx.env;
+    // Pages grow with their number, so the manifest grows only with the square root of the segment count.
+    let page_segments = env.settings.store.page_segments.max(pages.len() / 4);
     let mut new_page = None;
     if let [first, .., last] = segments[..]
-        && segments.len() >= env.settings.store.page_segments
+        && segments.len() >= page_segments
     {
         let page = Extent {
             base: first.base,
@@ -111,14 +112,7 @@ pub(super) fn plan(
     let topic = env.image.topic(reader.id.topic).ok_or(INCONSISTENT)?;
     let manifest = Manifest {
         log,
-        topic: TopicDescription {
-            tenant: topic.tenant.clone(),
-            tenant_id: Share::of_topic(&env.image, topic.id).tenant,
-            name: topic.name.clone(),
-            partitions: topic.partition_count(),
-            settings: topic.settings.clone(),
-            has_slot_map: topic.slot_map.as_ref().map(|_| true),
-        },
+        topic: TopicDescription::new(&env.image, topic),
         pages,
         segments,
     };

@@ -13,6 +13,7 @@
 //! 3. The local log start of a tiered partition is at most the end of its remote log.
 //! 4. An object is deleted only if no manifest that is or can become current refers to it. A partition therefore runs
 //!    one job at a time, none while a proposal is undecided, and never deletes objects of a later leader epoch.
+//! 5. No object is written that a reader would reject for its size.
 
 mod cache;
 pub mod format;
@@ -21,8 +22,10 @@ mod manifest;
 mod purge;
 mod reads;
 mod scheduler;
+mod state;
 mod sweep;
 mod upload;
 
 pub(crate) use self::cache::Miss;
 pub(crate) use self::scheduler::Tier;
+pub use self::state::TopicState;

@@ -4,10 +4,15 @@
 //! 1. Only a topic that the metadata lists as deleted is purged. An unknown topic never is.
 //! 2. The topic stays in that list until a listing after the grace period is empty, because a former leader may have had
 //!    an upload in flight.
+//! 3. A marker is written before the first object is deleted, and is deleted after the last, so that a restore does not
+//!    offer the remains of the topic. A failure to write it does not stop the deletion, because the store may be full.
 
 use alloc::collections::BTreeMap;
+use alloc::vec;
 
-use super::format::topic_prefix;
+use bytes::Bytes;
+
+use super::format::{deletion_marker, topic_prefix};
 use crate::context::Context;
 use crate::effect::Effect;
 use crate::ids::{CoreIndex, TopicId};
@@ -21,10 +26,16 @@ const RETRY_MS: u64 = 5_000;
 /// Runs on the first core of the first live broker. It is harmless if several cores believe that they are that one.
 #[derive(Debug, Default)]
 pub(super) struct Purger {
-    /// For each topic, the end of its grace period and the time of its next listing.
-    topics: BTreeMap<TopicId, (Monotonic, Monotonic)>,
+    topics: BTreeMap<TopicId, Purge>,
     /// The request in flight, and when it was sent.
     request: Option<(StoreId, TopicId, Monotonic)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Purge {
+    grace_end: Monotonic,
+    next_listing: Monotonic,
+    is_marked: bool,
 }
 
 impl Purger {
@@ -35,12 +46,20 @@ impl Purger {
         }
         let is_first = || image.brokers().find(|it| !it.1.fenced).map(|it| it.0);
         let deleted = image.deleted_remote_topics();
-        let new = (cx.now.plus_ms(settings.store.grace_ms), cx.now);
+        let new = Purge {
+            grace_end: cx.now.plus_ms(settings.store.grace_ms),
+            next_listing: cx.now,
+            is_marked: false,
+        };
         self.topics = deleted
             .take_while(|_| is_first() == Some(settings.broker))
             .map(|id| (id, self.topics.get(&id).copied().unwrap_or(new)))
             .collect();
-        if let Some((&topic, _)) = self.topics.iter().find(|it| it.1.1 <= cx.now) {
+        if let Some((&topic, _)) = self
+            .topics
+            .iter()
+            .find(|(_, purge)| purge.next_listing <= cx.now)
+        {
             let id = cx.store(StoreRequest::List {
                 prefix: topic_prefix(topic),
                 after: None,
@@ -54,21 +73,34 @@ impl Purger {
         let Some((_, topic, sent_at)) = self.request.take_if(|it| it.0 == id) else {
             return;
         };
-        let Some((grace_end, due)) = self.topics.get_mut(&topic) else {
+        let Some(purge) = self.topics.get_mut(&topic) else {
             return;
         };
         match result {
-            Ok(StoreResponse::Listed(paths)) if !paths.is_empty() => {
-                let id = cx.store(StoreRequest::Delete { paths });
-                self.request = Some((id, topic, cx.now));
+            Ok(StoreResponse::Listed(mut paths)) if !paths.is_empty() => {
+                let marker = deletion_marker(topic);
+                let request = if core::mem::replace(&mut purge.is_marked, true) {
+                    if paths.len() > 1 {
+                        paths.retain(|path| *path != marker);
+                    }
+                    StoreRequest::Delete { paths }
+                } else {
+                    StoreRequest::Put {
+                        path: marker,
+                        parts: vec![Bytes::from_static(b"deleted\n")],
+                    }
+                };
+                self.request = Some((cx.store(request), topic, cx.now));
             }
-            Ok(StoreResponse::Listed(_)) if sent_at < *grace_end => *due = *grace_end,
+            Ok(StoreResponse::Listed(_)) if sent_at < purge.grace_end => {
+                purge.next_listing = purge.grace_end
+            }
             Ok(StoreResponse::Listed(_)) => {
                 cx.emit(Effect::Propose(MetadataRecord::RemoteTopicPurged(topic)));
-                *due = cx.now.plus_ms(RETRY_MS);
+                purge.next_listing = cx.now.plus_ms(RETRY_MS);
             }
             Ok(_) => {}
-            Err(_) => *due = cx.now.plus_ms(RETRY_MS),
+            Err(_) => purge.next_listing = cx.now.plus_ms(RETRY_MS),
         }
         self.advance(cx);
     }

@@ -12,6 +12,7 @@ use super::format::Extent;
 use super::job::{Job, Outcome, Stage, retention};
 use super::manifest::emptied;
 use super::purge::Purger;
+use super::state::StateSchedule;
 use super::sweep::Sweeps;
 use super::upload::Upload;
 use crate::context::{Context, CoreSettings};
@@ -27,6 +28,8 @@ use crate::time::Monotonic;
 
 /// Maximum number of concurrent jobs. Each holds at most two parts in memory.
 const JOBS_MAX: usize = 4;
+/// The number of further jobs that may write the state of a topic, which must not wait for a backlog of uploads.
+const STATE_JOBS_MAX: usize = 2;
 /// The delay after a failed job, in milliseconds. It doubles up to three times.
 const BACKOFF_MS: u64 = 500;
 /// The minimum interval between the sweeps of a partition that also has other work, in milliseconds.
@@ -58,6 +61,7 @@ struct Leadership {
     seen: RemoteLog,
     /// The undecided proposal, with the version that it replaces and the time of its next repetition.
     proposal: Option<(u64, RemoteLog, Monotonic)>,
+    topic_state: StateSchedule,
     sweeps: Sweeps,
     next_sweep: Monotonic,
     next_search: Monotonic,
@@ -98,8 +102,15 @@ impl Tier {
                 }
             }
         }
+        let mut changed_topics = Vec::new();
         for (id, state) in &mut self.led {
             state.maintain(*id, partitions, cx);
+            changed_topics.extend(state.topic_state.is_due().then_some(*id));
+        }
+        for id in changed_topics {
+            if self.jobs.len() < JOBS_MAX + STATE_JOBS_MAX {
+                self.start_job(id, partitions, cx);
+            }
         }
         self.cache.expire(cx.now);
         self.purger.advance(cx);
@@ -257,6 +268,7 @@ impl Leadership {
             epoch: replica.epoch(),
             seen: remote.unwrap_or_default(),
             proposal: None,
+            topic_state: StateSchedule::default(),
             sweeps,
             next_sweep: cx.now.plus_ms((settings.grace_ms / 4).min(30_000)),
             next_search: cx.now.plus_ms(hash % settings.sweep_interval_ms.max(1)),
@@ -282,9 +294,11 @@ impl Leadership {
         let log = remote.unwrap_or_default();
         self.observe(&log);
         self.repeat_proposal(id, cx);
+        self.topic_state.refresh(id, &cx.env.image, cx.now);
         if cx.now >= self.next_search && remote.is_some() {
             self.next_search = cx.now.plus_ms(cx.env.settings.store.sweep_interval_ms);
             self.sweeps.search_from(id, Offset::ZERO);
+            self.sweeps.keep_state(self.topic_state.stored());
         }
         let replica = partitions.get_mut(id).filter(|it| it.is_ready_leader());
         let Some(replica) = replica.filter(|it| it.log().phase() == LogPhase::Ready) else {
@@ -321,6 +335,10 @@ impl Leadership {
     ) -> Option<Stage> {
         if log.is_stale {
             return Some(Stage::Resync(None, false));
+        }
+        if self.topic_state.is_due() {
+            self.topic_state.on_started(cx.now);
+            return Some(Stage::State);
         }
         // Sweeps and other jobs alternate, so that neither a long sweep nor its failures stop the uploads.
         let sweeps = self.sweeps.is_due() && cx.now >= self.next_sweep;
@@ -377,6 +395,10 @@ impl Leadership {
             Some(Outcome::Propose(next)) if self.proposal.is_none() => {
                 self.failures = 0;
                 self.propose(id, job.version, next, cx);
+            }
+            Some(Outcome::StateStored(name)) => {
+                self.topic_state.on_stored(name);
+                self.sweeps.keep_state(Some(name));
             }
             Some(Outcome::Swept(remainder)) => {
                 self.sweeps.merge(remainder);

@@ -20,6 +20,8 @@ pub(super) struct Sweeps {
     head: bool,
     /// The path after which all data is to be listed.
     tail: Option<String>,
+    /// The current state of the topic, if the others are to be deleted.
+    state: Option<ObjectName>,
 }
 
 impl Sweeps {
@@ -36,6 +38,11 @@ impl Sweeps {
         self.manifests = true;
     }
 
+    /// Schedules the deletion of all states of the topic but `current`, if there is one.
+    pub fn keep_state(&mut self, current: Option<ObjectName>) {
+        self.state = current;
+    }
+
     pub fn is_due(&self) -> bool {
         *self != Self::default()
     }
@@ -46,6 +53,7 @@ impl Sweeps {
         next.manifests = core::mem::take(&mut self.manifests);
         next.head = !next.manifests && core::mem::take(&mut self.head);
         next.tail = self.tail.take_if(|_| !next.manifests && !next.head);
+        next.state = self.state.take_if(|_| !next.is_due());
         next
     }
 
@@ -54,12 +62,16 @@ impl Sweeps {
         self.manifests |= other.manifests;
         self.head |= other.head;
         self.tail = self.tail.take().into_iter().chain(other.tail).min();
+        self.state = self.state.or(other.state);
     }
 
     pub fn request(&self, id: PartitionId) -> StoreRequest {
-        let kind = match self.manifests {
-            true => Kind::Manifest,
-            false => Kind::Part,
+        let kind = if self.manifests {
+            Kind::Manifest
+        } else if self.state.is_some() {
+            Kind::State
+        } else {
+            Kind::Part
         };
         StoreRequest::List {
             prefix: kind.prefix(id),
@@ -79,42 +91,45 @@ impl Sweeps {
             _ => Self::default(),
         }
     }
-}
 
-/// The listed objects that the leader of `epoch` may delete, and the number of orphans among them.
-pub(super) fn garbage(
-    reader: &mut Reader,
-    listed: &[String],
-    epoch: LeaderEpoch,
-) -> Result<(Vec<String>, u64), Miss> {
-    // The start of the manifest, not of the log, keeps the manifest complete for a restore.
-    let start = (reader.log.manifest).map_or(reader.log.start, |it| it.start);
-    let (mut garbage, mut orphans) = (Vec::new(), 0);
-    for path in listed {
-        let name = ObjectName::parse(path);
-        let Some(name) = name.filter(|it| it.epoch <= epoch || !holds(Rule::LaterEpochKept)) else {
-            continue;
-        };
-        let is_orphan = match name.kind {
-            Kind::Manifest if ObjectName::manifest_of(&reader.log) == Some(name) => continue,
-            Kind::Manifest => false,
-            _ if name.end <= start.0 => false,
-            Kind::Page => {
-                let mut pages = reader.extents()?.0.iter();
-                if pages.any(|it| it.name(Kind::Page) == name) {
-                    continue;
+    /// The listed objects that the leader of `epoch` may delete, and the number of orphans among them.
+    pub fn garbage(
+        &self,
+        reader: &mut Reader,
+        listed: &[String],
+        epoch: LeaderEpoch,
+    ) -> Result<(Vec<String>, u64), Miss> {
+        // The start of the manifest, not of the log, keeps the manifest complete for a restore.
+        let start = (reader.log.manifest).map_or(reader.log.start, |it| it.start);
+        let (mut garbage, mut orphans) = (Vec::new(), 0);
+        for path in listed {
+            let name = ObjectName::parse(path);
+            let Some(name) = name.filter(|it| it.epoch <= epoch || !holds(Rule::LaterEpochKept))
+            else {
+                continue;
+            };
+            let is_orphan = match name.kind {
+                Kind::Manifest if ObjectName::manifest_of(&reader.log) == Some(name) => continue,
+                Kind::State if self.state == Some(name) => continue,
+                Kind::Manifest | Kind::State => false,
+                _ if name.end <= start.0 => false,
+                Kind::Page => {
+                    let mut pages = reader.extents()?.0.iter();
+                    if pages.any(|it| it.name(Kind::Page) == name) {
+                        continue;
+                    }
+                    true
                 }
-                true
+                _ => match reader.next_segment(Offset(name.end - 1), i64::MIN)? {
+                    Some(it) if (it.epoch, it.attempt) == (name.epoch, name.attempt) => continue,
+                    _ => true,
+                },
+            };
+            if !is_orphan || holds(Rule::OrphansSwept) {
+                orphans += u64::from(is_orphan);
+                garbage.push(path.clone());
             }
-            _ => match reader.next_segment(Offset(name.end - 1), i64::MIN)? {
-                Some(it) if (it.epoch, it.attempt) == (name.epoch, name.attempt) => continue,
-                _ => true,
-            },
-        };
-        if !is_orphan || holds(Rule::OrphansSwept) {
-            orphans += u64::from(is_orphan);
-            garbage.push(path.clone());
         }
+        Ok((garbage, orphans))
     }
-    Ok((garbage, orphans))
 }

@@ -10,6 +10,10 @@ use crate::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::log::BatchChunks;
 use crate::producer::batch_producer;
 
+/// A block may be as large as the preceding ones divided by this number. Whatever the configured block size, the largest
+/// segment then has fewer than 40,000 blocks, and its index fits in the cache.
+const BLOCK_GROWTH_DIVISOR: u64 = 1_024;
+
 /// An object to create.
 pub(super) type Write = (ObjectName, Vec<Bytes>);
 
@@ -41,6 +45,11 @@ impl Upload {
     /// The offsets that remain to be read.
     pub fn unread(&self) -> core::ops::Range<Offset> {
         self.next..self.segment.end
+    }
+
+    /// The size limit of the next read, in bytes.
+    pub fn block_bytes(&self, configured: usize) -> usize {
+        configured.max((self.segment.bytes / BLOCK_GROWTH_DIVISOR) as usize)
     }
 
     /// Adds the result of a read as one block. Returns its size, or `None` if it has no new batch.

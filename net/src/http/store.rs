@@ -65,8 +65,22 @@ pub struct StoreProgress {
     pub findings: Vec<StoreFinding>,
     /// The id of the new topic. Only for a restore.
     pub topic_id: Option<String>,
+    /// What a restore creates. The first response has it, and so has the one that creates the topic.
+    pub restored: Option<RestoredTopic>,
     /// Null once the check or the restore is complete.
     pub next_page_token: Option<String>,
+}
+
+/// The settings of a restored topic, and their effect on its records.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct RestoredTopic {
+    /// The retention limits, the partitioner and all settings that were set explicitly.
+    pub settings: BTreeMap<String, String>,
+    /// The partitions whose oldest records retention deletes as soon as the topic exists.
+    pub trimmed_partitions: Vec<u32>,
+    /// When the oldest records exceed `retention.ms`, in milliseconds since the Unix epoch. Null if they never do.
+    pub first_expiry_ms: Option<u64>,
 }
 
 /// An object that needs attention.
@@ -106,7 +120,7 @@ pub struct StoredTopicList {
     pub next_page_token: Option<String>,
 }
 
-/// A topic that has manifests in the object store.
+/// A tiered topic in the object store.
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StoredTopic {
@@ -122,12 +136,12 @@ pub struct StoredTopic {
     pub name: String,
     /// The partition count.
     pub partitions: u32,
-    /// The partitions without a manifest. A restore creates them empty, at offset 0.
+    /// The partitions without records in the store. A restore creates them empty.
     pub empty_partitions: Vec<u32>,
     /// The size of the segments in bytes, without large payloads.
     pub bytes: u64,
-    /// The time of the newest manifest, in milliseconds since the Unix epoch.
+    /// The time of the last change that has reached the store, in milliseconds since the Unix epoch.
     pub updated_at_ms: i64,
-    /// Set if a manifest is unreadable. Only the ids are valid then.
+    /// Set if a manifest or the state of the topic is unreadable. Only the ids are valid then.
     pub error: Option<String>,
 }

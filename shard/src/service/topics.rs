@@ -138,7 +138,7 @@ impl Service {
     }
 
     /// Waits for partition leaders, so that a publish right after the change succeeds.
-    pub(super) async fn wait_until_writable(&self, topic: TopicId, partitions: u32) {
+    async fn wait_until_writable(&self, topic: TopicId, partitions: u32) {
         let service = self.with_routing(Routing::Cluster);
         let partitions = (0..partitions).map(PartitionIndex);
         let elected = service.wait_for_leaders(topic, partitions);

@@ -66,6 +66,7 @@ pub struct Broker {
     /// The content of the object store.
     pub objects: BTreeMap<String, Vec<u8>>,
     pub is_store_down: bool,
+    pub rejects_deletions: bool,
     /// Whether changes of the remote tier are lost.
     pub drops_proposals: bool,
     /// The requests and results of calls and of the store, which wait for the disks to be idle.
@@ -102,6 +103,7 @@ impl Broker {
             reports: Vec::new(),
             objects: BTreeMap::new(),
             is_store_down: false,
+            rejects_deletions: false,
             drops_proposals: false,
             events: VecDeque::new(),
             calls: BTreeMap::new(),
@@ -254,7 +256,8 @@ impl Broker {
     }
 
     fn perform(&mut self, request: StoreRequest) -> StoreResult {
-        if self.is_store_down {
+        let is_deletion = matches!(request, StoreRequest::Delete { .. });
+        if self.is_store_down || (is_deletion && self.rejects_deletions) {
             return Err(StoreError::Unavailable);
         }
         let get = |path| self.objects.get(path).ok_or(StoreError::NotFound);

@@ -10,6 +10,8 @@ use crate::ids::{Offset, PartitionId};
 use crate::metadata::RemoteLog;
 use crate::rejection::Rejection;
 use crate::request::{FindOffset, OffsetQuery, Request, Response};
+use crate::tier::TopicState;
+use crate::tier::format::{SegmentIndex, decode, deletion_marker};
 
 const LOG: PartitionId = partition(ORDERS, 0);
 /// A segment has three batches of three records.
@@ -95,6 +97,70 @@ fn paths(broker: &Broker, extension: &str) -> Vec<String> {
     paths.cloned().collect()
 }
 
+/// The state that a restore would read.
+fn stored_state(broker: &Broker) -> TopicState {
+    let newest = paths(broker, ".state").pop().unwrap();
+    decode(&broker.objects[&newest]).unwrap()
+}
+
+#[test]
+fn change_of_an_idle_topic_reaches_the_store_after_an_outage_and_a_restart() {
+    let mut broker = tiered();
+    append(&mut broker, 4);
+    broker.advance_ms(4_000);
+    broker.is_store_down = true;
+    broker.configure(ORDERS, &[("retention.ms", "-1")]);
+    broker.advance_ms(4_000);
+    assert!(
+        stored_state(&broker)
+            .description
+            .settings
+            .retention_ms
+            .is_some()
+    );
+    broker.restart(|broker| broker.is_store_down = false);
+    broker.advance_ms(8_000);
+    assert_eq!(
+        stored_state(&broker).description.settings.retention_ms,
+        None
+    );
+
+    let written = paths(&broker, ".state");
+    assert_eq!(written.len(), 1);
+    broker.advance_ms(20_000);
+    assert_eq!(paths(&broker, ".state"), written);
+}
+
+#[test]
+fn state_after_a_recovery_is_newer_than_the_lost_changes() {
+    let mut broker = tiered();
+    broker.advance_ms(2_000);
+    let old = broker.core.image().clone();
+    broker.configure(ORDERS, &[("retention.ms", "60000")]);
+    broker.configure(ORDERS, &[("retention.ms", "70000")]);
+    broker.advance_ms(2_000);
+    let lost = stored_state(&broker).description.revision;
+    broker.restart(|broker| broker.recover_from(old));
+    broker.advance_ms(4_000);
+    assert!(stored_state(&broker).description.revision > lost);
+}
+
+#[test]
+fn index_stays_small_with_the_smallest_block_size() {
+    let mut broker = tiered();
+    broker.configure(ORDERS, &[("segment.bytes", "400000")]);
+    while paths(&broker, ".index").is_empty() {
+        for _ in 0..1_000 {
+            broker.append(LOG, &[1], 1).unwrap();
+        }
+        broker.advance_ms(2_000);
+    }
+    let path = paths(&broker, ".index").remove(0);
+    let index: SegmentIndex = decode(&broker.objects[&path]).unwrap();
+    let batches = index.blocks.last().unwrap().end.0 as usize;
+    assert!(index.blocks.len() < batches * 3 / 4, "{batches} batches");
+}
+
 #[test]
 fn lookups_across_both_tiers_equal_a_linear_scan() {
     let mut broker = tiered();
@@ -162,7 +228,8 @@ fn retention_covers_both_tiers() {
     broker.configure(ORDERS, &[("retention.ms", "1000")]);
     broker.advance_ms(8_000);
     assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(93));
-    assert_eq!(paths(&broker, ""), [""; 0]);
+    assert_eq!(paths(&broker, ""), paths(&broker, ".state"));
+    assert_eq!(stored_state(&broker).logs[0].start, Offset(93));
 }
 
 #[test]
@@ -211,12 +278,27 @@ fn disabling_or_deleting_removes_the_remote_tier() {
             false => broker.configure(ORDERS, &[("remote.storage.enable", "false")]),
         }
         broker.advance_ms(10_000);
-        assert_eq!(paths(&broker, ""), [""; 0]);
+        assert_eq!(paths(&broker, "").len(), usize::from(!deletes));
         assert_eq!(broker.core.image().deleted_remote_topics().count(), 0);
         if !deletes {
             assert_eq!(find(&mut broker, OffsetQuery::Earliest), Some(18));
+            assert!(!stored_state(&broker).description.settings.is_tiered());
         }
     }
+}
+
+#[test]
+fn deleted_topic_is_marked_while_it_has_other_objects() {
+    let mut broker = tiered();
+    append(&mut broker, 7);
+    broker.advance_ms(4_000);
+    broker.rejects_deletions = true;
+    broker.delete_topic(ORDERS);
+    broker.advance_ms(2_000);
+    assert!(broker.objects.contains_key(&deletion_marker(ORDERS)));
+    broker.rejects_deletions = false;
+    broker.advance_ms(10_000);
+    assert_eq!(paths(&broker, ""), [""; 0]);
 }
 
 #[test]

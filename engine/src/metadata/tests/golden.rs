@@ -338,6 +338,7 @@ fn object_records() -> (Vec<MetadataRecord>, Vec<Image>) {
         topic: created,
         epoch,
         logs,
+        slot_map: None,
     }));
     assert_eq!(
         deleted.clone().apply(&restored),
@@ -440,6 +441,40 @@ fn mirror_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// A topic that is restored with its slot map, and a snapshot with a revision.
+fn restore_records() -> (Vec<MetadataRecord>, Image) {
+    let (mut records, source) = cutover_records();
+    let (MetadataRecord::SlotsMoved(moved), MetadataRecord::TopicCreated(mut created)) =
+        (records.remove(1), records.remove(0))
+    else {
+        panic!("not a cutover");
+    };
+    let mut image = Image::new();
+    apply_all(&mut image, &initial_records()[..4]);
+    image.feature_level = FeatureLevel::HARDENING;
+    created.partitions.extend(moved.added);
+    let records = vec![MetadataRecord::TopicRestored(Box::new(TopicRestored {
+        epoch: LeaderEpoch(8),
+        logs: vec![RemoteLog::default(); created.partitions.len()],
+        topic: created,
+        slot_map: source.slot_map(moved.topic).cloned(),
+    }))];
+    apply_all(&mut image, &records);
+    assert_eq!(image.slot_map(moved.topic), source.slot_map(moved.topic));
+    let change = MetadataRecord::TopicChanged {
+        topic: moved.topic,
+        expected: image.topic(moved.topic).unwrap().tag(),
+        settings: TopicSettings {
+            retention_ms: Some(1),
+            ..moved.settings
+        },
+        added: Vec::new(),
+    };
+    apply_all(&mut image, &[change]);
+    assert_eq!(image.topic(moved.topic).unwrap().revision, Some(1));
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -464,6 +499,7 @@ fn stored_form_is_stable() {
     let (cutover_records, cutover_image) = cutover_records();
     let (move_records, move_image) = core_move_records();
     let (mirror_records, mirror_image) = mirror_records();
+    let (restore_records, restore_image) = restore_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
@@ -472,6 +508,7 @@ fn stored_form_is_stable() {
         (vec![cutover_image], cutover_records),
         (vec![move_image], move_records),
         (vec![mirror_image], mirror_records),
+        (vec![restore_image], restore_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

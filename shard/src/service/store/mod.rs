@@ -59,14 +59,15 @@ impl Service {
                 match namespace.topic(id).await {
                     Ok(None) => {}
                     Ok(Some(stored)) => {
-                        let empty = (0..).zip(&stored.logs).filter(|it| it.1.manifest.is_none());
+                        let logs = (0..).zip(stored.retained_logs());
+                        let empty = logs.filter(|(_, log)| log.manifest.is_none());
                         weight += stored.logs.len();
                         list.topics.push(StoredTopic {
-                            empty_partitions: empty.map(|it| it.0).collect(),
+                            empty_partitions: empty.map(|(index, _)| index).collect(),
                             bytes: stored.bytes(),
-                            tenant: stored.description.tenant,
-                            name: stored.description.name,
-                            partitions: stored.description.partitions,
+                            tenant: stored.state.description.tenant,
+                            name: stored.state.description.name,
+                            partitions: stored.state.description.partitions,
                             updated_at_ms: stored.updated_at_ms,
                             ..topic
                         });

@@ -1,24 +1,28 @@
 //! Reads the objects of one cluster, and enumerates those that a manifest needs.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
+use corelog_engine::limits::{BATCH_BYTES_MAX, TOPIC_PARTITIONS_MAX};
 use corelog_engine::metadata::{DecodeError, DetailedRejection, RemoteLog};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::store::PATHS_MAX;
+use corelog_engine::tier::TopicState;
 use corelog_engine::tier::format::{
     Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, TopicDescription,
-    decode, topic_prefix,
+    decode, deletion_marker, topic_prefix,
 };
 use corelog_net::http::store::{FindingKind, StoreFinding};
 use corelog_store::{Error, ObjectInfo, Store};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{REQUESTS_MAX, Result, Service, concurrently, parse_topic_id, unavailable};
 
 /// Maximum number of segments in a [`Window`].
 const WINDOW_SEGMENTS_MAX: usize = 64;
-/// Bounds the read of a part, in bytes. A part exceeds 8 MiB only by its last batch.
-const PART_BYTES_MAX: u64 = 128 << 20;
+/// Bounds the read of a part, in bytes. A part exceeds 8 MiB only by its last block, which is one batch if it is large.
+const PART_BYTES_MAX: u64 = 4 * BATCH_BYTES_MAX as u64;
 
 /// The outer error is a failure of the store, and the inner one a missing or corrupt object.
 pub(super) type Checked<T> = Result<Result<T, StoreFinding>>;
@@ -31,20 +35,54 @@ pub(super) struct Namespace<'a> {
     pub cluster: String,
 }
 
-/// A topic according to the newest manifest of each partition.
+/// A topic according to its newest state and the newest manifest of each partition.
 pub(super) struct StoredLogs {
-    pub description: TopicDescription,
+    /// The description is that of a manifest if that is newer, or if the store has no state.
+    pub state: TopicState,
     /// One per partition. It is empty if the partition has no manifest.
     pub logs: Vec<RemoteLog>,
     pub updated_at_ms: i64,
 }
 
+/// The newest manifest of each partition.
+#[derive(Default)]
+pub(super) struct Manifests {
+    logs: BTreeMap<u32, RemoteLog>,
+    /// The newest of their descriptions, and the time at which it was written.
+    description: TopicDescription,
+    described_at_ms: i64,
+    updated_at_ms: i64,
+}
+
+impl Manifests {
+    /// Keeps only one description, because the settings of each may have 64 KiB. The time decides only below the feature
+    /// level that has revisions.
+    fn add(&mut self, partition: u32, manifest: Manifest, time_ms: i64) {
+        let age = |topic: &TopicDescription, time_ms| (topic.revision, topic.partitions, time_ms);
+        if age(&manifest.topic, time_ms) > age(&self.description, self.described_at_ms) {
+            (self.description, self.described_at_ms) = (manifest.topic, time_ms);
+        }
+        self.logs.insert(partition, manifest.log);
+        self.updated_at_ms = self.updated_at_ms.max(time_ms);
+    }
+
+    /// One log per partition. It is empty if the partition has no manifest.
+    pub fn logs(&self, partitions: u32) -> Vec<RemoteLog> {
+        let log = |index| self.logs.get(&index).copied().unwrap_or_default();
+        (0..partitions).map(log).collect()
+    }
+}
+
 impl StoredLogs {
+    /// The logs without their deleted records.
+    pub fn retained_logs(&self) -> impl Iterator<Item = RemoteLog> {
+        let logs = self.logs.iter().enumerate();
+        logs.map(|(index, log)| self.state.restored_log(index, *log))
+    }
+
     pub fn bytes(&self) -> u64 {
-        self.logs
-            .iter()
-            .map(RemoteLog::bytes)
-            .fold(0, u64::saturating_add)
+        let sizes = self.retained_logs().map(|log| log.bytes());
+        sizes.fold(0, u64::saturating_add)
     }
 }
 
@@ -147,7 +185,7 @@ impl Namespace<'_> {
         Ok(actual.and_then(|actual| compare_size(path, actual, size)))
     }
 
-    /// Reads a manifest, a page or an index, and returns it with its size in bytes.
+    /// Reads a manifest, a page, an index or a state, and returns it with its size in bytes.
     async fn read<T: Send + 'static>(
         &self,
         path: &str,
@@ -183,15 +221,25 @@ impl Namespace<'_> {
             }))
     }
 
-    /// The manifest with the highest version, and the time at which it was written. It may not be committed, but its
-    /// records are, and its objects were verified before it was written.
-    pub async fn newest_manifest(&self, id: PartitionId) -> Result<Option<(Manifest, i64)>> {
+    async fn state(&self, path: &str) -> Checked<TopicState> {
+        let read = self.read(path, |bytes| decode::<TopicState>(bytes)).await?;
+        Ok(read.and_then(|(state, _)| {
+            let is_valid = (1..=TOPIC_PARTITIONS_MAX).contains(&state.description.partitions);
+            let error = || finding(FindingKind::Corrupt, path, "the state is inconsistent");
+            is_valid.then_some(state).ok_or_else(error)
+        }))
+    }
+
+    /// Reads the last object of a directory, and returns it with the time at which it was written.
+    async fn read_newest<T>(
+        &self,
+        prefix: &str,
+        read: impl AsyncFnOnce(&str) -> Checked<T>,
+    ) -> Result<Option<(T, i64)>> {
         let mut newest: Option<ObjectInfo> = None;
         loop {
-            let after = newest.as_ref().map(|it| it.path.as_str());
-            let mut listed = self
-                .list(&Kind::Manifest.prefix(id), after, PATHS_MAX)
-                .await?;
+            let after = newest.as_ref().map(|object| object.path.as_str());
+            let mut listed = self.list(prefix, after, PATHS_MAX).await?;
             let is_last = listed.len() < PATHS_MAX;
             newest = listed.pop().or(newest);
             if is_last {
@@ -201,56 +249,67 @@ impl Namespace<'_> {
         let Some(newest) = newest else {
             return Ok(None);
         };
-        match self.manifest(&newest.path).await? {
+        match read(&newest.path).await? {
             // Its cluster is running and has just replaced it.
             Err(finding) if finding.kind == FindingKind::Missing => Err(DetailedRejection {
                 rejection: Rejection::ObjectStoreUnavailable,
                 ..lost(finding)
             }),
-            manifest => Ok(Some((manifest.map_err(lost)?, newest.modified_ms))),
+            value => Ok(Some((value.map_err(lost)?, newest.modified_ms))),
         }
     }
 
-    /// Returns `None` if no partition has a manifest.
-    pub async fn topic(&self, topic: TopicId) -> Result<Option<StoredLogs>> {
+    /// The manifest with the highest version, and the time at which it was written. It may not be committed, but its
+    /// records are, and its objects were verified before it was written.
+    pub async fn newest_manifest(&self, id: PartitionId) -> Result<Option<(Manifest, i64)>> {
+        let read = async |path: &str| self.manifest(path).await;
+        self.read_newest(&Kind::Manifest.prefix(id), read).await
+    }
+
+    pub async fn manifests(&self, topic: TopicId) -> Result<Manifests> {
+        let directory = self.path(&topic_prefix(topic));
         let names = self
             .store
-            .directories(&self.path(&topic_prefix(topic)))
-            .await;
-        let indexes = names
-            .map_err(unavailable)?
-            .into_iter()
-            .filter_map(|it| it.parse().ok());
+            .directories(&directory)
+            .await
+            .map_err(unavailable)?;
+        let indexes = names.into_iter().filter_map(|name| name.parse().ok());
         let read = |index: u32| async move {
-            let newest = self
-                .newest_manifest(PartitionId {
-                    topic,
-                    partition: PartitionIndex(index),
-                })
-                .await?;
-            Ok(newest.map(|(manifest, time_ms)| (index, manifest.log, manifest.topic, time_ms)))
+            let partition = PartitionIndex(index);
+            let newest = self.newest_manifest(PartitionId { topic, partition }).await;
+            newest.map(|newest| (index, newest))
         };
-        let partitions = Vec::from_iter(
-            concurrently(REQUESTS_MAX, indexes.map(read))
-                .await?
-                .into_iter()
-                .flatten(),
-        );
-        let Some((_, _, description, time_ms)) =
-            partitions.iter().max_by_key(|it| (it.2.partitions, it.3))
-        else {
-            return Ok(None);
-        };
-        let mut logs = vec![RemoteLog::default(); description.partitions as usize];
-        for (index, log, ..) in &partitions {
-            logs.get_mut(*index as usize)
-                .into_iter()
-                .for_each(|it| *it = *log);
+        let mut reads = stream::iter(indexes.map(read)).buffered(REQUESTS_MAX);
+        let mut manifests = Manifests::default();
+        while let Some((index, newest)) = reads.try_next().await? {
+            if let Some((manifest, time_ms)) = newest {
+                manifests.add(index, manifest, time_ms);
+            }
         }
-        Ok(Some(StoredLogs {
-            description: description.clone(),
-            logs,
-            updated_at_ms: *time_ms,
+        Ok(manifests)
+    }
+
+    /// Returns `None` if the store has no description of the topic, or if the topic was deleted or is no longer tiered.
+    pub async fn topic(&self, topic: TopicId) -> Result<Option<StoredLogs>> {
+        let marker = self.path(&deletion_marker(topic));
+        if self.check_size(&marker, None).await?.is_ok() {
+            return Ok(None);
+        }
+        // A running cluster writes a manifest before the state that names it, so the state must be read first.
+        let partition = PartitionIndex::ZERO;
+        let states = Kind::State.prefix(PartitionId { topic, partition });
+        let read = async |path: &str| self.state(path).await;
+        let (mut state, state_ms) = self.read_newest(&states, read).await?.unwrap_or_default();
+        let manifests = self.manifests(topic).await?;
+        let age = |topic: &TopicDescription| (topic.revision, topic.partitions);
+        if age(&manifests.description) > age(&state.description) {
+            state.description.clone_from(&manifests.description);
+        }
+        let is_tiered = state.description.settings.is_tiered();
+        Ok(is_tiered.then(|| StoredLogs {
+            logs: manifests.logs(state.description.partitions),
+            updated_at_ms: manifests.updated_at_ms.max(state_ms),
+            state,
         }))
     }
 

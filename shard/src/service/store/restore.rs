@@ -1,7 +1,8 @@
 //! Restores a topic from the objects of another cluster.
 //!
 //! The first step validates the request and chooses the id of the new topic. The following steps copy one partition
-//! after the other below that id. The last step creates the topic with the copied manifests.
+//! after the other below that id. The last steps create the topic with the copied manifests and the last state of the
+//! original, and wait until its leaders are ready.
 //!
 //! Invariants:
 //! 1. The objects of the original topic are only read.
@@ -9,22 +10,29 @@
 //! 3. A payload is pinned before it is copied, so the collector cannot delete the copy.
 //! 4. Every step can be repeated, and a topic id is never reused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::payload::{PayloadRef, hex, parse_hex};
-use corelog_engine::controller::{RestoreRequest, TopicRequest, restore_topic, restored_id_prefix};
+use corelog_engine::controller::{
+    RestoreOutcome, RestoreRequest, TopicRequest, restore_topic, restored_id_prefix,
+};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId};
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_engine::metadata::{DetailedRejection, Image, RemoteLog};
+use corelog_engine::metadata::{DetailedRejection, Image, Setting};
 use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
+use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tier::format::{Kind, Manifest, ObjectName, encode, topic_prefix};
-use corelog_net::http::store::{FindingKind, RestoreBody, StoreFinding, StoreProgress};
+use corelog_net::http::store::{
+    FindingKind, RestoreBody, RestoredTopic, StoreFinding, StoreProgress,
+};
+use corelog_runtime::{sleep, timeout};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use super::namespace::{Namespace, Needed, StoredLogs, Window, count_for, found, lost};
+use super::namespace::{Namespace, Needed, StoredLogs, Window, count_for, finding, found, lost};
 use super::{
     READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token, encode_token,
     invalid, invalid_token, parse_topic_id, unavailable,
@@ -36,6 +44,10 @@ use crate::service::Routing;
 const PAYLOADS_MAX: usize = 256;
 /// The size of the payloads after which a step ends, in bytes.
 const PAYLOAD_STEP_BYTES: u64 = 512 << 20;
+/// How long one step waits for the leaders of the new topic, and the number of such steps.
+const LEADER_WAIT_STEP: Duration = Duration::from_secs(10);
+const LEADER_WAIT_STEPS_MAX: u32 = 30;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The next step.
 #[derive(Default, Deserialize, Serialize)]
@@ -49,6 +61,8 @@ struct Cursor {
     /// The number of references in the part at `offset` whose payloads are copied.
     references: usize,
     has_findings: bool,
+    #[serde(default)]
+    leader_waits: u32,
 }
 
 struct Restore<'a> {
@@ -94,12 +108,20 @@ impl Service {
             return Err(invalid_token());
         }
         progress.topic_id = Some(id.to_string());
-        // The response to the last step may have been lost.
-        if self.shard.image(|image| image.topic(id).is_some()) {
-            return Ok(progress);
+        let mut exists = self.shard.image(|image| image.topic(id).is_some());
+        if !exists && cursor.partition >= cursor.partitions {
+            let original = restore.original().await?;
+            // A running cluster may have added partitions.
+            cursor.partitions = original.state.description.partitions;
+            if cursor.partition >= cursor.partitions {
+                progress.restored = Some(restore.create(id, original, &cursor).await?);
+                exists = true;
+            }
         }
-        if cursor.partition >= cursor.partitions {
-            return restore.create(id, &cursor).await.map(|()| progress);
+        if exists {
+            let is_ready = restore.wait_for_leaders(id, &mut cursor).await?;
+            progress.next_page_token = (!is_ready).then(|| encode_token(&cursor));
+            return Ok(progress);
         }
         if body.page_token.is_some() {
             restore.copy_window(id, &mut cursor, &mut progress).await?;
@@ -125,12 +147,17 @@ impl Restore<'_> {
     async fn original(&self) -> Result<StoredLogs> {
         self.source.topic(self.source_topic).await?.ok_or_else(|| {
             let path = self.source.path(&topic_prefix(self.source_topic));
-            let detail = format!("{path} contains no manifest; `corelog store list` shows the topics that can be restored");
+            let detail = format!("{path} contains no tiered topic, or one that was deleted; `corelog store list` shows the topics that can be restored");
             DetailedRejection::new(Rejection::UnknownTopicOrPartition, detail)
         })
     }
 
-    async fn propose(&self, id: TopicId, original: StoredLogs, validate_only: bool) -> Result<()> {
+    async fn propose(
+        &self,
+        id: TopicId,
+        original: StoredLogs,
+        validate_only: bool,
+    ) -> Result<RestoredTopic> {
         let request = RestoreRequest {
             id,
             topic: TopicRequest {
@@ -143,22 +170,37 @@ impl Restore<'_> {
                 configs: self.configs(),
                 validate_only,
             },
-            settings: original.description.settings,
-            had_slot_map: original.description.has_slot_map == Some(true),
+            original: original.state,
             logs: original.logs,
             now_ms: self.service.shard.now().wall.0,
         };
+        let outcome = self.service.shard.image(|image| request.outcome(image))?;
+        let restored = describe_outcome(&outcome, request.now_ms);
         let plan = move |image: &Image, defaults: &_, disk| {
             restore_topic(image, &request, defaults, disk, &mut random_id)
         };
-        self.service.propose(plan).await
+        self.service.propose(plan).await?;
+        Ok(restored)
     }
 
     async fn prepare(&self, progress: &mut StoreProgress) -> Result<Cursor> {
         let (original, id) = (self.original().await?, self.choose_id().await?);
-        let partitions = original.description.partitions;
+        let partitions = original.state.description.partitions;
         progress.total_bytes = Some(original.bytes());
-        self.propose(id, original, true).await?;
+        for (index, log) in original.logs.iter().enumerate() {
+            if original.state.lacks_manifest(index, log) {
+                let directory = Kind::Manifest.prefix(PartitionId {
+                    topic: self.source_topic,
+                    partition: PartitionIndex(index as u32),
+                });
+                let detail = "the newest manifest of the partition does not exist";
+                let path = self.source.path(&directory);
+                progress
+                    .findings
+                    .push(finding(FindingKind::Missing, &path, detail));
+            }
+        }
+        progress.restored = Some(self.propose(id, original, true).await?);
         Ok(Cursor {
             topic: u128::from_be_bytes(id.0),
             partitions,
@@ -196,16 +238,17 @@ impl Restore<'_> {
         Ok(TopicId(id))
     }
 
-    async fn create(&self, id: TopicId, cursor: &Cursor) -> Result<()> {
+    async fn create(
+        &self,
+        id: TopicId,
+        mut original: StoredLogs,
+        cursor: &Cursor,
+    ) -> Result<RestoredTopic> {
         if cursor.has_findings && !self.body.accept_loss {
             let detail = "the topic was not created, because objects are missing or corrupt; repair them, or repeat the restore with --accept-loss";
             return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
         }
-        let mut original = self.original().await?;
-        original.logs = self.target.topic(id).await?.ok_or_else(invalid_token)?.logs;
-        original
-            .logs
-            .resize(cursor.partitions as usize, RemoteLog::default());
+        original.logs = self.target.manifests(id).await?.logs(cursor.partitions);
         let RestoreBody {
             tenant,
             name,
@@ -216,11 +259,30 @@ impl Restore<'_> {
         let resource = format!("topic {tenant}/{name} from {cluster_id}/{topic_id}");
         self.service
             .audited("restore_topic", resource, self.propose(id, original, false))
-            .await?;
-        self.service
-            .wait_until_writable(id, cursor.partitions)
-            .await;
-        Ok(())
+            .await
+    }
+
+    /// Returns whether every partition of the new topic serves requests. A leader first moves its log to the restored offsets.
+    async fn wait_for_leaders(&self, topic: TopicId, cursor: &mut Cursor) -> Result<bool> {
+        let service = &self.service.with_routing(Routing::Cluster);
+        let wait = |index| async move {
+            let partition = PartitionIndex(index);
+            let id = PartitionId { topic, partition };
+            while service.call(DescribePartition(id)).await.is_err() {
+                sleep(LEADER_POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        let waits = concurrently(REQUESTS_MAX, (0..cursor.partitions).map(wait));
+        if timeout(LEADER_WAIT_STEP, waits).await.is_some() {
+            return Ok(true);
+        }
+        cursor.leader_waits = cursor.leader_waits.saturating_add(1);
+        if cursor.leader_waits < LEADER_WAIT_STEPS_MAX {
+            return Ok(false);
+        }
+        let detail = "the topic was restored, but some partitions have no leader yet; `corelog topic describe` shows them";
+        Err(DetailedRejection::new(Rejection::RequestTimedOut, detail))
     }
 
     /// Copies the next objects of the cursor's partition, and advances the cursor.
@@ -309,7 +371,12 @@ impl Restore<'_> {
         let description = &mut manifest.topic;
         (description.tenant, description.tenant_id) = (self.body.tenant.clone(), self.tenant);
         description.name.clone_from(&self.body.name);
-        description.settings = description.settings.with_configs(&self.configs())?.0;
+        // Without a revision, it is older than every description that this cluster writes.
+        description.revision = None;
+        // The overrides were validated with the last settings, and may conflict with those of an older manifest.
+        if let Ok((settings, _)) = description.settings.with_configs(&self.configs()) {
+            description.settings = settings;
+        }
         let name = ObjectName::manifest_of(&manifest.log).ok_or_else(invalid_token)?;
         self.put(&self.target.path(&name.path(to)), manifest)
             .await?;
@@ -451,6 +518,26 @@ impl Restore<'_> {
         }
         self.copy(from, self.target.path(&payload_path(self.tenant, id)), size)
             .await
+    }
+}
+
+fn describe_outcome(outcome: &RestoreOutcome, now_ms: u64) -> RestoredTopic {
+    let always_listed = [
+        Setting::RetentionMs,
+        Setting::RetentionBytes,
+        Setting::Partitioner,
+    ]
+    .map(Setting::name);
+    let mut settings = outcome.settings.describe(outcome.partitioner);
+    settings.retain(|setting| !setting.is_default || always_listed.contains(&setting.name));
+    let settings = settings.into_iter();
+    let trimmed = BTreeSet::from_iter(outcome.deletions(now_ms).map(|(partition, _)| partition));
+    RestoredTopic {
+        settings: settings
+            .map(|setting| (setting.name.into(), setting.value))
+            .collect(),
+        trimmed_partitions: trimmed.into_iter().collect(),
+        first_expiry_ms: outcome.first_expiry_ms(),
     }
 }
 

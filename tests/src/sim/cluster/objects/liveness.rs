@@ -1,16 +1,17 @@
 //! The liveness phase of object storage. All closed segments must be uploaded, and the remote tier must
-//! have only what its manifests need. Then all records are deleted, and the store must become empty.
+//! have only what its manifests need. Then all records are deleted, and only the state of each topic may remain.
 
 use bytes::Bytes;
 use corelog_engine::ids::{LeaderEpoch, PartitionId};
 use corelog_engine::store::PATHS_MAX;
-use corelog_engine::tier::format::{Kind, ObjectName};
+use corelog_engine::tier::TopicState;
+use corelog_engine::tier::format::{Kind, ObjectName, decode};
 
 use super::store::TIMEOUT_US;
 use super::{NO_GARBAGE, ObjectPlan};
 use crate::sim::cluster::clients::SCENARIO_CLIENT;
 use crate::sim::cluster::world::{INVARIANT_LIVENESS, World};
-use crate::sim::violation::{CheckResult, ensure};
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
 /// The interval between checks, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -140,9 +141,38 @@ impl World {
         })
     }
 
+    /// Checks that a restore would find the current state of every topic that has been tiered. Returns their paths.
+    fn current_topic_states(&self) -> Result<Vec<&String>, Violation> {
+        let (image, mut paths) = (&self.consensus.image, Vec::new());
+        for (id, partition) in image.partitions() {
+            let topic = image.topic(id.topic);
+            let Some(topic) = topic.filter(|_| id.partition.0 == 0 && partition.remote.is_some())
+            else {
+                continue;
+            };
+            let start = |(id, _)| image.remote_log(id).unwrap_or_default().start;
+            let is_current = |state: TopicState| {
+                let starts = state.logs.iter().map(|log| log.start);
+                state.description.settings == topic.settings && starts.eq(topic.iter().map(start))
+            };
+            let (prefix, mut objects) = (Kind::State.prefix(id), self.objects.store.objects.iter());
+            let newest = objects.rfind(|(path, _)| path.starts_with(&prefix));
+            ensure(
+                newest.is_some_and(|(_, bytes)| decode(bytes).is_ok_and(is_current)),
+                "the store has the last state of every tiered topic",
+                || format!("{id}: {newest:?}; {}", self.describe_state()),
+            )?;
+            paths.extend(newest.map(|(path, _)| path));
+        }
+        Ok(paths)
+    }
+
     fn check_garbage(&self, is_needed: impl Fn(&str) -> bool) -> CheckResult {
         let store = &self.objects.store;
-        let garbage: Vec<_> = store.objects.keys().filter(|it| !is_needed(it)).collect();
+        let states = self.current_topic_states()?;
+        let paths = store.objects.keys();
+        let garbage =
+            Vec::from_iter(paths.filter(|path| !is_needed(path) && !states.contains(path)));
         let unpurged: Vec<_> = self.consensus.image.deleted_remote_topics().collect();
         ensure(
             garbage.is_empty() && unpurged.is_empty() && store.pending_writes == 0,
