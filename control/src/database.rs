@@ -355,15 +355,28 @@ impl Database {
     /// Reads the entries in `range`. openraft requires all of them at once; regular snapshots bound
     /// their number.
     pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, Failure> {
+        self.first_entries(range, usize::MAX)
+    }
+
+    /// The entries of `range` up to the one with which their size reaches `bytes_target`.
+    pub(crate) fn first_entries(
+        &self,
+        range: impl RangeBounds<u64>,
+        bytes_target: usize,
+    ) -> Result<Vec<Entry>, Failure> {
         let transaction = self.0.redb.begin_read().map_err(failure)?;
         let log = transaction.open_table(LOG).map_err(failure)?;
         let bounds: (Bound<u64>, Bound<u64>) =
             (range.start_bound().cloned(), range.end_bound().cloned());
         let stored = log.range::<u64>(bounds).map_err(failure)?;
-        let mut entries = Vec::new();
+        let (mut entries, mut total_bytes) = (Vec::new(), 0);
         for entry in stored {
             let (index, bytes) = entry.map_err(failure)?;
             entries.push(entry_codec::decode(index.value(), bytes.value())?);
+            total_bytes += bytes.value().len();
+            if total_bytes >= bytes_target {
+                break;
+            }
         }
         Ok(entries)
     }

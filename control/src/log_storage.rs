@@ -8,6 +8,7 @@ use openraft::{AnyError, LogState, OptionalSend, RaftLogReader};
 
 use crate::database::{Database, Failure};
 use crate::entry_codec;
+use crate::rpc::APPEND_BYTES_TARGET;
 use crate::types::{Entry, LogId, StorageError, StorageIoError, TypeConfig, Vote};
 
 /// Stores the log and the vote. openraft calls it sequentially, so writes are never reordered.
@@ -35,6 +36,17 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
         let read = blocking(&self.0, move |database| database.entries(range)).await;
         read.map_err(|error| StorageIoError::read_logs(error).into())
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let read =
+            move |database: &Database| database.first_entries(start..end, APPEND_BYTES_TARGET);
+        let entries = blocking(&self.0, read).await;
+        entries.map_err(|error| StorageIoError::read_logs(error).into())
     }
 }
 

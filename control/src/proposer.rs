@@ -26,6 +26,7 @@ use crate::types::{Proposal, TypeConfig};
 
 /// Maximum size of the records of one decision, in bytes.
 pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
+const _: () = assert!(ENTRY_BYTES_MAX > corelog_engine::metadata::record::RECORD_BYTES_MAX);
 
 /// A batch accepts no more decisions once it has reached this size in bytes.
 const ENTRY_BYTES_TARGET: usize = 1 << 20;

@@ -16,8 +16,13 @@ use crate::admission::Status;
 use crate::quorum::QuorumDescription;
 use crate::types::TypeConfig;
 
-/// Maximum frame body in bytes. Fits several entries of the maximum size, or a snapshot chunk.
+/// Maximum frame body in bytes. Fits an append that ends with an entry of the maximum size, or a snapshot chunk.
 const BODY_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(BODY_BYTES_MAX > APPEND_BYTES_TARGET + 2 * crate::proposer::ENTRY_BYTES_MAX);
+
+/// An append takes no further entry once it has this many bytes. openraft limits only their number, and waits only one
+/// heartbeat interval for the response.
+pub(crate) const APPEND_BYTES_TARGET: usize = 256 << 10;
 
 /// The receive buffer grows by this many bytes at a time, so a length prefix alone cannot force a
 /// large allocation.

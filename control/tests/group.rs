@@ -13,7 +13,10 @@ use corelog_control::{
 };
 use corelog_engine::controller::{BrokerStart, start_broker};
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
-use corelog_engine::metadata::{FeatureLevel, Image, MetadataRecord};
+use corelog_engine::metadata::{
+    Address, BROKER_ADDRESSES_MAX, BrokerRegistered, FeatureLevel, FeatureRange, Image,
+    MetadataRecord, STRING_BYTES_MAX,
+};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -231,6 +234,34 @@ async fn commit(controls: &[Control], records: Vec<MetadataRecord>) {
         }
     };
     timeout(TIMEOUT, attempts).await.unwrap();
+}
+
+#[tokio::test]
+async fn member_catches_up_on_more_entries_than_one_message_holds() {
+    let nodes = nodes(3);
+    let mut controls = open_all(&nodes).await;
+    controls.pop().unwrap().shutdown().await.unwrap();
+    let address = Address {
+        listener: "l".repeat(STRING_BYTES_MAX),
+        host: "h".repeat(STRING_BYTES_MAX),
+        port: 1,
+    };
+    let register = |broker| {
+        MetadataRecord::BrokerRegistered(BrokerRegistered {
+            broker: BrokerId(broker),
+            zone: "zone".into(),
+            cores: 1,
+            addresses: vec![address.clone(); BROKER_ADDRESSES_MAX],
+            feature_levels: FeatureRange::SUPPORTED,
+        })
+    };
+    // 70 MiB in fewer entries than openraft puts in one append.
+    for _ in 0..140 {
+        commit(&controls, vec![register(4); 16]).await;
+    }
+    commit(&controls, vec![register(5)]).await;
+    let (returned, _) = open(&nodes[2], Some(&nodes[0])).await;
+    wait_until("the member has caught up", || brokers(&returned) == 5).await;
 }
 
 /// Marks a broker as decommissioned, and returns the report of its exit.
