@@ -121,7 +121,13 @@ pub fn change_topic(
     };
     image.check_source_change(topic, &settings, added.len())?;
     let partitions = topic.partition_count() + added.len() as u32;
-    check_settings_size(&topic.tenant, &settings, partitions as usize)?;
+    check_settings_size(
+        image,
+        &topic.tenant,
+        &topic.name,
+        &settings,
+        partitions as usize,
+    )?;
     check_segment_settings(&topic.tenant, &settings, &defaults.topic)?;
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.

@@ -192,7 +192,13 @@ pub fn create_topic(
     let replication_factor = placement.replication_factor();
     settings.durability = durability(&settings, replication_factor)?;
     image.check_partition_quota(&request.tenant, placement.partition_count())?;
-    check_settings_size(&request.tenant, &settings, placement.partition_count())?;
+    check_settings_size(
+        image,
+        &request.tenant,
+        &request.name,
+        &settings,
+        placement.partition_count(),
+    )?;
     check_segment_settings(&request.tenant, &settings, &defaults.topic)?;
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
@@ -458,18 +464,31 @@ fn check_new_name(image: &Image, tenant: &str, name: &str) -> Result<(), Detaile
 }
 
 /// Keeps a tenant's topic metadata proportional to its partitions, which a quota can limit. Only the
-/// lists of throttled replicas can be long. The tenant `default` keeps Kafka's limits.
+/// lists of throttled replicas can be long. The tenant `default` keeps Kafka's limits for each topic, but
+/// all of its topics must fit in a snapshot of the metadata.
 pub(super) fn check_settings_size(
+    image: &Image,
     tenant: &str,
+    name: &str,
     settings: &TopicSettings,
     partitions: usize,
 ) -> Result<(), DetailedRejection> {
-    let (bytes, max) = (settings.explicit.value_bytes(), 1_024 + 128 * partitions);
-    if bytes <= max || tenant == DEFAULT_TENANT {
+    const EXCESS_BYTES_MAX: usize = 64 << 20;
+    let allowance = |partitions: usize| 1_024 + 128 * partitions;
+    let (bytes, mut max) = (settings.explicit.value_bytes(), allowance(partitions));
+    if bytes > max && tenant == DEFAULT_TENANT {
+        let excess = |topic: &crate::metadata::Topic| {
+            let bytes = topic.settings.explicit.value_bytes();
+            bytes.saturating_sub(allowance(topic.partitions.len()))
+        };
+        let unused = EXCESS_BYTES_MAX.saturating_sub(image.topics().map(excess).sum());
+        max += unused + image.topic_named(tenant, name).map_or(0, excess);
+    }
+    if bytes <= max {
         return Ok(());
     }
     let detail = format!(
-        "the setting values have {bytes} bytes, and the limit for this partition count is {max}; \
+        "the setting values have {bytes} bytes, and the limit for this topic and partition count is {max}; \
          shorten the lists of throttled replicas"
     );
     Err(DetailedRejection::new(Rejection::InvalidConfig, detail))

@@ -174,9 +174,12 @@ impl ExplicitSettings {
         self.flags & flag_of(setting) != 0 || self.values.contains_key(&setting)
     }
 
-    /// The total length of the values that are stored as text, in bytes.
+    /// The total length of the values that are stored as text, in bytes. The source of a mirror does not count, so that
+    /// a topic at its limit can still be mirrored and frozen.
     pub(crate) fn value_bytes(&self) -> usize {
-        self.values.values().map(String::len).sum()
+        let values = self.values.iter();
+        let counted = values.filter(|(setting, _)| **setting != Setting::MirrorSource);
+        counted.map(|(_, value)| value.len()).sum()
     }
 
     fn value(&self, setting: Setting) -> Option<&str> {

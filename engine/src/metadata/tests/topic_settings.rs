@@ -186,3 +186,24 @@ fn documentation_lists_every_setting() {
         assert!(page.contains(&row), "docs/topics.md lacks {row}");
     }
 }
+
+#[test]
+fn long_settings_of_all_topics_fit_in_a_snapshot() {
+    let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+    let list = "1000000000:1000000000,".repeat(1_400);
+    let long = |index: usize| {
+        let mut topic = request(&format!("topic-{index}"), 1);
+        topic.configs = vec![config("leader.replication.throttled.replicas", &list)];
+        topic
+    };
+    let mut count = 0;
+    while let Ok(planned) = super::plan(&image, &long(count), &mut ids) {
+        super::apply_all(&mut image, &planned.records);
+        count += 1;
+        assert!(count * list.len() < 70 << 20);
+    }
+    assert!(count * list.len() > 64 << 20);
+    create(&mut image, &request("short", 1), &mut ids);
+    let topic = image.topic_named("default", "topic-0").unwrap().id;
+    record_for(&image, &set(topic, "retention.ms", "1"));
+}
