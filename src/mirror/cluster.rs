@@ -26,6 +26,10 @@ pub const SOURCE_SETTING: &str = "corelog.mirror.source";
 const TIMEOUT_MS: u64 = 20_000;
 /// The size limit of a fetch response, in bytes.
 const FETCH_BYTES_MAX: i32 = 32 << 20;
+/// One request describes topics up to about this weight. A partition counts 1 and a topic [`TOPIC_WEIGHT`], so the response
+/// fits in a frame even with the longest settings and slot maps.
+const DESCRIPTION_WEIGHT: usize = 8_192;
+const TOPIC_WEIGHT: usize = 32;
 /// Long enough for all concurrent responses of a broker at 3 Mbit/s, in milliseconds.
 const FETCH_TIMEOUT_MS: u64 = 300_000;
 /// How long a fetch waits for records, in milliseconds.
@@ -220,11 +224,21 @@ impl Cluster {
     }
 
     async fn describe_named(&self, names: &[&str], metadata: &Metadata) -> Result<Topics, Failure> {
-        let request = DescribeMirrorRequest {
-            topics: names.iter().map(|it| (*it).into()).collect(),
-        };
-        let response = self.client().await.call(&request).await?;
-        let topics = response.topics.into_iter();
+        let (mut topics, mut request, mut weight) =
+            (Vec::new(), DescribeMirrorRequest::default(), 0);
+        for (index, name) in names.iter().enumerate() {
+            request.topics.push((*name).into());
+            weight += TOPIC_WEIGHT
+                + metadata
+                    .topic(name)
+                    .map_or(0, |topic| topic.partitions.len());
+            if weight >= DESCRIPTION_WEIGHT || index + 1 == names.len() {
+                topics.extend(self.client().await.call(&request).await?.topics);
+                request.topics.clear();
+                weight = 0;
+            }
+        }
+        let topics = topics.into_iter();
         let topics = topics.filter(|it| it.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         Ok(topics
             .map(|it| (it.name.to_string(), Topic::new(it, metadata)))

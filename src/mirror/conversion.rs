@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. The output covers every offset once, in order. Markers, aborted records and removed records become placeholders.
 //! 2. The output has no producer ids, which are valid only in the source.
-//! 3. A record without a message id gets the one that the source derives from its topic id, partition and offset.
+//! 3. A record without a message id gets the one that the source derives from its topic id, partition and offset,
+//!    unless its batch has a record that an id could take above a limit of the target.
 //! 4. A record with a large payload refers to the copy in the target.
 
 use std::collections::BTreeMap;
@@ -14,15 +15,16 @@ use corelog_batch::headers::{MESSAGE_ID, OBJECT, derived_message_id};
 use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, HeaderRef, NO_LEADER_EPOCH, NO_TIMESTAMP, RecordRef,
-    record_refs,
+    BATCH_DECOMPRESSED_BYTES_MAX, BatchBuilder, BatchHeader, BatchOptions, COPY_BYTES_MAX,
+    HEADER_BYTES, HeaderRef, NO_LEADER_EPOCH, NO_TIMESTAMP, RecordRef, record_refs,
 };
 use corelog_client::wire::FetchPartitionData;
 
 use crate::failure::Failure;
 
-/// The limit of a broker for a decompressed batch, in bytes.
-const BODY_BYTES_MAX: usize = 64 << 20;
+/// A record above this size gets no message id, in bytes. A smaller one stays below the limits for a batch and for a delayed
+/// message, even with an id and without any gain from compression.
+const EXTENDED_BYTES_MAX: usize = COPY_BYTES_MAX - (1 << 20);
 /// A batch that is encoded again ends after this many bytes, before compression.
 const ENCODED_BYTES_MAX: usize = 1 << 20;
 /// The most offsets that one batch covers.
@@ -71,7 +73,7 @@ impl Fetched {
         mut visit: impl FnMut(&BatchHeader, &RecordRef<'_>) -> bool,
     ) -> Result<(), Failure> {
         for (header, batch) in self.visible.iter().filter(|it| it.0.next_offset() > offset) {
-            let body = corelog_batch::decompress(batch, BODY_BYTES_MAX).map_err(invalid)?;
+            let body = decompress(batch)?;
             for record in record_refs(header, &body) {
                 let record = record.map_err(invalid)?;
                 if record.offset(header) >= offset && !visit(header, &record) {
@@ -169,11 +171,15 @@ impl Converter {
         if header.next_offset() <= self.end {
             return Ok(true);
         }
-        let body = corelog_batch::decompress(batch, BODY_BYTES_MAX).map_err(invalid)?;
+        let body = decompress(batch)?;
         let records: Result<Vec<_>, _> = record_refs(header, &body).collect();
         let records = records.map_err(invalid)?;
-        let is_portable = |it: &RecordRef<'_>| {
-            has_id(it) && PayloadRef::from_headers(it.headers.clone()).is_none()
+        // Only the original encoding of such a record is certain to fit.
+        let adds_ids =
+            corelog_batch::record_lengths(&body).all(|bytes| bytes <= EXTENDED_BYTES_MAX);
+        let needs_id = |record: &RecordRef<'_>| adds_ids && !has_id(record);
+        let is_portable = |record: &RecordRef<'_>| {
+            !needs_id(record) && PayloadRef::from_headers(record.headers.clone()).is_none()
         };
         if header.base_offset >= self.end && records.iter().all(is_portable) {
             self.skip_to(header.base_offset);
@@ -183,7 +189,7 @@ impl Converter {
         }
         let options = BatchOptions {
             codec: header.codec().map_err(invalid)?,
-            batch_bytes_max: BODY_BYTES_MAX,
+            batch_bytes_max: HEADER_BYTES + BATCH_DECOMPRESSED_BYTES_MAX,
             ..BatchOptions::default()
         };
         let (start, mut open) = (self.end, None::<(i64, BatchBuilder)>);
@@ -203,7 +209,7 @@ impl Converter {
             let full = open.take_if(is_full);
             self.finish(header, full)?;
             let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
-            let id = (!has_id(record))
+            let id = needs_id(record)
                 .then(|| derived_message_id(&self.source_id, self.partition, offset as u64));
             let object = copy.as_ref().map(|it| it.1.as_bytes());
             let headers = record.headers.clone().map(|it| HeaderRef {
@@ -241,6 +247,10 @@ impl Converter {
         self.emit(batch.freeze(), header.next_offset(), header.record_count);
         Ok(())
     }
+}
+
+fn decompress(batch: &Bytes) -> Result<Bytes, Failure> {
+    corelog_batch::decompress(batch, BATCH_DECOMPRESSED_BYTES_MAX).map_err(invalid)
 }
 
 fn has_id(record: &RecordRef<'_>) -> bool {
@@ -309,6 +319,24 @@ mod tests {
         }
         assert_eq!(end, converter.end);
         found
+    }
+
+    #[test]
+    fn batch_that_an_id_could_take_above_a_limit_is_not_extended() {
+        let value = vec![0; EXTENDED_BYTES_MAX];
+        let mut builder = BatchBuilder::new(BatchOptions {
+            batch_bytes_max: corelog_batch::BATCH_BYTES_MAX,
+            ..BatchOptions::default()
+        });
+        builder.append(9, None, None, &[]).unwrap();
+        builder.append(9, None, Some(&value), &[]).unwrap();
+        let batch = builder.build().unwrap().freeze();
+        let header = BatchHeader::parse(&batch).unwrap();
+        for start in [0, 1] {
+            let mut converter = Converter::new([1; 16], 4, start);
+            assert!(converter.push(&header, &batch, &Copies::new()).unwrap());
+            assert!(converter.end == 2 && converter.bytes <= batch.len());
+        }
     }
 
     #[test]

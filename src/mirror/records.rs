@@ -35,6 +35,8 @@ const APPEND_BYTES_MAX: usize = 4 << 20;
 /// The broker's limits on the offsets and the batches of one append.
 const APPEND_OFFSETS_MAX: i64 = i32::MAX as i64;
 const APPEND_BATCHES_MAX: usize = 1_024;
+/// The most partitions in one request. A broker limits the length of arrays.
+const REQUEST_PARTITIONS_MAX: usize = 10_000;
 const APPEND_TIMEOUT_MS: i32 = 15_000;
 /// The payloads that one partition copies concurrently, and their total size in bytes. A larger one is copied alone.
 const PAYLOADS_MAX: usize = 32;
@@ -110,6 +112,8 @@ pub struct Copier {
     requests: VecDeque<Request>,
     /// The number of requests so far.
     sent: usize,
+    /// The position, among the partitions that have caught up, at which their next fetch starts.
+    next_shared: usize,
     /// Whether the converted records include a payload.
     has_payloads: bool,
 }
@@ -123,6 +127,7 @@ impl Copier {
             failed: BTreeMap::new(),
             requests: VecDeque::new(),
             sent: 0,
+            next_shared: 0,
             has_payloads: false,
         }
     }
@@ -286,8 +291,17 @@ impl Copier {
                 it.readahead.is_idle() && it.readahead.next_offset(offset).is_none();
             has_caught_up.then(|| (key.clone(), offset))
         }));
-        if let Some(first) = self.sent.checked_rem(offsets.len()) {
+        if let Some(first) = self.next_shared.checked_rem(offsets.len()) {
             offsets.rotate_left(first);
+            // The first omitted partition leads the next fetch, and otherwise the second one does.
+            let is_complete = offsets.len() <= REQUEST_PARTITIONS_MAX;
+            self.next_shared = first
+                + if is_complete {
+                    1
+                } else {
+                    REQUEST_PARTITIONS_MAX
+                };
+            offsets.truncate(REQUEST_PARTITIONS_MAX);
             self.send(plan, offsets, true);
         }
     }
@@ -529,12 +543,31 @@ async fn copy_payloads(
     Ok(try_join_all(copies).await?.into_iter().collect())
 }
 
+/// The number of leading batches that fit in a request which already has `bytes`. Any batch fits in an empty request.
+fn count_fitting(batches: &[Bytes], mut bytes: usize) -> usize {
+    let mut span = 0;
+    let fits = |batch: &&Bytes| {
+        let is_first = bytes == 0;
+        bytes += batch.len();
+        span +=
+            BatchHeader::parse(batch).map_or(1, |header| header.next_offset() - header.base_offset);
+        is_first || (bytes <= APPEND_BYTES_MAX && span <= APPEND_OFFSETS_MAX)
+    };
+    batches
+        .iter()
+        .take(APPEND_BATCHES_MAX)
+        .take_while(fits)
+        .count()
+}
+
 /// Appends all batches, concurrently on each leader, and returns one result for each of `appends`.
 pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Failure>> {
     let mut leaders = BTreeMap::<&str, VecDeque<(usize, &[Bytes])>>::new();
     for (index, it) in appends.iter().enumerate() {
-        let queue = leaders.entry(&it.leader).or_default();
-        queue.push_back((index, &it.converted.batches));
+        if !it.converted.batches.is_empty() {
+            let queue = leaders.entry(&it.leader).or_default();
+            queue.push_back((index, &it.converted.batches));
+        }
     }
     let calls = leaders.into_iter().map(async |(leader, mut queue)| {
         let mut failures = Vec::new();
@@ -544,19 +577,13 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Fail
                 timeout_ms: APPEND_TIMEOUT_MS,
                 partitions: Vec::new(),
             };
-            while bytes < APPEND_BYTES_MAX
-                && let Some((index, batches)) = queue.pop_front()
+            while sent.len() < REQUEST_PARTITIONS_MAX
+                && let Some(&(index, batches)) = queue.front()
+                && let count @ 1.. = count_fitting(batches, bytes)
             {
-                let mut span = 0;
-                let fitting = batches.iter().take(APPEND_BATCHES_MAX).take_while(|it| {
-                    let is_first = span == 0;
-                    span +=
-                        BatchHeader::parse(it).map_or(1, |it| it.next_offset() - it.base_offset);
-                    let fits = is_first || (bytes < APPEND_BYTES_MAX && span <= APPEND_OFFSETS_MAX);
-                    bytes += it.len();
-                    fits
-                });
-                let (first, rest) = batches.split_at(fitting.count());
+                queue.pop_front();
+                let (first, rest) = batches.split_at(count);
+                bytes += first.iter().map(Bytes::len).sum::<usize>();
                 request.partitions.push(AppendMirrorPartition {
                     topic: appends[index].key.0.as_str().into(),
                     partition: appends[index].key.1,
@@ -571,6 +598,11 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Fail
                 let result = match outcome {
                     Ok(Some(it)) => check(|| "appending".into(), it.error_code, &it.error_message),
                     Ok(None) => Err(Failure::new("the response lacks a partition")),
+                    // A broker closes the connection instead of reading a request that exceeds its memory.
+                    Err(failure) if bytes > APPEND_BYTES_MAX => Err(Failure::new(format!(
+                        "{}; the batch has {bytes} bytes, and memory_bytes_per_core of the target must exceed that",
+                        failure.message
+                    ))),
                     Err(failure) => Err(Failure::new(failure.message.clone())),
                 };
                 match result {

@@ -41,6 +41,7 @@ mod restore;
 mod scenarios;
 mod security;
 mod service;
+mod size_limits;
 mod tiering;
 mod zone_faults;
 mod zones;

@@ -21,7 +21,7 @@ use crate::kafka::transactions::Producer;
 use crate::security::{OPERATOR, Setup};
 
 /// A `corelog mirror` process, which is killed on drop.
-struct Running(Child);
+pub struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -43,7 +43,7 @@ fn command(arguments: &str, source: Option<&Fixture>, target: &Fixture) -> Comma
     command
 }
 
-fn start(source: &Fixture, target: &Fixture) -> Running {
+pub fn start(source: &Fixture, target: &Fixture) -> Running {
     let mut command = command("run * --interval 100ms", Some(source), target);
     Running(command.spawn().unwrap())
 }

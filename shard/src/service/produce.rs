@@ -288,10 +288,12 @@ impl Service {
         reservations: &mut Vec<Reservation>,
     ) -> Result<(VerifiedBatches, Option<KeyCheck>), PublishRejection> {
         let mut rules = target.rules;
-        // Recompression holds the decompressed batch and its output at the same time.
+        // Recompression holds the decompressed batch and its output at the same time. A mirror's batch is never
+        // recompressed, and may exceed the limit of its source by a message id.
+        let copies = if rules.mirror_source.is_some() { 1 } else { 2 };
         rules.decompressed_bytes_max = rules
             .decompressed_bytes_max
-            .min(self.shard.settings().resources.memory_bytes / 2);
+            .min(self.shard.settings().resources.memory_bytes / copies);
         let count = |_: &PublishRejection| {
             self.shard
                 .counters

@@ -13,7 +13,7 @@ mod zone_failures;
 
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::wait;
-use corelog_tests::zones::TestCluster;
+use corelog_tests::zones::{TestCluster, leader};
 use serde_json::{Value, json};
 
 /// A lease that does not expire during a test, in milliseconds.
@@ -59,6 +59,18 @@ impl Fixture {
             broker.kill9().unwrap();
         }
         self.cluster.start_stopped().unwrap();
+    }
+
+    /// Makes the broker at `index` the leader of partition 0, once all replicas have caught up.
+    pub fn move_leader(&self, topic: &str, index: usize) {
+        let cluster = &self.cluster;
+        cluster.wait_converged(topic).unwrap();
+        let change =
+            json!({ "change": "move_leader", "topic": topic, "partition": 0, "to": index + 1 });
+        wait::until("the leader moves", || {
+            let _ = cluster.request_change(&change);
+            leader(&cluster.addresses(), topic, 0) == Some(cluster.brokers[index].kafka_address())
+        });
     }
 
     /// Returns the status and the body, retrying while the cluster is unavailable. `Null` sends no body.

@@ -19,18 +19,6 @@ fn start_zones(arguments: Vec<String>) -> Fixture {
     Fixture { cluster }
 }
 
-/// Makes the broker at `index` the leader.
-fn move_leader(fixture: &Fixture, index: usize) {
-    let cluster = &fixture.cluster;
-    cluster.wait_converged(TOPIC).unwrap();
-    let change =
-        json!({ "change": "move_leader", "topic": TOPIC, "partition": 0, "to": index + 1 });
-    wait::until("the leader moves", || {
-        let _ = cluster.request_change(&change);
-        leader(&cluster.addresses(), TOPIC, 0) == Some(cluster.brokers[index].kafka_address())
-    });
-}
-
 /// The local segments of the partition on one broker, oldest first.
 fn segments(fixture: &Fixture, index: usize) -> Vec<PathBuf> {
     let topic = fixture.get(&format!("/v1/topics/{TOPIC}"));
@@ -45,7 +33,7 @@ fn leader_is_killed_and_its_replacement_copies_only_the_local_tier() {
     let store = Scratch::new("store").unwrap();
     let mut fixture = start_zones(directory_arguments(store.path()));
     let mut partition = Partition::create(&fixture, "a");
-    move_leader(&fixture, 2);
+    fixture.move_leader(TOPIC, 2);
     partition.append(&fixture, 1_000);
     fixture.cluster.brokers[2].kill9().unwrap();
     let survivors = fixture.cluster.addresses()[..2].to_vec();
@@ -63,7 +51,7 @@ fn leader_is_killed_and_its_replacement_copies_only_the_local_tier() {
     alter(&fixture, json!({ "local.retention.bytes": "-2" }));
     fs::remove_dir_all(fixture.cluster.brokers[2].data_directory()).unwrap();
     fixture.cluster.start_stopped().unwrap();
-    move_leader(&fixture, 2);
+    fixture.move_leader(TOPIC, 2);
     assert!(list_offset(&fixture, EARLIEST_LOCAL) >= local_start);
     assert!(segments(&fixture, 2).len() <= 2);
     assert_eq!(list_offset(&fixture, START_MS + 77), 77);
@@ -85,7 +73,7 @@ fn scrubber_repairs_a_follower_segment_that_no_client_reads() {
         json!({ "segment.bytes": SEGMENT_BYTES.to_string() }),
     );
     let mut partition = Partition { tag: "a", end: 0 };
-    move_leader(&fixture, 0);
+    fixture.move_leader(TOPIC, 0);
     partition.append(&fixture, 300);
     fixture.cluster.wait_converged(TOPIC).unwrap();
     let segment = segments(&fixture, 1).remove(0);
@@ -108,7 +96,7 @@ fn remote_tier_survives_the_new_cluster_id_of_a_quorum_recovery() {
     let store = Scratch::new("store").unwrap();
     let mut fixture = start_zones(directory_arguments(store.path()));
     let mut partition = Partition::create(&fixture, "a");
-    move_leader(&fixture, 0);
+    fixture.move_leader(TOPIC, 0);
     partition.append(&fixture, 300);
     partition.wait_until_tiered(&fixture);
     for lost in &mut fixture.cluster.brokers[1..] {
@@ -127,7 +115,7 @@ fn remote_tier_survives_the_new_cluster_id_of_a_quorum_recovery() {
     survivor.restart().unwrap();
     partition.read(&fixture, 0..300);
     fixture.cluster.start_stopped().unwrap();
-    move_leader(&fixture, 1);
+    fixture.move_leader(TOPIC, 1);
     partition.append(&fixture, 300);
     partition.wait_until_tiered(&fixture);
     partition.read(&fixture, 0..600);
