@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A [`VerifiedBatches`] holds complete, consecutive batches. Each has a valid magic, length and
-//!    CRC-32C, a known codec, and records that can be parsed and are within the size limit.
+//!    CRC-32C, a known codec, and records that can be parsed, are within the size limit and pass
+//!    [`corelog_batch::headers::check`].
 //! 2. It is constructed only by [`BatchValidator`] (for clients), by
 //!    [`VerifiedBatches::from_internal`] (for the broker's own records), or by deserializing
 //!    batches that another broker has validated.
@@ -422,6 +423,7 @@ pub struct BatchValidator {
     rules: PublishRules,
     batches: Vec<VerifiedBatch>,
     decompressor: Option<Decompressor>,
+    decompressed_bytes: usize,
     checked_end: usize,
     has_wrong_max_timestamp: bool,
     references: Option<Box<References>>,
@@ -438,6 +440,7 @@ impl BatchValidator {
             rules,
             batches: Vec::new(),
             decompressor: None,
+            decompressed_bytes: 0,
             checked_end: 0,
             has_wrong_max_timestamp: false,
             references: None,
@@ -460,14 +463,37 @@ impl BatchValidator {
         })
     }
 
-    /// Continues validation, decompressing up to approximately `budget_bytes`.
+    /// The bytes decompressed so far, including those of a batch that was rejected.
+    pub fn decompressed_bytes(&self) -> usize {
+        self.decompressed_bytes
+    }
+
+    /// Whether the validator holds part of a decompressed batch.
+    pub fn is_decompressing(&self) -> bool {
+        self.decompressor.is_some()
+    }
+
+    /// Frees a partly decompressed batch. The next step starts that batch again.
+    pub fn release_memory(&mut self) {
+        if let Some(decompressor) = self.decompressor.take() {
+            self.decompressed_bytes -= decompressor.decompressed_bytes();
+            self.batches.pop();
+        }
+    }
+
+    /// Continues validation, decompressing up to approximately `budget_bytes`. A step that resumes a batch
+    /// ends with it, which lets the caller wait without holding decompressed data.
     ///
     /// # Errors
     /// The first validation failure. No batch of the publish may then be appended.
     pub fn step(&mut self, mut budget_bytes: usize) -> Result<Progress, PublishRejection> {
+        let is_resumed = self.is_decompressing();
         loop {
             if let Some(mut decompressor) = self.decompressor.take() {
-                match decompressor.advance(budget_bytes)? {
+                let earlier_bytes = decompressor.decompressed_bytes();
+                let status = decompressor.advance(budget_bytes);
+                self.decompressed_bytes += decompressor.decompressed_bytes() - earlier_bytes;
+                match status? {
                     DecompressStatus::Pending => {
                         self.decompressor = Some(decompressor);
                         return Ok(Progress::More);
@@ -475,7 +501,8 @@ impl BatchValidator {
                     DecompressStatus::Done(body) => {
                         self.validate_records(&body)?;
                         budget_bytes = budget_bytes.saturating_sub(body.len());
-                        if budget_bytes == 0 && self.checked_end < self.bytes.len() {
+                        if (budget_bytes == 0 || is_resumed) && self.checked_end < self.bytes.len()
+                        {
                             return Ok(Progress::More);
                         }
                     }
@@ -538,6 +565,13 @@ impl BatchValidator {
             return Err(Rejection::MessageTooLarge.into());
         }
         let header = corelog_batch::verify_stored_batch(batch)?;
+        if header.record_count > limits.records_max {
+            return Err(BatchError::TooManyRecords {
+                record_count: header.record_count,
+                records_max: limits.records_max,
+            }
+            .into());
+        }
         let previous = self.batches.last().map(|it| it.header.next_offset());
         let first = self
             .batches
@@ -547,7 +581,6 @@ impl BatchValidator {
         let is_valid = !header.has_producer_id()
             && !header.attributes.is_transactional()
             && !header.attributes.is_control()
-            && header.record_count <= limits.records_max
             && header.next_offset().abs_diff(first) <= MIRRORED_SPAN_MAX
             && header.base_timestamp_ms.min(header.max_timestamp_ms) >= corelog_batch::NO_TIMESTAMP
             && header.next_offset() <= MIRRORED_OFFSET_MAX
@@ -562,6 +595,9 @@ impl BatchValidator {
             return Err(Rejection::InvalidRecord.into());
         };
         let scan = corelog_batch::scan_records(&batch.header, body)?;
+        if let Some(error) = scan.header_error {
+            return Err(error.into());
+        }
         let limit = self.rules.decompressed_record_bytes_max;
         if body.len() > limit
             && batch.header.codec()? != Codec::None
@@ -744,7 +780,54 @@ mod tests {
         let bytes = batch(Codec::Lz4, &[1], &[7; 400]).repeat(4);
         let mut validator = BatchValidator::new(bytes.into(), PublishRules::PERMISSIVE);
         assert!(matches!(validator.step(1_000), Ok(Progress::More)));
+        assert!(matches!(validator.step(1_000), Ok(Progress::More)));
+        assert!(!validator.is_decompressing());
         assert!(matches!(validator.step(1_000), Ok(Progress::Done(_))));
+    }
+
+    #[test]
+    fn decompression_is_counted_once_and_also_for_a_rejected_batch() {
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            let bytes = Bytes::from(batch(codec, &[1], &[7; 300_000]));
+            let mut validator = BatchValidator::new(bytes, RULES);
+            assert!(matches!(validator.step(100_000), Ok(Progress::More)));
+            validator.release_memory();
+            assert!(!validator.is_decompressing());
+            assert!(validator.step(usize::MAX).is_err());
+            assert!((300_000..300_100).contains(&validator.decompressed_bytes()));
+        }
+    }
+
+    #[test]
+    fn header_rules_apply_to_producers_and_mirrors() {
+        use corelog_batch::headers::{APPLICATION_HEADERS_MAX, MESSAGE_ID, OBJECT};
+        let too_many = Some(RecordError::TooManyHeaders);
+        let repeated = |name| Some(RecordError::RepeatedHeader(name));
+        for (name, count, cause) in [
+            ("", APPLICATION_HEADERS_MAX, None),
+            ("", APPLICATION_HEADERS_MAX + 1, too_many),
+            (MESSAGE_ID, 2, repeated(MESSAGE_ID)),
+            (OBJECT, 2, repeated(OBJECT)),
+        ] {
+            let header = corelog_batch::HeaderRef {
+                key: name.as_bytes(),
+                value: None,
+            };
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            let headers = alloc::vec![header; count];
+            builder.append(1, None, None, &[]).unwrap();
+            builder.append(1, None, None, &headers).unwrap();
+            let batch = builder.build().unwrap().freeze();
+            for mirror_source in [None, Some(TopicId([1; 16]))] {
+                let rules = PublishRules {
+                    mirror_source,
+                    ..PublishRules::PERMISSIVE
+                };
+                let result = BatchValidator::new(batch.clone(), rules).step(usize::MAX);
+                let expected = cause.map(|cause| BatchError::Record { index: 1, cause }.into());
+                assert_eq!(result.err(), expected);
+            }
+        }
     }
 
     #[test]

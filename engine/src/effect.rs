@@ -1,6 +1,6 @@
 //! The inputs (events) and outputs (effects) of a core's state machine.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
@@ -64,8 +64,8 @@ pub enum Event {
     DiskLevel(DiskLevel),
     /// Free disk space has changed how many bytes this core's logs may preallocate.
     PreallocationLimit(u64),
-    /// These tenants have reached their quota of stored bytes.
-    OverStorageQuota(BTreeSet<TenantId>),
+    /// How many more bytes each tenant with a quota of stored bytes may store, as of the latest usage report.
+    StorageHeadroom(BTreeMap<TenantId, u64>),
     /// The number of groups that each tenant has on the other cores of the cluster.
     RemoteGroups(BTreeMap<TenantId, u64>),
     /// Time has passed; see `CoreState::next_wake`.

@@ -151,10 +151,15 @@ impl Reservation {
     /// Accounts for `bytes` without waiting. While the pool is over its limit, other reservations wait.
     pub fn charged(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Self {
         let mut reservation = Self::new(shard, pool);
-        reservation.pool().charge(reservation.ticket.0, bytes);
-        shard.charge_budget(bytes);
-        reservation.bytes = bytes;
+        reservation.charge(bytes);
         reservation
+    }
+
+    /// Adds `bytes` without waiting, like [`Self::charged`].
+    pub fn charge(&mut self, bytes: usize) {
+        self.pool().charge(self.ticket.0, bytes);
+        self.shard.charge_budget(bytes);
+        self.bytes += bytes;
     }
 
     /// Reserves `bytes` if the pool has capacity for them now.
@@ -172,9 +177,7 @@ impl Reservation {
                 && self.shard.image(has_several_tenants)
                 && self.pool().fits(tenant, bytes));
         if has_grown {
-            self.shard.charge_budget(bytes);
-            self.pool().charge(tenant, bytes);
-            self.bytes += bytes;
+            self.charge(bytes);
         }
         has_grown
     }

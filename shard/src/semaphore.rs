@@ -30,12 +30,16 @@ impl Semaphore {
         })
     }
 
+    /// Takes a permit if one is available now.
+    pub fn try_acquire(self: &Rc<Self>) -> Option<Permit> {
+        self.available.set(self.available.get().checked_sub(1)?);
+        Some(Permit(Some(Rc::clone(self))))
+    }
+
     /// Waits for a permit.
     pub async fn acquire(self: &Rc<Self>) -> Permit {
-        let available = self.available.get();
-        if available > 0 {
-            self.available.set(available - 1);
-            return Permit(Some(Rc::clone(self)));
+        if let Some(permit) = self.try_acquire() {
+            return permit;
         }
         let (reply, permit) = local_reply();
         let share = tenants::current();

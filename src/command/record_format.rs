@@ -155,11 +155,17 @@ impl RecordFormat {
                     None => write!(out, "{}", size(record.value))?,
                 },
                 Part::Headers => {
-                    let headers = record
-                        .headers
-                        .refs()
-                        .map(|header| [header.key, header.value.unwrap_or_default()].join(&b'='));
-                    out.write_all(&headers.collect::<Vec<_>>().join(&b','))?;
+                    for (index, header) in record.headers.refs().enumerate() {
+                        let separator: &[u8] = if index == 0 { b"" } else { b"," };
+                        for part in [
+                            separator,
+                            header.key,
+                            b"=",
+                            header.value.unwrap_or_default(),
+                        ] {
+                            out.write_all(part)?;
+                        }
+                    }
                 }
                 Part::Json => write_json(out, record)?,
             }
@@ -261,11 +267,17 @@ fn write_json(out: &mut impl Write, record: &RecordView<'_>) -> io::Result<()> {
         None => line += &json_field("value", record.value),
     }
     if !record.headers.is_empty() {
-        let headers = record.headers.refs().map(|header| {
+        out.write_all(std::mem::take(&mut line).as_bytes())?;
+        for (index, header) in record.headers.refs().enumerate() {
+            let separator = if index == 0 { r#","headers":["# } else { "," };
             let name = json_field("name", Some(header.key));
-            format!("{{{name},{}}}", json_field("value", header.value))
-        });
-        line += &format!(r#","headers":[{}]"#, headers.collect::<Vec<_>>().join(","));
+            write!(
+                out,
+                "{separator}{{{name},{}}}",
+                json_field("value", header.value)
+            )?;
+        }
+        line += "]";
     }
     if let Some(message) = record.message {
         let version = message

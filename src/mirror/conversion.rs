@@ -6,12 +6,13 @@
 //! 3. A record without a message id gets the one that the source derives from its topic id, partition and offset,
 //!    unless its batch has a record that an id could take above a limit of the target.
 //! 4. A record with a large payload refers to the copy in the target.
+//! 5. No reserved header is repeated, even if an earlier version of the source accepted that.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_batch::compaction::{empty_batch, placeholder, without_producer};
-use corelog_batch::headers::{MESSAGE_ID, OBJECT, derived_message_id};
+use corelog_batch::headers::{self, MESSAGE_ID, OBJECT, derived_message_id};
 use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{
@@ -118,6 +119,8 @@ pub struct Converter {
     pub batches: Vec<Bytes>,
     pub records: u64,
     pub bytes: usize,
+    /// Why no broker would accept the record at [`Self::end`].
+    pub obstacle: Option<Failure>,
 }
 
 impl Converter {
@@ -130,6 +133,7 @@ impl Converter {
             batches: Vec::new(),
             records: 0,
             bytes: 0,
+            obstacle: None,
         }
     }
 
@@ -158,7 +162,7 @@ impl Converter {
     }
 
     /// Converts the part of a batch that follows the earlier ones. Stops before the first record whose payload is not
-    /// in `copies`, and returns whether the batch is complete.
+    /// in `copies` or that is an [obstacle](Self::obstacle), and returns whether the batch is complete.
     ///
     /// # Errors
     /// If the batch cannot be decoded or encoded.
@@ -172,16 +176,19 @@ impl Converter {
             return Ok(true);
         }
         let body = decompress(batch)?;
-        let records: Result<Vec<_>, _> = record_refs(header, &body).collect();
-        let records = records.map_err(invalid)?;
         // Only the original encoding of such a record is certain to fit.
         let adds_ids =
             corelog_batch::record_lengths(&body).all(|bytes| bytes <= EXTENDED_BYTES_MAX);
         let needs_id = |record: &RecordRef<'_>| adds_ids && !has_id(record);
-        let is_portable = |record: &RecordRef<'_>| {
-            !needs_id(record) && PayloadRef::from_headers(record.headers.clone()).is_none()
-        };
-        if header.base_offset >= self.end && records.iter().all(is_portable) {
+        let mut is_portable = header.base_offset >= self.end;
+        for record in record_refs(header, &body) {
+            let record = record.map_err(invalid)?;
+            is_portable = is_portable
+                && !needs_id(&record)
+                && PayloadRef::from_headers(record.headers.clone()).is_none()
+                && headers::check(record.headers).is_ok();
+        }
+        if is_portable {
             self.skip_to(header.base_offset);
             let batch = without_producer(*header, batch);
             self.emit(batch, header.next_offset(), header.record_count);
@@ -193,7 +200,8 @@ impl Converter {
             ..BatchOptions::default()
         };
         let (start, mut open) = (self.end, None::<(i64, BatchBuilder)>);
-        for record in records.iter().filter(|it| it.offset(header) >= start) {
+        let records = record_refs(header, &body).map_while(Result::ok);
+        for record in records.filter(|record| record.offset(header) >= start) {
             let offset = record.offset(header);
             let copy = match PayloadRef::from_headers(record.headers.clone()) {
                 None => None,
@@ -208,8 +216,7 @@ impl Converter {
             };
             let full = open.take_if(is_full);
             self.finish(header, full)?;
-            let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
-            let id = needs_id(record)
+            let id = needs_id(&record)
                 .then(|| derived_message_id(&self.source_id, self.partition, offset as u64));
             let object = copy.as_ref().map(|it| it.1.as_bytes());
             let headers = record.headers.clone().map(|it| HeaderRef {
@@ -222,7 +229,17 @@ impl Converter {
             });
             let value = copy.as_ref().map(|it| it.0.as_bytes()).or(record.value);
             let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
-            let appended = builder.append_with(timestamp_ms, record.key, value, headers.chain(id));
+            let headers = headers::without_repeats(headers.chain(id));
+            if let Err(cause) = headers::check(headers.clone()) {
+                self.obstacle = Some(Failure::new(format!(
+                    "the record at offset {offset} cannot be copied ({cause}); to continue, delete the source's \
+                     records before offset {}",
+                    offset + 1
+                )));
+                return self.finish(header, open).map(|()| false);
+            }
+            let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
+            let appended = builder.append_with(timestamp_ms, record.key, value, headers);
             appended.map_err(invalid)?;
         }
         self.finish(header, open).map(|()| true)
@@ -254,11 +271,7 @@ fn decompress(batch: &Bytes) -> Result<Bytes, Failure> {
 }
 
 fn has_id(record: &RecordRef<'_>) -> bool {
-    let mut ids = record
-        .headers
-        .clone()
-        .filter(|it| it.key == MESSAGE_ID.as_bytes());
-    ids.any(|it| it.value.is_some_and(|id| str::from_utf8(id).is_ok()))
+    headers::message_id(record.headers.clone()).is_some()
 }
 
 fn invalid(error: impl std::fmt::Display) -> Failure {
@@ -337,6 +350,26 @@ mod tests {
             assert!(converter.push(&header, &batch, &Copies::new()).unwrap());
             assert!(converter.end == 2 && converter.bytes <= batch.len());
         }
+    }
+
+    #[test]
+    fn records_of_earlier_versions_are_normalized_or_reported() {
+        let header = |name: &'static str, value: &'static str| HeaderRef {
+            key: name.as_bytes(),
+            value: Some(value.as_bytes()),
+        };
+        let repeated = [header(MESSAGE_ID, "first"), header(MESSAGE_ID, "last")];
+        let excessive = vec![header("", ""); headers::APPLICATION_HEADERS_MAX + 1];
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(9, None, None, &repeated).unwrap();
+        builder.append(9, None, None, &excessive).unwrap();
+        let batch = builder.build().unwrap().freeze();
+        let mut converter = Converter::new([1; 16], 0, 0);
+        let pushed = converter.push(&BatchHeader::parse(&batch).unwrap(), &batch, &Copies::new());
+        assert!(!pushed.unwrap());
+        assert_eq!(decode(&converter, 0), [(0, "last".into(), None)]);
+        assert!(!converter.batches[0].windows(5).any(|text| text == b"first"));
+        assert!(converter.obstacle.unwrap().message.contains("offset 1 "));
     }
 
     #[test]

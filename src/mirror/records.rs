@@ -470,6 +470,12 @@ impl Copier {
         {
             if converter.push(header, batch, &copies)? {
                 batches.next();
+            } else if let Some(obstacle) = converter.obstacle.take() {
+                // The records before it are appended first.
+                if converter.batches.is_empty() {
+                    return Err(obstacle);
+                }
+                break;
             } else if let Some(payloads) = payloads.take() {
                 copies = copy_payloads(payloads, &read.key.0, &fetched, converter.end).await?;
                 self.mirror.metrics.count_payloads(&read.key.0, &copies);

@@ -420,7 +420,7 @@ fn put_varlong(buffer: &mut Vec<u8>, value: i64) {
 
 /// Writes length-prefixed bytes, or length -1 for null.
 #[inline]
-fn put_nullable(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
+pub(crate) fn put_nullable(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
     put_varlong(buffer, bytes.map_or(-1, |bytes| bytes.len() as i64));
     buffer.extend_from_slice(bytes.unwrap_or_default());
 }

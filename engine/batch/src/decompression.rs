@@ -47,6 +47,7 @@ pub struct Decompressor {
     codec: Codec,
     decoder: Decoder,
     output: Output,
+    decompressed_bytes: usize,
 }
 
 enum Decoder {
@@ -92,12 +93,18 @@ impl Decompressor {
             decoder: Decoder::new(codec, body, output_bytes_max)
                 .map_err(|cause| BatchError::Body { codec, cause })?,
             output: Output::new(output_bytes_max),
+            decompressed_bytes: 0,
         })
     }
 
     /// Memory currently allocated for the output, in bytes. Zero for an uncompressed body.
     pub fn output_memory_bytes(&self) -> usize {
         self.output.bytes.capacity()
+    }
+
+    /// The size of the output so far, also after an error, in bytes. Zero for an uncompressed body.
+    pub fn decompressed_bytes(&self) -> usize {
+        self.decompressed_bytes
     }
 
     /// The start of the body, after [`DecompressStatus::Pending`]. It may end within a record.
@@ -115,7 +122,9 @@ impl Decompressor {
     pub fn advance(&mut self, budget_bytes: usize) -> Result<DecompressStatus, BatchError> {
         let mut processed_bytes = 0;
         loop {
-            match self.decoder.step(&mut self.output) {
+            let step = self.decoder.step(&mut self.output);
+            self.decompressed_bytes = self.decompressed_bytes.max(self.output.bytes.len());
+            match step {
                 Ok(Step::Progress(step_bytes)) => processed_bytes += step_bytes,
                 Ok(Step::Ended) => {
                     self.decoder = Decoder::Finished;

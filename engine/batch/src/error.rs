@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 
 use crate::header::Codec;
+use crate::headers::{APPLICATION_HEADERS_MAX, DEAD_LETTER_HEADERS_MAX};
 
 /// The Kafka error that a broker returns for a rejected batch.
 ///
@@ -197,6 +198,10 @@ pub enum RecordError {
     NullKey,
     /// A producer set a header that only a broker may set.
     ReservedHeader,
+    /// A header that must be unique occurs more than once.
+    RepeatedHeader(&'static str),
+    /// The record exceeds [`APPLICATION_HEADERS_MAX`] or [`DEAD_LETTER_HEADERS_MAX`].
+    TooManyHeaders,
     /// A record with an upload id has a value, the id is malformed, or the batch has too many uploads.
     Upload,
     /// A record of a compressed batch is larger than the topic allows.
@@ -393,6 +398,14 @@ impl fmt::Display for RecordError {
             Self::NullKey => f.write_str("a compacted topic requires a key on every record"),
             Self::ReservedHeader => f.write_str(
                 "only a broker may set corelog.object, corelog.dlq.* and the delivery headers; remove them",
+            ),
+            Self::RepeatedHeader(name) => {
+                write!(f, "the header {name} may occur only once; remove the others")
+            }
+            Self::TooManyHeaders => write!(
+                f,
+                "header count exceeds the limit of {APPLICATION_HEADERS_MAX}, or of \
+                 {DEAD_LETTER_HEADERS_MAX} for corelog.dlq.*; send fewer headers"
             ),
             Self::Upload => f.write_str(
                 "corelog.upload-id must be the id of an upload session, on a record without a value, and at most 1024 per batch",

@@ -1,12 +1,44 @@
 //! The record headers that corelog defines. Numbers are decimal text, and times are milliseconds
-//! since the Unix epoch. If a name other than [`MESSAGE_ID`] is repeated, its last value applies.
+//! since the Unix epoch.
 //!
 //! A share group sets the *delivery headers* when it re-encodes a record. A broker rejects them in a
 //! publish, and removes those that an earlier version accepted.
+//!
+//! Invariants:
+//!
+//! 1. A record is stored only if it passes [`check`], so each name in this module, other than those
+//!    of [`dead_letter`], occurs at most once.
+//! 2. Earlier versions accepted repeated names. Every value is therefore read with [`last`], and
+//!    every record is re-encoded with [`without_repeats`], which keeps the same value.
+//! 3. The headers of this module do not count toward [`APPLICATION_HEADERS_MAX`], so a broker or a
+//!    mirror can add them to any accepted record.
 
 use std::str::FromStr;
 
+use crate::error::RecordError;
 use crate::records::HeaderRef;
+
+/// Maximum number of headers of a record, without those that this module defines.
+pub const APPLICATION_HEADERS_MAX: usize = 4_096;
+/// Maximum number of [`dead_letter`] headers of a record. A dead letter that fails again in another
+/// group has one set of them for each failure.
+pub const DEAD_LETTER_HEADERS_MAX: usize = 1_024;
+/// The most headers of a record that passes [`check`].
+pub const HEADERS_MAX: usize = APPLICATION_HEADERS_MAX + DEAD_LETTER_HEADERS_MAX + UNIQUE.len();
+
+/// The names that occur at most once in a record.
+const UNIQUE: [&str; 10] = [
+    MESSAGE_ID,
+    DELIVER_AT,
+    UPLOAD_ID,
+    OBJECT,
+    ATTEMPT,
+    FIRST_SEEN_MS,
+    LAST_ERROR,
+    LAST_ERROR_CLASS,
+    REDRIVES,
+    VERSION,
+];
 
 /// The id of a message, which retries, dead letters and redrives keep.
 pub const MESSAGE_ID: &str = "corelog.message-id";
@@ -75,12 +107,73 @@ pub fn is_delivery_header(name: &[u8]) -> bool {
     .any(|it| it.as_bytes() == name)
 }
 
+/// Whether `name` is one of the [`dead_letter`] headers.
+pub fn is_dead_letter_header(name: &[u8]) -> bool {
+    name.starts_with(b"corelog.dlq.")
+}
+
 /// Whether only a broker may set `name`: [`OBJECT`], a delivery header or a dead-letter header.
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"corelog.")
-        && (name == OBJECT.as_bytes()
-            || name.starts_with(b"corelog.dlq.")
-            || is_delivery_header(name))
+        && (name == OBJECT.as_bytes() || is_dead_letter_header(name) || is_delivery_header(name))
+}
+
+fn unique_index(name: &[u8]) -> Option<usize> {
+    if !name.starts_with(b"corelog.") {
+        return None;
+    }
+    UNIQUE.iter().position(|unique| unique.as_bytes() == name)
+}
+
+/// Checks the headers of a record that is about to be stored. Stops at the first violation.
+///
+/// # Errors
+///
+/// [`RecordError::RepeatedHeader`] or [`RecordError::TooManyHeaders`].
+pub fn check<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Result<(), RecordError> {
+    let mut is_present = [false; UNIQUE.len()];
+    let (mut application_headers, mut dead_letter_headers) = (0, 0);
+    for header in headers {
+        if let Some(index) = unique_index(header.key) {
+            if std::mem::replace(&mut is_present[index], true) {
+                return Err(RecordError::RepeatedHeader(UNIQUE[index]));
+            }
+        } else if is_dead_letter_header(header.key) {
+            dead_letter_headers += 1;
+        } else {
+            application_headers += 1;
+        }
+        if application_headers > APPLICATION_HEADERS_MAX
+            || dead_letter_headers > DEAD_LETTER_HEADERS_MAX
+        {
+            return Err(RecordError::TooManyHeaders);
+        }
+    }
+    Ok(())
+}
+
+/// The headers without the earlier occurrences of each name that must be unique (invariant 2).
+pub fn without_repeats<'a>(
+    headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
+) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
+    let mut remaining = [0_usize; UNIQUE.len()];
+    for index in headers
+        .clone()
+        .filter_map(|header| unique_index(header.key))
+    {
+        remaining[index] += 1;
+    }
+    headers.filter(move |header| {
+        unique_index(header.key).is_none_or(|index| {
+            remaining[index] -= 1;
+            remaining[index] == 0
+        })
+    })
+}
+
+/// The id in the [`MESSAGE_ID`] header. A value that is null or not UTF-8 is not an id.
+pub fn message_id<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Option<&'a str> {
+    str::from_utf8(last(headers, MESSAGE_ID)?).ok()
 }
 
 /// The id of a message without a [`MESSAGE_ID`] header: `{topic id in hex}-{partition}-{offset}`.
@@ -106,4 +199,49 @@ pub fn number<T: FromStr>(value: &[u8]) -> Option<T> {
 pub fn parse_version(value: &[u8]) -> Option<(u32, u64)> {
     let (epoch, offset) = str::from_utf8(value).ok()?.split_once(':')?;
     Some((epoch.parse().ok()?, offset.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::repeat_n;
+
+    use super::*;
+
+    fn header<'a>(name: &'a str, value: &'a str) -> HeaderRef<'a> {
+        HeaderRef {
+            key: name.as_bytes(),
+            value: Some(value.as_bytes()),
+        }
+    }
+
+    #[test]
+    fn limit_leaves_room_for_every_header_of_the_broker() {
+        let own = repeat_n(header("trace", ""), APPLICATION_HEADERS_MAX);
+        let failures = repeat_n(header(dead_letter::FAILURE, ""), DEAD_LETTER_HEADERS_MAX);
+        let full = own
+            .chain(failures)
+            .chain(UNIQUE.map(|name| header(name, "")));
+        assert_eq!(full.clone().count(), HEADERS_MAX);
+        assert_eq!(check(full.clone()), Ok(()));
+        for name in ["", "corelog.unknown", dead_letter::MAC] {
+            let headers = full.clone().chain([header(name, "")]);
+            assert_eq!(check(headers), Err(RecordError::TooManyHeaders));
+        }
+    }
+
+    #[test]
+    fn repeated_name_is_rejected_and_its_last_value_is_read() {
+        for name in UNIQUE {
+            let other = header("a", "");
+            let headers = [
+                header(name, "forged"),
+                other,
+                header(name, "checked"),
+                other,
+            ];
+            assert_eq!(check(headers), Err(RecordError::RepeatedHeader(name)));
+            assert_eq!(last(headers, name), Some(&b"checked"[..]));
+            assert!(without_repeats(headers.into_iter()).eq(headers[1..].iter().copied()));
+        }
+    }
 }

@@ -146,10 +146,11 @@ pub fn replace_uploads(
     for (index, record) in (0..).zip(record_refs(header, body)) {
         let record = record?;
         let mut stored = None;
-        if let Some(upload) = record.headers.clone().filter(is_upload).last() {
+        if record.headers.clone().any(|header| is_upload(&header)) {
             let is_valid = record.value.is_none_or(<[u8]>::is_empty)
                 && references.len() < UPLOADS_PER_BATCH_MAX;
-            let reference = upload.value.and_then(PayloadRef::from_upload_id);
+            let upload_id = headers::last(record.headers.clone(), UPLOAD_ID);
+            let reference = upload_id.and_then(PayloadRef::from_upload_id);
             let reference = reference.filter(|_| is_valid).ok_or(invalid(index))?;
             stored = Some((reference.to_json(), reference.upload_id()));
             references.push(reference);

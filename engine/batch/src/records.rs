@@ -13,9 +13,10 @@ use std::iter::FusedIterator;
 
 use bytes::Bytes;
 
+use crate::build::put_nullable;
 use crate::error::{BatchError, RecordError};
 use crate::header::{BatchHeader, NO_TIMESTAMP};
-use crate::headers::{DELIVER_AT, number};
+use crate::headers::{self, DELIVER_AT, number};
 use crate::varint::Reader;
 
 /// A record that borrows its fields from the body.
@@ -156,6 +157,19 @@ impl RecordHeaders {
         let bytes = self
             .bytes
             .slice(..self.bytes.len() - rest.reader.remaining());
+        Self { bytes, count }
+    }
+
+    /// A copy without the headers that have this name.
+    #[must_use]
+    pub fn without(&self, name: &str) -> Self {
+        let (mut bytes, mut count) = (Vec::new(), 0);
+        for header in self.refs().filter(|header| header.key != name.as_bytes()) {
+            put_nullable(&mut bytes, Some(header.key));
+            put_nullable(&mut bytes, header.value);
+            count += 1;
+        }
+        let bytes = bytes.into();
         Self { bytes, count }
     }
 
@@ -413,6 +427,9 @@ pub struct RecordScan {
     pub has_uploads: bool,
     /// Offset delta of the first record with a header that only a broker may set.
     pub reserved_header_at: Option<i32>,
+    /// The error for the first record that fails [`headers::check`]. Such a record can be read, but
+    /// must not be stored.
+    pub header_error: Option<BatchError>,
 }
 
 /// Validates every record of a decompressed body and collects statistics. Does not allocate.
@@ -430,14 +447,21 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         deliver_at_ms_max: 0,
         has_uploads: false,
         reserved_header_at: None,
+        header_error: None,
     };
-    for record in record_refs(header, body) {
+    for (index, record) in (0..).zip(record_refs(header, body)) {
         let record = record?;
+        if record.headers.len() > 1
+            && let Err(cause) = headers::check(record.headers.clone())
+        {
+            scan.header_error
+                .get_or_insert(BatchError::Record { index, cause });
+        }
         let mut bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
         for HeaderRef { key, value } in record.headers.clone() {
             bytes += key.len() + value.map_or(0, <[u8]>::len);
-            scan.has_uploads |= key == crate::headers::UPLOAD_ID.as_bytes();
-            if crate::headers::is_reserved(key) {
+            scan.has_uploads |= key == headers::UPLOAD_ID.as_bytes();
+            if headers::is_reserved(key) {
                 scan.reserved_header_at.get_or_insert(record.offset_delta);
             }
             if key == DELIVER_AT.as_bytes() {

@@ -4,12 +4,10 @@ mod counters;
 mod latency;
 mod settings;
 
-use alloc::collections::BTreeSet;
-
 use crate::admission::ByteBudget;
 use crate::disk::DiskLevel;
 use crate::effect::{CallId, Effect, Effects, Event, Report};
-use crate::ids::{BrokerId, PartitionId, TenantId};
+use crate::ids::{BrokerId, PartitionId};
 use crate::log::{DiskQueue, OperationIds};
 use crate::metadata::{Applied, Image};
 use crate::pacer::Pacer;
@@ -30,7 +28,6 @@ pub(crate) struct Environment {
     /// The time of the current or last step.
     pub now: Now,
     pub disk_level: DiskLevel,
-    pub tenants_over_storage_quota: BTreeSet<TenantId>,
     pub controller_responded_at: Monotonic,
     /// The image has every record that was committed before this time.
     pub metadata_current_at: Monotonic,
@@ -52,7 +49,6 @@ impl Environment {
             }
             Event::MetadataCurrent(at) => self.metadata_current_at = *at,
             Event::DiskLevel(level) => self.disk_level = *level,
-            Event::OverStorageQuota(tenants) => self.tenants_over_storage_quota.clone_from(tenants),
             Event::Stop => self.is_stopping = true,
             _ => {}
         }

@@ -185,8 +185,7 @@ impl Subsystems {
             }
             Event::PreallocationLimit(bytes) => partitions.set_preallocation_limit(bytes),
             Event::RemoteGroups(groups) => self.coordinators.set_remote_groups(groups),
-            // Retry logs read this from the environment when they are next polled.
-            Event::OverStorageQuota(_) => {}
+            Event::StorageHeadroom(headroom) => self.shares.set_storage_headroom(headroom),
             Event::Tick => self.on_tick(cx),
             Event::Stop => {
                 self.fetches.stop(
@@ -381,6 +380,7 @@ impl Subsystems {
         self.state_logs.tick(partitions, cx);
         self.scrubber.advance(partitions, cx);
         self.cleaner.advance(partitions, cx);
+        self.lookups.advance_search(partitions, tier, cx);
         if tier.next_deadline().is_some_and(|it| it <= cx.now) {
             tier.advance(partitions, cx);
         }
@@ -629,7 +629,7 @@ impl Subsystems {
         }
     }
 
-    pub fn next_wake(&self, scheduler: &Scheduler) -> Monotonic {
+    pub fn next_wake(&self, scheduler: &Scheduler, now: Monotonic) -> Monotonic {
         let deadlines = [
             (!scheduler.waiting().is_empty()).then_some(self.next_timeout_check),
             scheduler.next_deadline(),
@@ -638,6 +638,7 @@ impl Subsystems {
             self.shares.next_deadline(),
             self.state_logs.next_deadline(),
             self.tier.next_deadline(),
+            self.lookups.is_searching().then_some(now),
             self.scrubber.next_deadline(),
             self.cleaner.next_deadline(),
         ];

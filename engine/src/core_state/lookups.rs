@@ -14,15 +14,16 @@ use crate::log::{FoundRecord, ReadId, ReadStatus, TimeQuery};
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
 use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, Response};
-use crate::tier::{Miss, Tier};
+use crate::tier::{Miss, Searches, Tier};
 
 /// The pending timestamp lookups of one core.
 #[derive(Debug)]
 pub(super) struct Lookups {
     in_flight: BTreeMap<(PartitionId, ReadId), Lookup>,
     queued: FairQueue<(Share, RequestId, FindOffset)>,
-    /// The lookups that wait for a load from the remote tier. They count toward `queue_limit`.
+    /// The lookups that wait for a load from the remote tier, or for `searches`. They count toward `queue_limit`.
     remote: BTreeMap<PartitionId, Vec<(Share, RequestId, FindOffset)>>,
+    searches: Searches,
     queue_limit: SharedLimit,
 }
 
@@ -32,6 +33,7 @@ impl Default for Lookups {
             in_flight: BTreeMap::new(),
             queued: FairQueue::default(),
             remote: BTreeMap::new(),
+            searches: Searches::default(),
             queue_limit: SharedLimit::new(LOOKUPS_WAITING_MAX),
         }
     }
@@ -124,19 +126,20 @@ impl Lookups {
             return Err(Rejection::OffsetNotAvailable);
         }
         let has_remote = replica.store.log_start() < replica.log().start();
-        let remote = match has_remote.then(|| tier.cache.find(partition, query, cx)) {
-            None => None,
-            Some(Ok(found)) => found,
-            Some(Err(Miss::Failed(rejection))) => return Err(rejection),
-            Some(Err(Miss::Loading)) => {
-                let share = self.reserve(partition, cx)?;
-                self.remote
-                    .entry(partition)
-                    .or_default()
-                    .push((share, id, request));
-                return Ok(None);
-            }
-        };
+        let remote =
+            match has_remote.then(|| tier.cache.find(partition, query, &mut self.searches, cx)) {
+                None => None,
+                Some(Ok(found)) => found,
+                Some(Err(Miss::Failed(rejection))) => return Err(rejection),
+                Some(Err(Miss::Loading)) => {
+                    let share = self.reserve(partition, cx)?;
+                    self.remote
+                        .entry(partition)
+                        .or_default()
+                        .push((share, id, request));
+                    return Ok(None);
+                }
+            };
         let (lookup, disk) = (
             Lookup {
                 id,
@@ -178,6 +181,31 @@ impl Lookups {
         for (share, id, request) in self.remote.remove(&partition).unwrap_or_default() {
             self.queue_limit.release(share.tenant, 1);
             self.start(id, request, partitions, tier, cx);
+        }
+    }
+
+    /// Whether [`Self::advance_search`] is due.
+    pub fn is_searching(&self) -> bool {
+        self.searches.is_busy()
+    }
+
+    /// Performs one step of the search in a remote block. When that ends, the partitions take turns.
+    pub fn advance_search(
+        &mut self,
+        partitions: &mut Partitions,
+        tier: &mut Tier,
+        cx: &mut Context,
+    ) {
+        if let Some(finished) = self.searches.advance() {
+            let mut waiting = Vec::from_iter(self.remote.keys().copied());
+            let earlier = waiting.partition_point(|partition| *partition <= finished);
+            waiting.rotate_left(earlier);
+            for partition in waiting {
+                self.retry_remote(partition, partitions, tier, cx);
+            }
+        }
+        if self.remote.is_empty() {
+            self.searches.clear_results();
         }
     }
 

@@ -90,7 +90,6 @@ impl CoreState {
             image,
             now,
             disk_level: DiskLevel::Normal,
-            tenants_over_storage_quota: Default::default(),
             controller_responded_at: now.monotonic,
             metadata_current_at: now.monotonic,
             controller_time: None,
@@ -138,7 +137,8 @@ impl CoreState {
 
     /// Returns the time at which the next [`Event::Tick`] is due.
     pub fn next_wake(&self) -> Monotonic {
-        self.subsystems.next_wake(&self.resources.scheduler)
+        self.subsystems
+            .next_wake(&self.resources.scheduler, self.env.now.monotonic)
     }
 
     /// This core's copy of the cluster metadata.

@@ -93,6 +93,7 @@ pub use progress::{
     Appended, BatchChunks, FoundRecord, LogError, LogPhase, LogProgress, ReadId, ReadStatus,
     Recovered, TimeQuery,
 };
+pub(crate) use reader::BlockScan;
 pub use retention::RetentionLimits;
 pub use salvage::{OfflineLog, Salvaged};
 pub use settings::LogSettings;

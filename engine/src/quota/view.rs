@@ -105,11 +105,12 @@ impl QuotaView {
         }
     }
 
-    /// The tenants that have reached their quota of stored bytes.
-    pub fn over_storage_quota(&self, registry: &Registry) -> impl Iterator<Item = TenantId> {
+    /// How many more bytes each tenant with a quota of stored bytes may store.
+    pub fn storage_headroom(&self, registry: &Registry) -> impl Iterator<Item = (TenantId, u64)> {
         let stored = self.cluster.iter().filter(|it| it.1 == Quota::StoredBytes);
         stored.filter_map(|(id, quota, usage)| {
-            (usage.used >= *registry.tenant(id)?.quotas.get(&quota)?).then_some(id)
+            let limit = registry.tenant(id)?.quotas.get(&quota)?;
+            Some((id, limit.saturating_sub(usage.used)))
         })
     }
 

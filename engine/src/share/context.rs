@@ -98,7 +98,7 @@ pub struct ShareContext<'a> {
     /// Above this size of buffered content, the partition releases all of it, and pauses its reads.
     /// `usize::MAX` ends the pause.
     pub content_bytes_max: usize,
-    /// Whether the tenant has reached its quota of stored bytes.
+    /// Whether the retry logs of this core have used the space that the tenant's quota of stored bytes leaves them.
     pub is_over_quota: bool,
     /// Whether the disk is full or many appends are uncommitted. Writes that can wait, such as copies
     /// of delayed messages and redrives, must then wait.

@@ -10,6 +10,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_batch::headers::dead_letter;
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, HeaderRef, HeaderRefs, NO_LEADER_EPOCH, NO_TIMESTAMP,
     Record, RecordHeaders, headers,
@@ -24,6 +25,9 @@ use crate::partition::protocol::mutations::{Rule, holds};
 
 /// Maximum number of failures in a history: the first one and the most recent ones.
 pub const FAILURES_MAX: usize = 8;
+
+/// The most headers that one dead letter adds: one per failure, and the others in [`dead_letter`].
+pub(super) const DEAD_LETTER_SET_MAX: usize = FAILURES_MAX + 12;
 
 /// Longest error text of a failure other than the last, in bytes.
 const EARLIER_ERROR_BYTES_MAX: usize = 256;
@@ -207,13 +211,9 @@ impl Message {
         headers::number(headers::last(self.headers.refs(), headers::DELIVER_AT)?)
     }
 
-    /// The first id in the message's headers that is valid UTF-8.
+    /// The id that the producer has set.
     pub fn id(&self) -> Option<&str> {
-        let mut ids = self
-            .headers
-            .refs()
-            .filter(|it| it.key == headers::MESSAGE_ID.as_bytes());
-        ids.find_map(|it| str::from_utf8(it.value?).ok())
+        headers::message_id(self.headers.refs())
     }
 
     /// The header with the derived id, if the message has no id of its own.
@@ -227,19 +227,33 @@ impl Message {
         })
     }
 
-    /// The producer's headers without delivery headers (invariant 1), followed by `added`.
+    /// The producer's headers without delivery headers (invariant 1), followed by `added`. No reserved
+    /// header is repeated, and no limit on headers is exceeded that the message itself meets.
     pub(super) fn headers_with<'a>(
         &'a self,
         added: &'a [AddedHeader],
     ) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
-        let own = self
-            .headers
-            .refs()
-            .filter(|it| !headers::is_delivery_header(it.key));
+        let adds_id = added.iter().any(|(name, _)| *name == headers::MESSAGE_ID);
+        let keeps_failures = !added.iter().any(|(name, _)| *name == dead_letter::GROUP)
+            || self.has_room_for_failure();
+        let is_replaced = move |name: &[u8]| {
+            headers::is_delivery_header(name)
+                || (adds_id && name == headers::MESSAGE_ID.as_bytes())
+                || (!keeps_failures && headers::is_dead_letter_header(name))
+        };
+        let own = headers::without_repeats(self.headers.refs())
+            .filter(move |header| !is_replaced(header.key));
         own.chain(added.iter().map(|(name, value)| HeaderRef {
             key: name.as_bytes(),
             value: Some(value.as_bytes()),
         }))
+    }
+
+    /// Whether another set of dead-letter headers fits after those of earlier groups.
+    fn has_room_for_failure(&self) -> bool {
+        let names = self.headers.refs().map(|header| header.key);
+        let earlier = names.filter(|name| headers::is_dead_letter_header(name));
+        earlier.count() + DEAD_LETTER_SET_MAX <= headers::DEAD_LETTER_HEADERS_MAX
     }
 }
 
@@ -361,5 +375,36 @@ impl DeliveryEncoder {
             added.push((headers::VERSION, version));
         }
         added
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_can_be_dead_lettered_any_number_of_times() {
+        let header = |name: &'static str| HeaderRef {
+            key: name.as_bytes(),
+            value: None,
+        };
+        let mut own = alloc::vec![header("trace"); headers::APPLICATION_HEADERS_MAX];
+        // A null id is replaced with the derived one.
+        own.push(header(headers::MESSAGE_ID));
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(1, None, None, &own).unwrap();
+        let mut added = alloc::vec![(dead_letter::GROUP, String::new()); DEAD_LETTER_SET_MAX];
+        added.push((headers::MESSAGE_ID, "id".into()));
+        for _ in 0..60 {
+            let message = Message::find(&builder.build().unwrap().freeze(), Offset::ZERO).unwrap();
+            let copied = message.headers_with(&added);
+            assert_eq!(headers::check(copied.clone()), Ok(()));
+            assert!(
+                copied.clone().count() > headers::APPLICATION_HEADERS_MAX + DEAD_LETTER_SET_MAX
+            );
+            builder = BatchBuilder::new(BatchOptions::default());
+            builder.append_with(1, None, None, copied).unwrap();
+        }
     }
 }

@@ -23,9 +23,11 @@ mod purge;
 mod reads;
 mod scheduler;
 mod state;
+mod searches;
 mod sweep;
 mod upload;
 
 pub(crate) use self::cache::Miss;
 pub(crate) use self::scheduler::Tier;
 pub use self::state::TopicState;
+pub(crate) use self::searches::Searches;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::cache::{Cache, INCONSISTENT, Miss};
 use super::format::{Block, Extent, ObjectName};
+use super::searches::{BlockQuery, Searches};
 use crate::context::Context;
-use crate::ids::{LeaderEpoch, Offset, PartitionId};
-use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
+use crate::ids::{Offset, PartitionId};
 use crate::log::{BatchChunks, FoundRecord, TimeQuery};
 use crate::metadata::RemoteLog;
 use crate::rejection::Rejection;
@@ -81,6 +81,7 @@ impl Cache {
         &mut self,
         id: PartitionId,
         query: TimeQuery,
+        searches: &mut Searches,
         cx: &mut Context,
     ) -> Result<Option<FoundRecord>, Miss> {
         let mut reader = Reader::new(self, id, cx);
@@ -89,14 +90,19 @@ impl Cache {
             (_, None) => return Ok(None),
             (TimeQuery::AtOrAfterMs(ms), Some(it)) if ms > it.max_timestamp_ms => return Ok(None),
             (TimeQuery::AtOrAfterMs(ms), _) => ms,
-            (TimeQuery::Largest, _) => reader.max_timestamp_ms()?.max(0),
+            (TimeQuery::Largest, _) => reader.max_timestamp_ms(searches)?.max(0),
         };
         let mut from = reader.log.start;
         // The match of the first block, segment or page may be below the log start.
         while let Some(location) = reader.next_block(&mut from, timestamp_ms)? {
             let block = reader.cache.block(id, &location, reader.cx)?;
-            let mut records = records(&block, from, timestamp_ms);
-            if let Some(found) = records.next().transpose()? {
+            let query = BlockQuery {
+                partition: id,
+                block_end: location.1.end,
+                from,
+                timestamp_ms: Some(timestamp_ms),
+            };
+            if let Some(found) = searches.find(query, block)? {
                 return Ok(Some(found));
             }
             from = location.1.end;
@@ -181,7 +187,7 @@ impl<'a, 'c> Reader<'a, 'c> {
     }
 
     /// The largest timestamp at or above the log start.
-    fn max_timestamp_ms(&mut self) -> Result<i64, Miss> {
+    fn max_timestamp_ms(&mut self, searches: &mut Searches) -> Result<i64, Miss> {
         let start = self.log.start;
         let max_above = |extents: &[Extent]| {
             let whole = extents.iter().filter(|it| it.base > start);
@@ -198,9 +204,17 @@ impl<'a, 'c> Reader<'a, 'c> {
         max = max.max(later.map(|it| it.max_timestamp_ms).max());
         if max < Some(location.1.max_timestamp_ms) {
             let block = self.cache.block(self.id, &location, self.cx)?;
-            for record in records(&block, start, max.unwrap_or(0)) {
-                max = max.max(Some(record?.timestamp_ms));
-            }
+            let query = BlockQuery {
+                partition: self.id,
+                block_end: location.1.end,
+                from: start,
+                timestamp_ms: None,
+            };
+            max = max.max(
+                searches
+                    .find(query, block)?
+                    .map(|record| record.timestamp_ms),
+            );
         }
         Ok(max.unwrap_or(-1))
     }
@@ -226,35 +240,4 @@ fn slice(
         }
     }
     (block.slice(range), end)
-}
-
-/// The records of a block at or above `from` that have a timestamp of at least `timestamp_ms`.
-fn records(
-    block: &Bytes,
-    from: Offset,
-    timestamp_ms: i64,
-) -> impl Iterator<Item = Result<FoundRecord, Miss>> {
-    let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
-    let candidates = batches.filter(move |(header, _)| {
-        header.max_timestamp_ms >= timestamp_ms
-            && header.next_offset() > from.to_wire()
-            && !header.attributes.is_control()
-    });
-    let records = candidates.flat_map(|(header, batch)| {
-        // Without a body, the first record is an error.
-        let body = corelog_batch::decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX);
-        corelog_batch::records(&header, body.unwrap_or_default()).map(move |record| {
-            let record = record.map_err(|_| INCONSISTENT)?;
-            Ok(FoundRecord {
-                offset: Offset::from_wire(record.offset(&header)).unwrap_or_default(),
-                timestamp_ms: record.timestamp_ms(&header),
-                leader_epoch: LeaderEpoch::from_wire(header.leader_epoch).unwrap_or_default(),
-            })
-        })
-    });
-    records.filter(move |it| {
-        it.as_ref().map_or(true, |it| {
-            it.offset >= from && it.timestamp_ms >= timestamp_ms
-        })
-    })
 }

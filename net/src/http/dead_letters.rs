@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::body::{BASE64, json_enum};
 use super::fetch::{member_fence, validate_offset};
 use super::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-use super::messages::{Message, split_message_id};
+use super::messages::{Content, Message};
 use super::payloads::PayloadLink;
 use super::router::{FromTarget, Target};
 use super::{HttpResponse, Problem, query};
@@ -198,6 +198,20 @@ pub struct DeadLetterEntry {
     pub payload_ref: Option<Box<PayloadLink>>,
 }
 
+impl DeadLetterEntry {
+    /// The approximate size of the entry in JSON.
+    pub fn json_bytes(&self) -> usize {
+        let message = &self.dead_letter.message;
+        let content = Content {
+            key: message.key.as_deref(),
+            payload: message.value.as_deref(),
+            headers: &message.headers,
+        };
+        let failures = message.history.failures.iter();
+        content.json_bytes() + failures.map(|failure| failure.error.len()).sum::<usize>()
+    }
+}
+
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct DeadLetterList {
@@ -251,7 +265,7 @@ impl DeadLetterView {
             message,
             ..
         } = entry.dead_letter;
-        let (message_id, headers) = split_message_id(&message.headers);
+        let message_id = message.id().map(str::to_owned);
         let last = message.history.last_failure();
         let history = message.history.failures.iter().map(|it| AttemptView {
             attempt: it.attempt,
@@ -267,7 +281,7 @@ impl DeadLetterView {
                 timestamp_ms: u64::try_from(message.timestamp_ms).ok(),
                 key: message.key,
                 message_id,
-                headers,
+                headers: message.headers,
                 payload: message.value,
                 payload_ref: entry.payload_ref,
                 delivery: None,

@@ -6,20 +6,22 @@
 //!    record was returned, precedes the requested offset, is not selected, or is not visible.
 //! 2. A batch decompresses to at most `BATCH_DECOMPRESSED_BYTES_MAX` bytes. A larger or unreadable
 //!    batch ends the read of its partition and does not affect other partitions.
+//! 3. Headers stay encoded until they are written as JSON. A message counts toward the size limit with at
+//!    least half of its JSON, so that empty headers and escapes are not free.
 
 use std::fmt;
 
-use base64::Engine as _;
+use base64::display::Base64Display;
 use bytes::Bytes;
-use corelog_batch::headers::OBJECT;
+use corelog_batch::headers;
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, Batches, Codec, DecompressStatus, Decompressor,
-    Header, Record, RecordHeaders, records,
+    HeaderRef, Record, RecordHeaders, records,
 };
 use corelog_engine::ids::{Offset, PartitionIndex};
-use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
+use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, INLINE_BYTES_MAX};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::LeasedRange;
 use serde::{Serialize, Serializer};
@@ -30,6 +32,16 @@ use super::body::BASE64;
 use super::openapi::schema;
 use super::payloads::PayloadLink;
 use super::share::DeliveryFields;
+
+/// Maximum number of headers in the JSON of a message. Only records of earlier versions have more.
+const LISTED_HEADERS_MAX: usize = 1 << 16;
+const _: () = assert!(LISTED_HEADERS_MAX >= headers::HEADERS_MAX);
+
+/// The JSON of a header with an empty name and a null value, in bytes.
+const HEADER_JSON_BYTES: usize = r#"{"name":"","value":null},"#.len();
+
+/// The approximate size of a message's field names, position and receipt in JSON, in bytes.
+const MESSAGE_JSON_BYTES: usize = 384;
 
 /// The HTTP representation of a record. Its byte fields are slices of the decompressed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +58,8 @@ pub struct Message {
     pub key: Option<Bytes>,
     /// The value of the `corelog.message-id` header, if it is present and valid UTF-8.
     pub message_id: Option<String>,
-    /// All other headers, in order.
-    pub headers: Vec<(Bytes, Option<Bytes>)>,
+    /// All headers of the record. The JSON omits those that it has fields for.
+    pub headers: RecordHeaders,
     /// The payload; `None` is a tombstone.
     pub payload: Option<Bytes>,
     /// Replaces `payload` in the response, for a message with a [reference](Self::reference).
@@ -59,9 +71,76 @@ pub struct Message {
 impl Message {
     /// The large payload to which the message refers.
     pub fn reference(&self) -> Option<PayloadRef> {
-        let (_, value) = self.headers.iter().find(|(name, _)| name == OBJECT)?;
-        PayloadRef::from_upload_id(value.as_deref()?)
+        PayloadRef::from_headers(self.headers.refs())
     }
+
+    /// The headers that the JSON has no fields for.
+    fn listed_headers(&self) -> impl Iterator<Item = HeaderRef<'_>> + Clone {
+        let has_id = headers::message_id(self.headers.refs()).is_some();
+        let has_field = move |name: &[u8]| {
+            (has_id && name == MESSAGE_ID_HEADER.as_bytes())
+                || (self.delivery.is_some() && headers::is_delivery_header(name))
+        };
+        headers::without_repeats(self.headers.refs()).filter(move |header| !has_field(header.key))
+    }
+}
+
+/// The key, the payload and the headers of a record.
+#[derive(Clone, Copy)]
+pub(super) struct Content<'a> {
+    pub key: Option<&'a [u8]>,
+    pub payload: Option<&'a [u8]>,
+    pub headers: &'a RecordHeaders,
+}
+
+impl Content<'_> {
+    fn fields(&self) -> impl Iterator<Item = &[u8]> {
+        let headers = self.headers.refs().take(LISTED_HEADERS_MAX);
+        let headers = headers.flat_map(|header| [Some(header.key), header.value]);
+        [self.key, self.payload]
+            .into_iter()
+            .chain(headers)
+            .flatten()
+    }
+
+    fn bytes(&self) -> usize {
+        self.fields().map(<[u8]>::len).sum()
+    }
+
+    /// Whether text is returned as base64 if escapes would double its size. A control character takes six
+    /// bytes in JSON. This does not apply to anything that can be published over HTTP.
+    fn avoids_escapes(&self) -> bool {
+        self.bytes() > INLINE_BYTES_MAX
+    }
+
+    /// The size of the content in JSON. It is up to a third too low for base64, which is not detected.
+    fn field_json_bytes(&self) -> usize {
+        let avoids_escapes = self.avoids_escapes();
+        let fields = self.fields().map(|field| match escaped_bytes(field) {
+            bytes if avoids_escapes && bytes > 2 * field.len() => field.len().div_ceil(3) * 4,
+            bytes => bytes,
+        });
+        fields.sum::<usize>() + self.headers.len().min(LISTED_HEADERS_MAX) * HEADER_JSON_BYTES
+    }
+
+    /// The approximate size of a message with this content in JSON.
+    pub fn json_bytes(&self) -> usize {
+        MESSAGE_JSON_BYTES + self.field_json_bytes()
+    }
+}
+
+/// An upper bound on the size of `text` in a JSON string.
+fn escaped_bytes(text: &[u8]) -> usize {
+    let added_bytes = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1_u8,
+        0..0x20 => 5,
+        _ => 0,
+    };
+    // The sum of a chunk fits in a byte, which lets the compiler vectorize it.
+    let chunks = text.chunks(32);
+    let added =
+        chunks.map(|chunk| usize::from(chunk.iter().map(added_bytes).fold(0, u8::wrapping_add)));
+    text.len() + added.sum::<usize>()
 }
 
 /// A failure to decode a fetched batch.
@@ -99,27 +178,26 @@ impl fmt::Display for BatchReadError {
 }
 
 /// Collects messages from multiple partitions, up to a count limit and a size limit.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct MessageReader {
     messages: Vec<Message>,
     messages_max: usize,
     bytes: usize,
     bytes_max: usize,
+    /// After each message, the approximate size of all messages so far in JSON.
+    json_ends: Vec<usize>,
     selection: Option<Vec<LeasedRange>>,
     visibility: Visibility,
 }
 
 impl MessageReader {
     /// Creates a reader for at most `messages_max` messages whose keys, payloads and headers total
-    /// at most `bytes_max` bytes. The first message is accepted even if it is larger.
+    /// at most `bytes_max` bytes (invariant 3). The first message is accepted even if it is larger.
     pub fn new(messages_max: usize, bytes_max: usize) -> Self {
         Self {
-            messages: Vec::new(),
             messages_max,
-            bytes: 0,
             bytes_max,
-            selection: None,
-            visibility: Visibility::default(),
+            ..Self::default()
         }
     }
 
@@ -143,10 +221,23 @@ impl MessageReader {
         self.messages.len() >= self.messages_max || self.bytes >= self.bytes_max
     }
 
-    /// Stops accepting messages. Returns whether any were collected.
-    pub fn close(&mut self) -> bool {
+    /// The approximate size of the collected messages in JSON.
+    pub fn json_bytes(&self) -> usize {
+        self.json_ends.last().copied().unwrap_or(0)
+    }
+
+    /// Stops accepting messages, and keeps only the first `count`. Returns the offset of the first
+    /// message that was dropped.
+    pub fn close_at(&mut self, count: usize) -> Option<Offset> {
+        let dropped = self.messages.get(count).map(|message| message.offset);
+        self.truncate(count);
         self.messages_max = self.messages.len();
-        !self.messages.is_empty()
+        dropped
+    }
+
+    fn truncate(&mut self, count: usize) {
+        self.messages.truncate(count);
+        self.json_ends.truncate(count);
     }
 
     /// Returns the collected messages.
@@ -216,7 +307,7 @@ impl MessageReader {
         let checkpoint = (self.messages.len(), self.bytes);
         for record in records(header, body) {
             let record = record.map_err(|error| {
-                self.messages.truncate(checkpoint.0);
+                self.truncate(checkpoint.0);
                 self.bytes = checkpoint.1;
                 batch.read_error(error)
             })?;
@@ -229,14 +320,24 @@ impl MessageReader {
             {
                 continue;
             }
-            let record_bytes = content_bytes(&record);
-            let is_first = self.messages.is_empty();
-            if self.is_full() || (!is_first && self.bytes + record_bytes > self.bytes_max) {
+            if self.is_full() {
+                return Ok(offset);
+            }
+            let content = Content {
+                key: record.key.as_deref(),
+                payload: record.value.as_deref(),
+                headers: &record.headers,
+            };
+            let json_bytes = content.field_json_bytes();
+            let record_bytes = content.bytes().max(json_bytes / 2);
+            if !self.messages.is_empty() && self.bytes + record_bytes > self.bytes_max {
                 // Mark the reader as full so that it does not accept a later, smaller record.
                 self.bytes = self.bytes.max(self.bytes_max);
                 return Ok(offset);
             }
             self.bytes += record_bytes;
+            self.json_ends
+                .push(self.json_bytes() + MESSAGE_JSON_BYTES + topic.len() + json_bytes);
             self.messages
                 .push(record_to_message(topic, partition, offset, header, record));
         }
@@ -310,16 +411,6 @@ fn read_error_at(base: Offset, next: Offset, error: BatchError) -> BatchReadErro
     }
 }
 
-fn content_bytes(record: &Record) -> usize {
-    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers: usize = record
-        .headers
-        .refs()
-        .map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len))
-        .sum();
-    length(&record.key) + length(&record.value) + headers
-}
-
 fn record_to_message(
     topic: &str,
     partition: PartitionIndex,
@@ -327,37 +418,18 @@ fn record_to_message(
     header: &BatchHeader,
     record: Record,
 ) -> Message {
-    let (message_id, headers) = split_message_id(&record.headers);
     Message {
         topic: topic.to_owned(),
         partition,
         offset,
         timestamp_ms: u64::try_from(record.timestamp_ms(header)).ok(),
         key: record.key,
-        message_id,
-        headers,
+        message_id: headers::message_id(record.headers.refs()).map(str::to_owned),
+        headers: record.headers,
         payload: record.value,
         payload_ref: None,
         delivery: None,
     }
-}
-
-type HeaderList = Vec<(Bytes, Option<Bytes>)>;
-
-/// Separates the message id from the other headers.
-pub(super) fn split_message_id(all: &RecordHeaders) -> (Option<String>, HeaderList) {
-    let mut message_id = None;
-    let mut headers = Vec::with_capacity(all.len());
-    for Header { key, value } in all.iter() {
-        let id = value.as_ref().and_then(|value| str::from_utf8(value).ok());
-        match id {
-            Some(id) if key == MESSAGE_ID_HEADER.as_bytes() && message_id.is_none() => {
-                message_id = Some(id.to_owned());
-            }
-            _ => headers.push((key, value)),
-        }
-    }
-    (message_id, headers)
 }
 
 /// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.
@@ -375,18 +447,21 @@ pub(super) struct MessageView<'a> {
     message_key: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
-    message_key_base64: Option<String>,
+    message_key_base64: Option<Base64<'a>>,
     #[cfg_attr(test, schema(required))]
     message_id: Option<&'a str>,
-    #[serde(serialize_with = "serialize_headers")]
     #[cfg_attr(test, schema(value_type = Vec<HeaderView>))]
-    headers: &'a [(Bytes, Option<Bytes>)],
+    headers: HeaderList<'a>,
+    /// The number of headers after the first 65,536, which are not listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    headers_omitted: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<String>))]
     payload: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
-    payload_base64: Option<String>,
+    payload_base64: Option<Base64<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(nullable = false))]
     payload_ref: Option<&'a PayloadLink>,
@@ -403,33 +478,61 @@ struct HeaderView<'a> {
     name: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
-    name_base64: Option<String>,
+    name_base64: Option<Base64<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<String>))]
     value: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
-    value_base64: Option<String>,
+    value_base64: Option<Base64<'a>>,
 }
 
 /// A field that is omitted, null or a string.
 pub(super) type PlainField<'a> = Option<Option<&'a str>>;
 
-/// Returns the plain field for valid UTF-8 or null, and the base64 field for any other bytes.
-pub(super) fn encode_bytes(bytes: Option<&Bytes>) -> (PlainField<'_>, Option<String>) {
-    match bytes.map(|bytes| str::from_utf8(bytes)).transpose() {
-        Ok(text) => (Some(text), None),
-        Err(_) => (None, bytes.map(|bytes| BASE64.encode(bytes))),
+/// Bytes that are serialized as a base64 string, without an intermediate copy.
+pub(super) struct Base64<'a>(&'a [u8]);
+
+impl Serialize for Base64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&Base64Display::new(self.0, &BASE64))
+    }
+}
+
+/// Returns the plain field for valid UTF-8 or null, and the base64 field for any other bytes. See
+/// [`Content::avoids_escapes`].
+pub(super) fn encode_bytes(
+    bytes: Option<&[u8]>,
+    avoids_escapes: bool,
+) -> (PlainField<'_>, Option<Base64<'_>>) {
+    let Some(bytes) = bytes else {
+        return (Some(None), None);
+    };
+    match str::from_utf8(bytes) {
+        Ok(text) if !avoids_escapes || escaped_bytes(bytes) <= 2 * bytes.len() => {
+            (Some(Some(text)), None)
+        }
+        _ => (None, Some(Base64(bytes))),
     }
 }
 
 impl Serialize for Message {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (message_key, message_key_base64) = encode_bytes(self.key.as_ref());
+        let content = Content {
+            key: self.key.as_deref(),
+            payload: self.payload.as_deref(),
+            headers: &self.headers,
+        };
+        let avoids_escapes = content.avoids_escapes();
+        let (message_key, message_key_base64) = encode_bytes(content.key, avoids_escapes);
         let (payload, payload_base64) = match self.payload_ref {
             Some(_) => (None, None),
-            None => encode_bytes(self.payload.as_ref()),
+            None => encode_bytes(content.payload, avoids_escapes),
         };
+        let mut headers_omitted = 0;
+        if self.headers.len() > LISTED_HEADERS_MAX {
+            headers_omitted = self.listed_headers().skip(LISTED_HEADERS_MAX).count() as u32;
+        }
         let view = MessageView {
             topic: &self.topic,
             partition: self.partition.get(),
@@ -438,7 +541,11 @@ impl Serialize for Message {
             message_key,
             message_key_base64,
             message_id: self.message_id.as_deref(),
-            headers: &self.headers,
+            headers: HeaderList {
+                message: self,
+                avoids_escapes,
+            },
+            headers_omitted: (headers_omitted > 0).then_some(headers_omitted),
             payload,
             payload_base64,
             payload_ref: self.payload_ref.as_deref(),
@@ -448,18 +555,23 @@ impl Serialize for Message {
     }
 }
 
-fn serialize_headers<S: Serializer>(
-    headers: &[(Bytes, Option<Bytes>)],
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(headers.iter().map(|(name, value)| {
-        let (name, name_base64) = encode_bytes(Some(name));
-        let (value, value_base64) = encode_bytes(value.as_ref());
-        HeaderView {
-            name,
-            name_base64,
-            value,
-            value_base64,
-        }
-    }))
+struct HeaderList<'a> {
+    message: &'a Message,
+    avoids_escapes: bool,
+}
+
+impl Serialize for HeaderList<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let headers = self.message.listed_headers().take(LISTED_HEADERS_MAX);
+        serializer.collect_seq(headers.map(|header| {
+            let (name, name_base64) = encode_bytes(Some(header.key), self.avoids_escapes);
+            let (value, value_base64) = encode_bytes(header.value, self.avoids_escapes);
+            HeaderView {
+                name,
+                name_base64,
+                value,
+                value_base64,
+            }
+        }))
+    }
 }

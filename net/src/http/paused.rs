@@ -6,7 +6,7 @@ use corelog_engine::share::PausedKey;
 use serde::{Deserialize, Serialize};
 
 use super::limits::PAGE_SIZE_DEFAULT;
-use super::messages::{PlainField, encode_bytes};
+use super::messages::{Base64, PlainField, encode_bytes};
 #[cfg(test)]
 use super::openapi::schema;
 use super::publish_plan::decode_field;
@@ -80,7 +80,7 @@ struct PausedKeyView<'a> {
     message_key: PlainField<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = schema::Base64))]
-    message_key_base64: Option<String>,
+    message_key_base64: Option<Base64<'a>>,
     since_ms: u64,
     attempts: u32,
     error_class: &'static str,
@@ -99,7 +99,7 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
             .map(|(_, it)| it.key.as_ref().map(|key| Bytes::copy_from_slice(key))),
     );
     let paused = entries.iter().zip(&keys).map(|((partition, it), key)| {
-        let (message_key, message_key_base64) = encode_bytes(key.as_ref());
+        let (message_key, message_key_base64) = encode_bytes(key.as_deref(), false);
         PausedKeyView {
             partition: partition.get(),
             offset: it.offset.get(),

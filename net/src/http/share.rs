@@ -52,23 +52,19 @@ impl Message {
         range: &LeasedRange,
         receipt: &[u8],
     ) {
-        let header = |name: &str| {
-            self.headers
-                .iter()
-                .rfind(|(key, _)| key == name)?
-                .1
-                .as_deref()
-        };
+        let header = |name| headers::last(self.headers.refs(), name);
         let text = |name| header(name).map(|value| String::from_utf8_lossy(value).into_owned());
         // A first delivery may be the producer's own record, whose headers prove nothing.
-        let last_error = text(headers::LAST_ERROR_CLASS)
-            .filter(|_| range.attempt > 1)
+        let last_error = (range.attempt > 1)
+            .then(|| text(headers::LAST_ERROR_CLASS))
+            .flatten()
             .map(|error_class| LastError {
                 error_class,
                 error: text(headers::LAST_ERROR).unwrap_or_default(),
             });
-        let version = header(headers::VERSION)
-            .filter(|_| contract == Contract::ConvergeByVersion)
+        let version = (contract == Contract::ConvergeByVersion)
+            .then(|| header(headers::VERSION))
+            .flatten()
             .and_then(headers::parse_version);
         self.delivery = Some(Box::new(DeliveryFields {
             receipt: URL_SAFE_NO_PAD.encode(receipt),
@@ -80,8 +76,6 @@ impl Message {
                 offset,
             }),
         }));
-        self.headers
-            .retain(|(key, _)| !headers::is_delivery_header(key));
         self.message_id.get_or_insert_with(|| {
             headers::derived_message_id(&source.0, self.partition.get(), self.offset.get())
         });

@@ -185,7 +185,7 @@ mod tests {
             timestamp_ms: None,
             key: None,
             message_id: None,
-            headers: Vec::new(),
+            headers: Default::default(),
             payload: payload.map(Bytes::from_static),
         }
     }

@@ -73,6 +73,12 @@ pub async fn consume_budget() {
     }
 }
 
+/// Like [`consume_budget`], for work on `bytes` of data. A kibibyte counts as one entry.
+pub async fn consume_bytes(bytes: usize) {
+    ENTRIES.set(ENTRIES.get().saturating_add(bytes >> 10));
+    consume_budget().await;
+}
+
 /// Collects a lazy iterator, calling [`consume_budget`] for each item.
 pub async fn collect_yielding<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut collected = Vec::with_capacity(items.size_hint().0);

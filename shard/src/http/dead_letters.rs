@@ -3,7 +3,7 @@
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::share::RedriveState;
 use corelog_net::http::dead_letters::{
-    DeadLetterBody, DeadLetterQuery, dead_letter_response, dead_letters_response,
+    DeadLetterBody, DeadLetterEntry, DeadLetterQuery, dead_letter_response, dead_letters_response,
 };
 use corelog_net::http::redrives::{
     EmptyBody, RedriveBody, parse_redrive_id, redrive_response, redrives_response,
@@ -30,12 +30,8 @@ pub(super) async fn list(
         .service
         .link_payloads(links, || payloads::origin(context))
         .await;
+    let bytes = page.entries.iter().map(DeadLetterEntry::json_bytes).sum();
     context.response_reservation = Some(reservation);
-    let bytes = page
-        .entries
-        .iter()
-        .map(|it| it.dead_letter.message.bytes())
-        .sum();
     let topic = query.selection.topic.clone();
     Ok(offload_if_large(&context.service, bytes, move || {
         dead_letters_response(&topic, page)

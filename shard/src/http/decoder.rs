@@ -5,30 +5,52 @@ use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::{BatchReadError, Message, MessageReader, NextBatch, PendingBatch};
-use corelog_runtime::yield_now;
+use corelog_runtime::tenants::consume_bytes;
 
-use super::context::INLINE_WORK_BYTES_MAX;
 use crate::reservation::Reservation;
+use crate::service::Service;
 
 /// Bytes decompressed per step.
 const DECOMPRESS_STEP_BYTES: usize = 256 << 10;
 
-/// Decodes the batches of several partitions until the reader is full. Yields to other tasks every
-/// [`INLINE_WORK_BYTES_MAX`] bytes and reserves memory as the decompressed data grows.
-pub(super) struct BatchDecoder {
+/// The records of a larger body are read on another thread, because that takes one step.
+const INLINE_BODY_BYTES_MAX: usize = 2 << 20;
+
+/// The memory for JSON is reserved in steps of at least this many bytes.
+const JSON_STEP_BYTES: usize = 64 << 10;
+
+/// Decodes the batches of several partitions until the reader is full. Yields to other tasks, and
+/// reserves memory for the decompressed data and for the JSON of the messages.
+pub(super) struct BatchDecoder<'a> {
+    service: &'a Service,
     reader: MessageReader,
     reservation: Reservation,
-    bytes_since_yield: usize,
+    /// The part of the reservation that is for JSON.
+    json_bytes: usize,
 }
 
-impl BatchDecoder {
+/// The result of a [`BatchDecoder`].
+pub(super) struct Decoded {
+    pub messages: Vec<Message>,
+    /// The approximate size of the messages in JSON.
+    pub json_bytes: usize,
+    /// The memory of the messages and their JSON.
+    pub reservation: Reservation,
+}
+
+impl<'a> BatchDecoder<'a> {
     /// Creates a decoder that grows `reservation` as it decompresses. The initial size is
     /// arbitrary.
-    pub(super) fn new(reader: MessageReader, reservation: Reservation) -> Self {
+    pub(super) fn new(
+        service: &'a Service,
+        reader: MessageReader,
+        reservation: Reservation,
+    ) -> Self {
         Self {
+            service,
             reader,
             reservation,
-            bytes_since_yield: 0,
+            json_bytes: 0,
         }
     }
 
@@ -37,9 +59,16 @@ impl BatchDecoder {
         &mut self.reader
     }
 
-    /// Returns the decoded messages and their memory reservation.
-    pub(super) fn finish(self) -> (Vec<Message>, Reservation) {
-        (self.reader.into_messages(), self.reservation)
+    /// Returns the decoded messages. The JSON of the first is charged even if the budget is exhausted,
+    /// because a message that can be decompressed must be readable.
+    pub(super) fn finish(mut self) -> Decoded {
+        let json_bytes = self.reader.json_bytes();
+        self.reservation.charge(json_bytes - self.json_bytes);
+        Decoded {
+            messages: self.reader.into_messages(),
+            json_bytes,
+            reservation: self.reservation,
+        }
     }
 
     /// Decodes one partition's batches starting at offset `next`, and advances `next`.
@@ -73,11 +102,55 @@ impl BatchDecoder {
                 let Some(body) = self.decompress(&mut batch).await.map_err(to_error)? else {
                     return self.stop_for_memory();
                 };
-                let decoded = self.reader.read_records(topic, partition, &batch, body);
+                let earlier_messages = self.reader.messages_mut().len();
+                let decoded = self.read_records(topic, partition, batch, body).await;
                 *next = decoded.map_err(to_error)?;
+                if !self.reserve_json() {
+                    *next = self
+                        .reader
+                        .close_at(earlier_messages.max(1))
+                        .unwrap_or(*next);
+                    return Ok(());
+                }
             }
         }
         Ok(())
+    }
+
+    async fn read_records(
+        &mut self,
+        topic: &str,
+        partition: PartitionIndex,
+        batch: Box<PendingBatch>,
+        body: Bytes,
+    ) -> Result<Offset, BatchReadError> {
+        let body_bytes = body.len();
+        if body_bytes <= INLINE_BODY_BYTES_MAX {
+            let next = self.reader.read_records(topic, partition, &batch, body);
+            consume_bytes(body_bytes).await;
+            return next;
+        }
+        let (mut reader, topic) = (std::mem::take(&mut self.reader), topic.to_owned());
+        let read = move || {
+            let next = reader.read_records(&topic, partition, &batch, body);
+            (reader, next)
+        };
+        let (reader, next) = self.service.meter().offload(read).await;
+        self.reader = reader;
+        next
+    }
+
+    /// Returns whether the budget has room for the JSON of the messages so far.
+    fn reserve_json(&mut self) -> bool {
+        let additional_bytes = self.reader.json_bytes() - self.json_bytes;
+        if additional_bytes < JSON_STEP_BYTES {
+            return true;
+        }
+        let has_grown = self.reservation.try_grow(additional_bytes);
+        if has_grown {
+            self.json_bytes += additional_bytes;
+        }
+        has_grown
     }
 
     /// Returns the decompressed body of a batch, or `None` if the memory budget is exhausted.
@@ -88,9 +161,9 @@ impl BatchDecoder {
         let mut reserved_bytes = 0;
         loop {
             let body = batch.decompress_step(DECOMPRESS_STEP_BYTES)?;
-            let (memory_bytes, processed_bytes) = match &body {
-                Some(body) => (batch.body_memory_bytes(body), body.len()),
-                None => (batch.memory_bytes(), DECOMPRESS_STEP_BYTES),
+            let memory_bytes = match &body {
+                Some(body) => batch.body_memory_bytes(body),
+                None => batch.memory_bytes(),
             };
             if memory_bytes > reserved_bytes {
                 let additional_bytes = memory_bytes - reserved_bytes;
@@ -99,20 +172,18 @@ impl BatchDecoder {
                 }
                 reserved_bytes = memory_bytes;
             }
-            self.bytes_since_yield += processed_bytes;
-            if self.bytes_since_yield >= INLINE_WORK_BYTES_MAX {
-                self.bytes_since_yield = 0;
-                yield_now().await;
-            }
             if body.is_some() {
                 return Ok(body);
             }
+            consume_bytes(DECOMPRESS_STEP_BYTES).await;
         }
     }
 
     /// Ends the response with the messages decoded so far. Fails if there are none.
     fn stop_for_memory(&mut self) -> Result<(), (Rejection, Option<String>)> {
-        if self.reader.close() {
+        let count = self.reader.messages_mut().len();
+        self.reader.close_at(count);
+        if count > 0 {
             return Ok(());
         }
         let detail = "not enough memory to decompress the next batch; retry later";

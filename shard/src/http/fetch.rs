@@ -189,7 +189,7 @@ async fn reserve_request(
 }
 
 async fn respond(context: &mut RequestContext, read: ReadResult) -> HttpResponse {
-    let work = read.fetched_bytes + entry_work(read.messages.len() + read.partitions.len());
+    let work = read.json_bytes + entry_work(read.messages.len() + read.partitions.len());
     context.response_reservation = Some(read.reservation);
     let encode = move || fetch_response(&read.messages, &read.partitions);
     offload_if_large(&context.service, work, encode).await
@@ -275,8 +275,8 @@ async fn has_new_partitions(context: &RequestContext, counts: &PartitionCounts) 
 pub(super) struct ReadResult {
     pub(super) messages: Vec<Message>,
     pub(super) partitions: Vec<FetchedPartition>,
-    /// Total size of the fetched batches.
-    fetched_bytes: usize,
+    /// The approximate size of the messages in JSON.
+    pub(super) json_bytes: usize,
     /// Memory reserved for the messages.
     pub(super) reservation: Reservation,
 }
@@ -344,15 +344,15 @@ async fn read_from(
         delivery: Delivery::Decoded,
     };
     let fetched = context.service.fetch(&requested, &parameters).await;
-    let mut decoder = BatchDecoder::new(request.reader(), fetched.reservation);
+    let mut decoder = BatchDecoder::new(&context.service, request.reader(), fetched.reservation);
     let partitions =
         decode_partitions(&mut decoder, request, planned, starts, fetched.partitions).await;
-    let (messages, reservation) = decoder.finish();
+    let decoded = decoder.finish();
     ReadResult {
-        messages,
+        messages: decoded.messages,
         partitions,
-        fetched_bytes: fetched.bytes,
-        reservation,
+        json_bytes: decoded.json_bytes,
+        reservation: decoded.reservation,
     }
 }
 
@@ -552,7 +552,7 @@ async fn resolve_starts(
 
 /// Decodes the fetched batches and builds each partition's entry in the response.
 async fn decode_partitions(
-    decoder: &mut BatchDecoder,
+    decoder: &mut BatchDecoder<'_>,
     request: &FetchRequest,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],

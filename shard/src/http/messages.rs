@@ -54,5 +54,6 @@ pub(super) async fn read(
     }
     payloads::link(context, &mut read.messages).await;
     context.response_reservation = Some(read.reservation);
-    message_response(offset, format, &read.messages, &read.partitions)
+    let encode = move || message_response(offset, format, &read.messages, &read.partitions);
+    offload_if_large(&context.service, read.json_bytes, encode).await
 }

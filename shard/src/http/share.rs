@@ -21,7 +21,7 @@ use futures_lite::future::or;
 use serde::de::DeserializeOwned;
 
 use super::context::{RequestContext, entry_work, offload_if_large};
-use super::decoder::BatchDecoder;
+use super::decoder::{BatchDecoder, Decoded};
 use super::fetch::all_partitions;
 use super::payloads;
 use crate::randomness::random_id;
@@ -102,7 +102,7 @@ pub(super) async fn fetch(
         ));
     };
     let (leases, reservation) = fetched?;
-    let mut decoder = BatchDecoder::new(request.reader(), reservation);
+    let mut decoder = BatchDecoder::new(service, request.reader(), reservation);
     let (mut ends, mut errors) = (Vec::new(), BTreeMap::new());
     for fetched in leases.logs() {
         consume_budget().await;
@@ -128,10 +128,14 @@ pub(super) async fn fetch(
             rejection: errors.remove(log),
         },
     ));
-    let (mut messages, reservation) = decoder.finish();
+    let Decoded {
+        mut messages,
+        json_bytes,
+        reservation,
+    } = decoder.finish();
     payloads::link(context, &mut messages).await;
     context.response_reservation = Some(reservation);
-    let work = leases.bytes() + entry_work(messages.len() + partitions.len());
+    let work = json_bytes + entry_work(messages.len() + partitions.len());
     let response = offload_if_large(service, work, move || {
         fetch_response(&messages, &partitions)
     })
@@ -143,7 +147,7 @@ pub(super) async fn fetch(
 /// Decodes the leased messages of one log, and sets `end` to the first offset that does not fit.
 async fn decode(
     service: &Service,
-    decoder: &mut BatchDecoder,
+    decoder: &mut BatchDecoder<'_>,
     source: &Source<'_>,
     log: PartitionId,
     leased: &Leased,

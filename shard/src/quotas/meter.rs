@@ -245,15 +245,65 @@ impl Meter {
         delays.max().unwrap_or(0)
     }
 
-    /// Charges a batch that arrived as `bytes` and takes `stored_bytes` in the log.
-    pub fn charge_batch(&self, records: u64, bytes: usize, stored_bytes: usize) {
-        let account = &self.account;
-        account.last_batch.set(Some((records, bytes as u64)));
-        account
-            .recent_bytes
-            .set(account.recent_bytes.get() + stored_bytes as u64);
+    /// Charges a batch that counts as `bytes` of ingress.
+    pub fn charge_batch(&self, records: u64, bytes: usize) {
+        self.account.last_batch.set(Some((records, bytes as u64)));
         self.spend(Rate::IngressBytes, bytes as u64);
         self.spend(Rate::IngressMessages, records);
+    }
+
+    /// Waits until the tenant can pay for `bytes` by which a batch has grown, and for the CPU time so
+    /// far. The bytes are charged even if that fails, because the work is done.
+    ///
+    /// # Errors
+    /// [`Rejection::Throttled`] once the request may wait no longer. The error is not [counted](Self::count).
+    pub async fn charge_expansion(&self, bytes: usize, may_wait: bool) -> Result<(), Rejection> {
+        let (shard, account, wait) = (&self.shard, &self.account, self.wait.get());
+        let (bytes, mut acquired) = (bytes as u64, 0);
+        let paid = async {
+            if may_wait {
+                account.charge_cpu();
+                let tokens = account.acquire(shard, Rate::Cpu, |_| 1, wait).await?;
+                account.spend(Rate::Cpu, 0, tokens);
+                acquired = account
+                    .acquire(shard, Rate::IngressBytes, |_| bytes, wait)
+                    .await?;
+            }
+            Ok(())
+        };
+        let paid = paid.await;
+        account.spend(Rate::IngressBytes, bytes, acquired);
+        paid
+    }
+
+    /// Whether the request has paid for more than a second of the ingress quota in advance.
+    pub fn has_prepaid_burst(&self) -> bool {
+        let prepaid = self.prepaid[Rate::IngressBytes as usize].get();
+        let limit = self.account.limit(&self.shard, Rate::IngressBytes);
+        limit.is_some_and(|limit| prepaid > limit.tokens_in(1_000))
+    }
+
+    /// Checks that the tenant is below [`Quota::StoredBytes`], and that a batch of `bytes` takes it at most
+    /// `overshoot_bytes` above. The error is [counted](Self::count).
+    pub fn admit_batch(&self, bytes: usize, overshoot_bytes: usize) -> Result<(), Rejection> {
+        self.admit_storage()
+            .map_err(|rejection| self.count(rejection))?;
+        if bytes <= overshoot_bytes {
+            return Ok(());
+        }
+        let recent_bytes = self.account.recent_bytes.get();
+        self.admit_bytes(
+            Quota::StoredBytes,
+            recent_bytes,
+            (bytes - overshoot_bytes) as u64,
+        )
+    }
+
+    /// Counts `bytes` as stored until the next view of the cluster's usage arrives.
+    pub fn charge_stored(&self, bytes: usize) {
+        self.account
+            .recent_bytes
+            .update(|recent| recent.saturating_add(bytes as u64));
     }
 
     /// Waits for the token of a new producer id and spends it.

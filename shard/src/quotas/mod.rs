@@ -72,8 +72,9 @@ impl CoreQuotas {
                 let groups = view.cluster.iter().filter(|it| it.1 == Quota::Groups);
                 let remote = groups.map(|(id, quota, _)| (id, self.remote_amount(id, quota)));
                 shard.step(Event::RemoteGroups(remote.collect()));
-                let full = shard.image(|image| view.over_storage_quota(image.registry()).collect());
-                shard.step(Event::OverStorageQuota(full));
+                let headroom =
+                    shard.image(|image| view.storage_headroom(image.registry()).collect());
+                shard.step(Event::StorageHeadroom(headroom));
             }
         }
     }

@@ -29,6 +29,7 @@ use corelog_wire::consumer_protocol::decode_assignment;
 
 use super::routing::RETRY_DELAY;
 use super::{Delivery, FetchParameters, Service};
+use crate::counters::AdmissionRejection;
 use crate::reservation::{Pool, Reservation};
 
 const READ_BYTES: usize = 512 << 10;
@@ -36,7 +37,7 @@ const READ_BYTES: usize = 512 << 10;
 /// Maximum number of reads for one page.
 const PAGE_READS_MAX: usize = 64;
 
-/// A page ends once it retains this many bytes of batches.
+/// A page ends once it retains this many bytes of batches, or has twice as many of JSON.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// A dry run stops counting after this many milliseconds.
@@ -260,11 +261,7 @@ impl Service {
             let remaining = size - entries.len();
             let end = found.get(remaining).map(|it| it.position).or(read_end);
             next = scope.seek((partition, end.unwrap_or(offset)));
-            if !found.is_empty() {
-                retained_bytes += bytes;
-                reservation =
-                    Reservation::charged(&self.shard, Pool::Responses, 2 * retained_bytes);
-            }
+            let first = entries.len();
             entries.extend(
                 found
                     .into_iter()
@@ -276,6 +273,14 @@ impl Service {
                         payload_ref: None,
                     }),
             );
+            if entries.len() > first {
+                let json_bytes: usize = entries[first..]
+                    .iter()
+                    .map(DeadLetterEntry::json_bytes)
+                    .sum();
+                retained_bytes += bytes.max(json_bytes / 2);
+                reservation.charge(bytes + json_bytes);
+            }
         }
         self.mark_redriven(scope.retry_topic, &mut entries).await;
         Ok((
@@ -362,20 +367,28 @@ impl Service {
         }
         let source = self.require_partition(name, request.partition.get())?;
         self.fenced_position(group, &request, source).await?;
-        let (read, _reservation) = self
+        let (read, mut reservation) = self
             .read_batches(source, offset, 1)
             .await
             .map_err(|it| it.rejection)?;
+        let permit = self.shard.validation_permits.acquire().await;
         let batch = self
             .meter
             .offload(move || extract_message(read, source, offset))
             .await;
+        drop(permit);
         let batch = batch.ok_or_else(|| {
             invalid(format!(
                 "partition {name}-{} has no message at offset {offset}",
                 source.partition
             ))
         })?;
+        // The message may be far larger than its compressed batch.
+        if batch.len() > READ_BYTES && !reservation.try_grow(batch.len()) {
+            let counters = &self.shard.counters;
+            counters.record_rejection(AdmissionRejection::ExceedsBudget);
+            return Err(Rejection::Overloaded.into());
+        }
         let topic = self
             .subscribe(group, source.topic, SubscriptionKind::Consumer, None)
             .await?;

@@ -1,4 +1,13 @@
 //! Produce: validates each batch on the receiving core, then sends it to the partition's leader.
+//!
+//! Invariants:
+//! 1. A batch is decompressed only after its partition was authorized, and beyond its first slice only
+//!    with one of the core's validation permits. No request waits for a quota while it holds one.
+//! 2. A batch counts toward the ingress quota with the largest of its size as received, its size as
+//!    stored and a fraction of its decompressed size. It pays for its growth before it is stored, or even if
+//!    it is invalid.
+//! 3. Each batch is checked against the quota of stored bytes. Once a quota has rejected a batch, the
+//!    later ones of the request are rejected without being decompressed.
 
 use bytes::Bytes;
 use corelog_engine::admission::RequestClass;
@@ -31,6 +40,22 @@ const LEADER_PROBES_MAX: usize = 128;
 /// Bytes that batch validation decompresses before it yields.
 const VALIDATION_SLICE_BYTES: usize = 256 << 10;
 
+/// The cost of creating a decoder and its first buffer, in decompressed bytes.
+const DECODER_COST_BYTES: usize = 8 << 10;
+
+/// Batches above this size, before or after decompression, are validated on another thread. Their records
+/// are checked in one step, which takes milliseconds per mebibyte if they consist of empty headers.
+const INLINE_VALIDATION_BYTES_MAX: usize = 2 << 20;
+
+/// Bytes that one step decompresses on another thread. A permit is passed on between steps.
+const OFFLOADED_SLICE_BYTES: usize = 16 << 20;
+
+/// A batch counts toward the ingress quota with at least its decompressed size divided by this number.
+const UNCHARGED_COMPRESSION_RATIO: usize = 32;
+
+/// How far a batch may take a tenant above its quota of stored bytes, if the client has sent as much.
+const STORED_OVERSHOOT_BYTES_MAX: usize = 1 << 20;
+
 /// An admitted produce request. It must be kept until all of its batches have completed.
 pub struct Produce {
     service: Service,
@@ -39,8 +64,20 @@ pub struct Produce {
     deadline: Monotonic,
     ignores_min_insync: bool,
     transaction: Option<TransactionRef>,
-    /// Memory for batches that grew when they were recompressed.
+    /// Memory for batches that are larger than they were received.
     reservations: Vec<Reservation>,
+    /// Whether a batch has been charged more than its size as received.
+    has_expanded: bool,
+    /// The error of the quota that has rejected a batch (invariant 3).
+    quota_rejection: Option<Rejection>,
+}
+
+/// The sizes that determine what the batches of one partition cost, in bytes.
+struct BatchCost {
+    received: usize,
+    decompressed: usize,
+    /// The ingress that is charged so far, or that was prepaid with the request.
+    charged: usize,
 }
 
 /// A partition that the principal may write to, with its topic's validation rules.
@@ -149,23 +186,25 @@ impl Produce {
         records: Bytes,
         follows_rejected: bool,
     ) -> Result<PendingPublish, PublishRejection> {
-        let partition = target.partition;
-        let service = &self.service;
-        let bytes = records.len();
-        let (batches, key_check) = service
-            .prepare_batches(records, target, &mut self.reservations)
-            .await?;
-        // A mirror pays 1 MiB for the offsets that fill a segment.
-        let bytes = bytes + (batches.skipped_offsets() >> 11) as usize;
+        if let Some(rejection) = self.quota_rejection {
+            return Err(rejection.into());
+        }
+        let (partition, received) = (target.partition, records.len());
+        let (batches, key_check) = self.prepare_batches(records, target).await?;
         let is_transactional = |it: &VerifiedBatch| it.header.attributes.is_transactional();
         let transaction = match &self.transaction {
             _ if !batches.batches().iter().any(is_transactional) => None,
             Some(transaction) => Some(Box::new(transaction.clone())),
             None => return Err(Rejection::TransactionalIdAuthorizationFailed.into()),
         };
-        service
-            .meter
-            .charge_batch(batches.record_count(), bytes, batches.bytes().len());
+        let (meter, stored) = (&self.service.meter, batches.bytes().len());
+        meter
+            .admit_batch(stored, received.min(STORED_OVERSHOOT_BYTES_MAX))
+            .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
+        meter.charge_stored(stored);
+        // A mirror pays 1 MiB for the offsets that fill a segment.
+        let bytes = received + (batches.skipped_offsets() >> 11) as usize;
+        meter.charge_batch(batches.record_count(), bytes);
         // A leader holds a batch while it pins its payloads, and keeps later ones behind it only by producer id.
         let is_barrier = !batches.references().is_empty() && batches.start().is_none();
         let publish = Publish {
@@ -179,12 +218,98 @@ impl Produce {
             serial: None,
             key_check,
         };
-        let pending = service.send(partition, Request::Publish(publish));
+        let pending = self.service.send(partition, Request::Publish(publish));
         match pending.rejection() {
             Some(rejection) => Err(rejection.into()),
             None if is_barrier => Ok(PendingPublish(Err(Box::new(pending.await)))),
             None => Ok(PendingPublish(Ok(pending))),
         }
+    }
+
+    /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
+    /// reserved until the request completes.
+    ///
+    /// # Errors
+    /// The first rule that the publish violates, [`Rejection::Overloaded`] if the memory is not available, or
+    /// [`Rejection::Throttled`] if the tenant cannot pay for the decompression.
+    async fn prepare_batches(
+        &mut self,
+        bytes: Bytes,
+        target: ProduceTarget,
+    ) -> Result<(VerifiedBatches, Option<KeyCheck>), PublishRejection> {
+        let mut rules = target.rules;
+        // Recompression holds the decompressed batch and its output at the same time. A mirror's batch is never
+        // recompressed, and may exceed the limit of its source by a message id.
+        let copies = if rules.mirror_source.is_some() { 1 } else { 2 };
+        rules.decompressed_bytes_max = rules
+            .decompressed_bytes_max
+            .min(self.service.shard.settings().resources.memory_bytes / copies);
+        let mut cost = BatchCost {
+            received: bytes.len(),
+            decompressed: 0,
+            charged: bytes.len(),
+        };
+        let mut validator = BatchValidator::new(bytes, rules);
+        if let Some(routing) = target.routing {
+            validator.check_keys(routing, target.partition.partition.get());
+        }
+        let mut batches = loop {
+            let progress;
+            (validator, progress) = self.service.validate(validator, cost.received).await;
+            cost.decompressed = validator.decompressed_bytes();
+            let progress = progress.inspect_err(|_| self.count_invalid_batch());
+            let paid = self.pay(&mut cost, 0).await;
+            let progress = progress?;
+            paid?;
+            if let Progress::Done(batches) = progress {
+                break batches;
+            }
+        };
+        if let Some(compression) = rules.compression
+            && !batches.uses_codec(compression.codec)
+        {
+            let _permit = self.service.shard.validation_permits.acquire().await;
+            let recompress = move || batches.recompress(compression, rules.batch_bytes_max);
+            let recompressed = self.service.meter.offload(recompress).await;
+            batches = recompressed.inspect_err(|_| self.count_invalid_batch())?;
+        }
+        let stored = batches.bytes().len();
+        if stored > cost.received {
+            // The tenant must not pay for a batch that cannot be stored.
+            (self.service.meter)
+                .admit_batch(stored, cost.received.min(STORED_OVERSHOOT_BYTES_MAX))
+                .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
+            let mut reservation = Reservation::new(&self.service.shard, Pool::Unqueued);
+            if !reservation.try_grow(stored - cost.received) {
+                let counters = &self.service.shard.counters;
+                counters.record_rejection(AdmissionRejection::ExceedsBudget);
+                return Err(Rejection::Overloaded.into());
+            }
+            self.pay(&mut cost, stored).await?;
+            self.reservations.push(reservation);
+        }
+        Ok((batches, validator.key_check()))
+    }
+
+    /// Charges what the batches cost beyond their size as received (invariant 2).
+    async fn pay(&mut self, cost: &mut BatchCost, stored_bytes: usize) -> Result<(), Rejection> {
+        let due = stored_bytes.max(cost.decompressed / UNCHARGED_COMPRESSION_RATIO);
+        if due <= cost.charged {
+            return Ok(());
+        }
+        let bytes = due - std::mem::replace(&mut cost.charged, due);
+        let meter = &self.service.meter;
+        // An uncompressed batch grows little. A request above the burst would wait for its own debt, and
+        // could then fail on every attempt.
+        let may_wait = cost.decompressed > 0 && (self.has_expanded || !meter.has_prepaid_burst());
+        self.has_expanded = true;
+        let paid = meter.charge_expansion(bytes, may_wait).await;
+        paid.inspect_err(|rejection| self.quota_rejection = Some(meter.count(*rejection)))
+    }
+
+    fn count_invalid_batch(&self) {
+        let counters = &self.service.shard.counters;
+        counters.record_rejection(AdmissionRejection::BatchValidation);
     }
 }
 
@@ -208,6 +333,8 @@ impl Service {
             ignores_min_insync,
             transaction: None,
             reservations: Vec::new(),
+            has_expanded: false,
+            quota_rejection: None,
         })
     }
 
@@ -276,69 +403,49 @@ impl Service {
         Ok(producer)
     }
 
-    /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
-    /// added to `reservations`, which the caller holds until the publish completes.
-    ///
-    /// # Errors
-    /// The first rule that the publish violates, or [`Rejection::Overloaded`] if the memory is not available.
-    async fn prepare_batches(
-        &self,
-        bytes: Bytes,
-        target: ProduceTarget,
-        reservations: &mut Vec<Reservation>,
-    ) -> Result<(VerifiedBatches, Option<KeyCheck>), PublishRejection> {
-        let mut rules = target.rules;
-        // Recompression holds the decompressed batch and its output at the same time. A mirror's batch is never
-        // recompressed, and may exceed the limit of its source by a message id.
-        let copies = if rules.mirror_source.is_some() { 1 } else { 2 };
-        rules.decompressed_bytes_max = rules
-            .decompressed_bytes_max
-            .min(self.shard.settings().resources.memory_bytes / copies);
-        let count = |_: &PublishRejection| {
-            self.shard
-                .counters
-                .record_rejection(AdmissionRejection::BatchValidation)
-        };
-        let received_bytes = bytes.len();
-        let mut validator = BatchValidator::new(bytes, rules);
-        if let Some(routing) = target.routing {
-            validator.check_keys(routing, target.partition.partition.get());
-        }
-        let batches = self.validate(&mut validator).await.inspect_err(count)?;
-        let key_check = validator.key_check();
-        let Some(compression) = rules.compression.filter(|it| !batches.uses_codec(it.codec)) else {
-            return Ok((batches, key_check));
-        };
-        let _permit = self.shard.validation_permits.acquire().await;
-        let batches = self
-            .meter
-            .offload(move || batches.recompress(compression, rules.batch_bytes_max));
-        let batches = batches.await.inspect_err(count)?;
-        if batches.bytes().len() > received_bytes {
-            let mut reservation = Reservation::new(&self.shard, Pool::Unqueued);
-            if !reservation.try_grow(batches.bytes().len() - received_bytes) {
-                return Err(Rejection::Overloaded.into());
-            }
-            reservations.push(reservation);
-        }
-        Ok((batches, key_check))
-    }
-
+    /// Validates one or more whole batches of a publish of `received_bytes`.
     async fn validate(
         &self,
-        validator: &mut BatchValidator,
-    ) -> Result<VerifiedBatches, PublishRejection> {
+        mut validator: BatchValidator,
+        received_bytes: usize,
+    ) -> (BatchValidator, Result<Progress, PublishRejection>) {
         tenants::yield_if_due().await;
-        let mut permit = None;
+        let (start_bytes, mut permit) = (validator.decompressed_bytes(), None);
+        let permits = &self.shard.validation_permits;
         loop {
-            match validator.step(VALIDATION_SLICE_BYTES)? {
-                Progress::Done(batches) => return Ok(batches),
-                Progress::More => yield_now().await,
+            let earlier_bytes = validator.decompressed_bytes();
+            let progress;
+            if received_bytes.max(earlier_bytes - start_bytes) > INLINE_VALIDATION_BYTES_MAX {
+                if permit.is_none() {
+                    permit = Some(permits.acquire().await);
+                }
+                let step = move || {
+                    let progress = validator.step(OFFLOADED_SLICE_BYTES);
+                    (validator, progress)
+                };
+                (validator, progress) = self.meter.offload(step).await;
+            } else {
+                progress = validator.step(VALIDATION_SLICE_BYTES);
             }
-            // Small batches finish in the first slice and need no permit.
-            if permit.is_none() {
-                permit = Some(self.shard.validation_permits.acquire().await);
+            let step_bytes = validator.decompressed_bytes() - earlier_bytes;
+            // Small batches finish in their first slice and need no permit.
+            let is_complete = !validator.is_decompressing();
+            if !is_complete && permit.is_none() {
+                permit = permits.try_acquire();
+                if permit.is_none() {
+                    // Any number of connections can wait here.
+                    validator.release_memory();
+                    permit = Some(permits.acquire().await);
+                }
             }
+            if !is_complete {
+                yield_now().await;
+                continue;
+            }
+            if step_bytes > 0 {
+                tenants::consume_bytes(step_bytes + DECODER_COST_BYTES).await;
+            }
+            return (validator, progress);
         }
     }
 }

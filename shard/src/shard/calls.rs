@@ -43,8 +43,10 @@ async fn call(shard: &Rc<Shard>, share: Share, id: PartitionId, request: Request
             .map(|it| (it.broker, it.core))
             .ok_or(Rejection::NotLeader)
     })?;
-    if matches!(request, Request::Publish(_)) {
-        Meter::new(shard, share.tenant).admit_storage()?;
+    if let Request::Publish(publish) = &request {
+        let meter = Meter::new(shard, share.tenant);
+        meter.admit_storage()?;
+        meter.charge_stored(publish.batches.bytes().len());
     }
     let now = clock::monotonic();
     let limit = Duration::from_millis(request.response_deadline(now).ms_since(now));

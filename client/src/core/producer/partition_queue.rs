@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use corelog_batch::headers::DELIVER_AT;
+use corelog_batch::headers::{DELIVER_AT, without_repeats};
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BuildError, HeaderRef, decompress, record_refs,
 };
@@ -544,6 +544,8 @@ fn append_to(
         .copied()
         .chain(deliver_at)
         .chain(id_header);
+    // A forwarded record may have these headers already, and a broker rejects a repeated one.
+    let headers = without_repeats(headers);
     builder
         .append_with(record.timestamp_ms, record.key, record.value, headers)
         .map(|_| ())

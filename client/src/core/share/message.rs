@@ -60,8 +60,7 @@ impl Message {
             let (partition, offset) = (self.partition.cast_unsigned(), self.offset.cast_unsigned());
             headers::derived_message_id(&self.topic_id.0, partition, offset).into()
         };
-        self.text_header(headers::MESSAGE_ID)
-            .map_or_else(derive, Cow::Borrowed)
+        headers::message_id(self.headers.refs()).map_or_else(derive, Cow::Borrowed)
     }
 
     /// The error text of the previous attempt.

@@ -68,12 +68,5 @@ impl<R: Runtime> fmt::Debug for PayloadLoad<R> {
 /// Removes the `corelog.object` header of a record whose payload was loaded. Brokers reject that header,
 /// so an application could otherwise not forward the record.
 pub(in crate::transport) fn remove_reference(record_headers: &mut RecordHeaders) {
-    let mut names = record_headers.refs().map(|header| header.key);
-    let Some(index) = names.position(|name| name == headers::OBJECT.as_bytes()) else {
-        return;
-    };
-    let end_of = |count| record_headers.prefix(count).encoded().len();
-    let mut encoded = record_headers.encoded().to_vec();
-    encoded.drain(end_of(index)..end_of(index + 1));
-    *record_headers = RecordHeaders::from_encoded(encoded.into()).unwrap_or_default();
+    *record_headers = record_headers.without(headers::OBJECT);
 }

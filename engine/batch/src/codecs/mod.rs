@@ -158,7 +158,10 @@ impl Stream {
             Self::Gzip(decoder) => step_gzip(decoder, output),
             Self::SnappyRaw(body) => {
                 snappy::decompress_raw_block(body, output)?;
-                Ok(Step::Ended)
+                // The stream ends in another step, so that the caller can yield after a large block.
+                let step_bytes = body.len() + output.as_slice().len();
+                *self = Self::SnappyFramed(Bytes::new());
+                Ok(Step::Progress(step_bytes))
             }
             Self::SnappyFramed(rest) => {
                 if rest.is_empty() {

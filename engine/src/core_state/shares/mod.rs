@@ -8,6 +8,7 @@
 mod content;
 mod fetches;
 mod retry_log;
+mod storage;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,11 +18,12 @@ use bytes::Bytes;
 use self::content::ContentLimit;
 use self::fetches::ShareFetches;
 use self::retry_log::RetryLog;
+use self::storage::StorageAllowance;
 use super::calls::Calls;
 use crate::context::{Context, CoreSettings, Environment};
 use crate::effect::CallId;
 use crate::fairness::{Share, SharedLimit};
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId, TenantId};
 use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
@@ -43,6 +45,7 @@ pub(super) struct Shares {
     armed: BTreeMap<PartitionId, Monotonic>,
     memory: SharedLimit,
     content: ContentLimit,
+    storage: StorageAllowance,
 }
 
 #[derive(Debug, Default)]
@@ -196,7 +199,13 @@ impl Shares {
             armed: BTreeMap::new(),
             memory: SharedLimit::new(settings.share.memory_bytes),
             content: ContentLimit::new(settings.share.memory_bytes),
+            storage: StorageAllowance::default(),
         }
+    }
+
+    /// Takes effect when a log is next polled.
+    pub fn set_storage_headroom(&mut self, headroom: BTreeMap<TenantId, u64>) {
+        self.storage = StorageAllowance::new(headroom);
     }
 
     pub fn handle(
@@ -314,7 +323,7 @@ impl Shares {
             self.poll(id, partitions, cx);
         }
         if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get_mut(id)) {
-            for fetch in log.flush(replica, &mut self.calls, cx) {
+            for fetch in log.flush(replica, &mut self.calls, &mut self.storage, cx) {
                 self.fetches.on_lease(fetch, id, Ok(()), cx);
             }
             log.charge(&mut self.memory, &mut self.content);
@@ -337,7 +346,7 @@ impl Shares {
     fn poll(&mut self, id: PartitionId, partitions: &Partitions, cx: &mut Context) {
         if let Some((log, replica)) = self.logs.loaded.get_mut(&id).zip(partitions.get(id)) {
             log.charge(&mut self.memory, &mut self.content);
-            log.poll(replica, &mut self.calls, cx);
+            log.poll(replica, &mut self.calls, &self.storage, cx);
         }
     }
 

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::content::ContentLimit;
+use super::storage::StorageAllowance;
 use crate::context::{Context, Environment};
 use crate::core_state::calls::{Calls, fetched_batches, replay_read};
 use crate::core_state::writer::{COMMIT_TIMEOUT_MS, Writer};
@@ -79,6 +80,8 @@ pub(super) struct RetryLog {
     memory_bytes_max: usize,
     content_bytes: usize,
     content_bytes_max: usize,
+    /// As of the last poll.
+    is_over_quota: bool,
 }
 
 impl RetryLog {
@@ -97,6 +100,7 @@ impl RetryLog {
             memory_bytes_max: 0,
             content_bytes: 0,
             content_bytes_max: 0,
+            is_over_quota: false,
         }
     }
 
@@ -121,7 +125,7 @@ impl RetryLog {
             policy: self.policy.as_ref()?,
             memory_bytes_max: self.memory_bytes_max,
             content_bytes_max: self.content_bytes_max,
-            is_over_quota: env.tenants_over_storage_quota.contains(&self.tenant),
+            is_over_quota: self.is_over_quota,
             is_congested: env.disk_level == DiskLevel::Full || self.writer.is_congested(),
             effects: &mut self.effects,
         };
@@ -263,7 +267,14 @@ impl RetryLog {
     }
 
     /// Continues the replay, or lets the share partition perform its due work.
-    pub fn poll(&mut self, replica: &Replica, calls: &mut Calls, cx: &mut Context) {
+    pub fn poll(
+        &mut self,
+        replica: &Replica,
+        calls: &mut Calls,
+        storage: &StorageAllowance,
+        cx: &mut Context,
+    ) {
+        self.is_over_quota = storage.is_spent(self.tenant);
         if let Phase::Replaying(next) = self.phase {
             let log = self.start..replica.log().end();
             if next < log.end {
@@ -295,6 +306,7 @@ impl RetryLog {
         &mut self,
         replica: &mut Replica,
         calls: &mut Calls,
+        storage: &mut StorageAllowance,
         cx: &mut Context,
     ) -> Vec<RequestId> {
         let mut fetches = Vec::new();
@@ -303,7 +315,10 @@ impl RetryLog {
         }
         for effect in self.effects.drain(..) {
             match effect {
-                ShareEffect::Append(batch) => self.writer.append(batch, cx.now),
+                ShareEffect::Append(batch) => {
+                    storage.spend(self.tenant, batch.len());
+                    self.writer.append(batch, cx.now);
+                }
                 ShareEffect::Call(token, target, request)
                     if target == self.id || matches!(request, Request::Publish(_)) =>
                 {

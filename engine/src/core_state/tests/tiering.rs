@@ -3,7 +3,10 @@
 use std::string::String;
 use std::vec::Vec;
 
+use corelog_batch::{BatchBuilder, BatchOptions, Codec};
+
 use super::harness::{Broker, ORDERS, partition};
+use crate::batch_validation::VerifiedBatches;
 use crate::disk::DiskLevel;
 use crate::effect::Event;
 use crate::ids::{Offset, PartitionId};
@@ -187,6 +190,52 @@ fn lookups_across_both_tiers_equal_a_linear_scan() {
     assert!(matches!(below, Err(Rejection::OffsetOutOfRange(_))));
     assert_eq!(paths(&broker, ".index").len(), 3);
     assert_eq!(paths(&broker, ".manifest").len(), 1);
+}
+
+#[test]
+fn remote_lookups_decompress_a_large_batch_in_steps() {
+    let mut broker = tiered();
+    let mut builder = BatchBuilder::new(BatchOptions {
+        codec: Codec::Zstd,
+        batch_bytes_max: usize::MAX,
+        ..BatchOptions::default()
+    });
+    for timestamp_ms in [6_000, 9_000, 7_000, 8_000] {
+        let value = std::vec![0; 1 << 20];
+        builder
+            .append(timestamp_ms, None, Some(&value), &[])
+            .unwrap();
+    }
+    let batch = VerifiedBatches::from_internal(builder.build().unwrap().freeze());
+    broker.publish_batches(LOG, batch).unwrap();
+    append(&mut broker, 7);
+    broker.advance_ms(5_000);
+    delete_before(&mut broker, 2);
+    assert!(local_start(&broker) > 4);
+    let queries = [OffsetQuery::AtOrAfterMs(6_000), OffsetQuery::MaxTimestamp];
+    let requests = queries.map(|query| {
+        broker.send(Request::FindOffset(FindOffset {
+            partition: LOG,
+            query,
+            leader_epoch: None,
+            isolation: Default::default(),
+        }))
+    });
+    broker.advance_ms(1_000);
+    assert!(
+        requests
+            .iter()
+            .all(|id| broker.take_response(*id).is_none())
+    );
+    broker.advance_ms(15_000);
+    for (id, expected) in requests.into_iter().zip([2, 3]) {
+        match broker.take_response(id) {
+            Some(Ok(Response::OffsetFound(found))) => {
+                assert_eq!(found.offset, Some(Offset(expected)))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
 }
 
 #[test]

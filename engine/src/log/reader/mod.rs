@@ -12,6 +12,7 @@ mod time_lookup;
 mod time_scan;
 
 pub(super) use batch_reads::{ReadMode, ReadRequest};
+pub(crate) use time_scan::BlockScan;
 
 use alloc::vec::Vec;
 use core::ops::Range;

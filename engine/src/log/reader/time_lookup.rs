@@ -49,6 +49,21 @@ pub(super) struct Search {
 }
 
 impl Search {
+    /// A search of the records from `start`.
+    pub fn starting_at(start: Offset, query: TimeQuery) -> Self {
+        Self {
+            query,
+            start,
+            up_to: Offset(u64::MAX),
+            best: None,
+        }
+    }
+
+    /// The best match so far.
+    pub fn best(&self) -> Option<FoundRecord> {
+        self.best
+    }
+
     /// Whether a range that starts at `offset` and has this maximum timestamp can contain the
     /// result.
     pub fn may_match(&self, offset: Offset, max_timestamp_ms: i64) -> bool {

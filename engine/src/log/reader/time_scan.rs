@@ -10,15 +10,16 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 
-use corelog_batch::{BatchHeader, Codec, DecompressStatus, Decompressor, Records};
+use bytes::Bytes;
+use corelog_batch::{BatchHeader, Batches, Codec, DecompressStatus, Decompressor, Records};
 
 use super::time_lookup::Search;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::{BATCH_DECOMPRESSED_BYTES_MAX, LOOKUP_STEP_BYTES, SCAN_READ_BYTES};
-use crate::log::FoundRecord;
 use crate::log::batch_check::{BatchCheck, is_misplaced};
 use crate::log::cursor::{Chunk, Cursor};
 use crate::log::index::IndexRange;
+use crate::log::{FoundRecord, TimeQuery};
 
 /// The cost of examining one record, expressed in decompressed bytes.
 const RECORD_COST_BYTES: usize = 32;
@@ -117,10 +118,7 @@ impl TimeScan {
             let has_records = header.record_count > 0 && !header.attributes.is_control();
             if has_records && search.may_match(from.offset, header.max_timestamp_ms) {
                 let batch = self.chunk.bytes.slice_ref(&self.chunk.at(from)[..bytes]);
-                let decompressor = Decompressor::new(&batch, BATCH_DECOMPRESSED_BYTES_MAX)
-                    .map_err(|error| format!("failed to decompress batch: {error}"))?;
-                let body = Body::Decompressing(decompressor);
-                self.batch = Some(Box::new(BatchScan { header, body }));
+                self.batch = Some(Box::new(BatchScan::new(header, &batch)?));
             } else {
                 self.cursor.skip(&header);
             }
@@ -129,7 +127,68 @@ impl TimeScan {
     }
 }
 
+/// The scan of verified batches that are already in memory, such as a block of the remote tier.
+#[derive(Debug)]
+pub(crate) struct BlockScan {
+    search: Search,
+    start: Offset,
+    batches: Batches,
+    batch: Option<BatchScan>,
+}
+
+impl BlockScan {
+    /// Searches the records of `block` from `start`.
+    pub fn new(block: Bytes, start: Offset, query: TimeQuery) -> Self {
+        Self {
+            search: Search::starting_at(start, query),
+            start,
+            batches: corelog_batch::batches(block),
+            batch: None,
+        }
+    }
+
+    /// Runs the scan for one time slice. Returns whether it is finished.
+    ///
+    /// # Errors
+    /// If a batch cannot be decoded.
+    pub fn step(&mut self) -> Result<bool, String> {
+        let mut budget = LOOKUP_STEP_BYTES;
+        while budget > 0 {
+            if let Some(batch) = &mut self.batch
+                && !batch.step(&mut self.search, &mut budget)?
+            {
+                return Ok(false);
+            }
+            self.batch = None;
+            let next = self.batches.next().filter(|_| !self.search.is_complete());
+            let Some(Ok((header, batch))) = next else {
+                return Ok(true);
+            };
+            let offset = Offset::from_wire(header.base_offset).unwrap_or_default();
+            if header.next_offset() > self.start.to_wire()
+                && !header.attributes.is_control()
+                && self.search.may_match(offset, header.max_timestamp_ms)
+            {
+                self.batch = Some(BatchScan::new(header, &batch)?);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The result of a finished scan.
+    pub fn found(&self) -> Option<FoundRecord> {
+        self.search.best()
+    }
+}
+
 impl BatchScan {
+    fn new(header: BatchHeader, batch: &Bytes) -> Result<Self, String> {
+        let decompressor = Decompressor::new(batch, BATCH_DECOMPRESSED_BYTES_MAX)
+            .map_err(|error| format!("failed to decompress batch: {error}"))?;
+        let body = Body::Decompressing(decompressor);
+        Ok(Self { header, body })
+    }
+
     /// Decompresses and scans until the budget is exhausted. Returns true once the batch is
     /// finished.
     fn step(&mut self, search: &mut Search, budget: &mut usize) -> Result<bool, String> {
@@ -175,7 +234,7 @@ fn scan_records(
         if search.is_complete() {
             return Ok(true);
         }
-        *budget = budget.saturating_sub(RECORD_COST_BYTES);
+        *budget = budget.saturating_sub(RECORD_COST_BYTES + record.headers.encoded().len());
         if *budget == 0 {
             return Ok(false);
         }

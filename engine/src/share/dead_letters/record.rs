@@ -5,7 +5,8 @@
 //! 1. A record is read as a dead letter only if an outbox wrote its batch and its MAC matches the
 //!    subscription's secret. This excludes forgeries, copies and the dead letters of other groups.
 //! 2. Reading removes only the last set of dead-letter headers, so a message that was itself a dead
-//!    letter keeps its own.
+//!    letter keeps its own. Writing drops the earlier sets only if the record would otherwise exceed
+//!    [`headers::DEAD_LETTER_HEADERS_MAX`].
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -19,7 +20,7 @@ use siphasher::sip::SipHasher24;
 
 use crate::ids::{Offset, PartitionId};
 use crate::producer::batch_producer;
-use crate::share::message::messages;
+use crate::share::message::{DEAD_LETTER_SET_MAX, messages};
 use crate::share::{DeadLetterFilter, ErrorClass, FailedAttempt, History, Message, Subscription};
 
 /// Longest message id that is kept when the content is omitted, in bytes.
@@ -209,6 +210,13 @@ impl Encoder<'_> {
             content.headers_with(&added),
         );
         added.push((names::MAC, mac.to_string()));
+        let set = added
+            .iter()
+            .filter(|(name, _)| *name != headers::MESSAGE_ID);
+        assert!(
+            set.count() <= DEAD_LETTER_SET_MAX,
+            "too many dead-letter headers"
+        );
         let failed_ms = last
             .and_then(|it| i64::try_from(it.at_ms).ok())
             .unwrap_or(0);

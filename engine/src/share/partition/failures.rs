@@ -24,7 +24,8 @@ use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext
 const LISTED_KEY_BYTES_MAX: usize = 256;
 const LISTED_ERROR_BYTES_MAX: usize = 128;
 
-/// Copies failed messages into the retry log, up to the first one that is not cached.
+/// Copies failed messages into the retry log, up to the first one that is not cached or that the
+/// quota of stored bytes has no room for.
 pub(super) fn park_failed(
     state: &mut State,
     source: &SourceCache,
@@ -39,7 +40,9 @@ pub(super) fn park_failed(
         };
         let message = match (state.parked.get(offset), source.lookup(offset)) {
             (Some(parked), _) => copies.take(parked.copy),
-            (None, Lookup::Batch(batch)) => batch.messages(offset).next(),
+            (None, Lookup::Batch(batch)) if !state.exceeds_quota(cx) => {
+                batch.messages(offset).next()
+            }
             _ => None,
         };
         let Some(message) = message.filter(|it| it.offset.0 == offset) else {

@@ -79,7 +79,12 @@ impl State {
             || (self.parked.len() + self.backlogs.len() >= cx.settings.parked_max
                 && holds(Rule::ParkedLimit))
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
-            || (cx.is_over_quota && self.copy_bytes() >= OVER_QUOTA_COPY_BYTES_MAX)
+            || self.exceeds_quota(cx)
+    }
+
+    /// Whether the tenant's quota of stored bytes forbids copying another message into the retry log.
+    pub fn exceeds_quota(&self, cx: &ShareContext) -> bool {
+        cx.is_over_quota && self.copy_bytes() >= OVER_QUOTA_COPY_BYTES_MAX
     }
 
     /// Logs and applies an entry.

@@ -1,7 +1,11 @@
 //! Tests for converting record batches to messages.
 
 use bytes::{Bytes, BytesMut};
-use corelog_batch::{BatchOptions, Batches, Codec, batches as split, stamp};
+use corelog_batch::headers::OBJECT;
+use corelog_batch::payload::PayloadRef;
+use corelog_batch::{
+    BatchBuilder, BatchOptions, Batches, Codec, HeaderRef, batches as split, stamp,
+};
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use proptest::prelude::*;
@@ -150,6 +154,63 @@ fn size_limit_applies_to_all_but_first_record() {
     let mut reader = MessageReader::new(9, 1_000);
     assert_eq!(read_from(&mut reader, 0, &batch).0, 3);
     assert!(!reader.is_full());
+}
+
+/// A batch of equal records without a key.
+fn batch_of(records: usize, value: &[u8], headers: &[HeaderRef<'_>]) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for _ in 0..records {
+        builder.append(1, None, Some(value), headers).unwrap();
+    }
+    builder.build().unwrap().freeze()
+}
+
+const EMPTY_HEADER: HeaderRef<'static> = HeaderRef {
+    key: b"",
+    value: None,
+};
+
+#[test]
+fn empty_headers_and_escapes_count_toward_the_size_limit() {
+    for batch in [
+        batch_of(50, b"", &[EMPTY_HEADER; 200]),
+        batch_of(50, &[0; 1_000], &[]),
+    ] {
+        let mut reader = MessageReader::new(50, 10_000);
+        read_from(&mut reader, 0, &[batch]);
+        let estimate = reader.json_bytes();
+        let json = serde_json::to_vec(&reader.into_messages()).unwrap();
+        assert!((15_000..=estimate).contains(&json.len()) && estimate < 22_000);
+    }
+}
+
+#[test]
+fn large_payload_of_control_characters_is_returned_as_base64() {
+    for (byte, field) in [(0, "payload_base64"), (b'"', "payload")] {
+        let (messages, _) = read(0, 1, &[batch_of(1, &vec![byte; 300_000], &[])]);
+        assert!(to_json(&messages[0])[field].is_string());
+    }
+}
+
+#[test]
+fn headers_beyond_the_listed_ones_are_counted() {
+    let (messages, _) = read(0, 1, &[batch_of(1, b"v", &vec![EMPTY_HEADER; 70_000])]);
+    let json = to_json(&messages[0]);
+    assert_eq!(json["headers"].as_array().unwrap().len(), 65_536);
+    assert_eq!(json["headers_omitted"], 70_000 - 65_536);
+}
+
+#[test]
+fn only_the_last_object_header_is_a_reference() {
+    let foreign = PayloadRef::default().upload_id();
+    let headers = [foreign.as_bytes(), b"-"].map(|value| HeaderRef {
+        key: OBJECT.as_bytes(),
+        value: Some(value),
+    });
+    let (messages, _) = read(0, 1, &[batch_of(1, b"v", &headers)]);
+    assert_eq!(messages[0].reference(), None);
+    let listed = json!([{ "name": OBJECT, "value": "-" }]);
+    assert_eq!(to_json(&messages[0])["headers"], listed);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! of the publish in microseconds.
 
 use corelog_client::batch::Record;
-use corelog_client::core::MESSAGE_ID_HEADER;
+use corelog_client::batch::headers::message_id;
 
 use super::ledger::Key;
 
@@ -22,8 +22,6 @@ pub fn parse(canary_id: u64, record: &Record) -> Option<(Key, i64)> {
     let (text, sent_us) = value.split_once(' ')?;
     let (partition, sequence) = text.split_once('-')?.1.split_once('-')?;
     let key = (partition.parse().ok()?, sequence.parse().ok()?);
-    let mut headers = record.headers.refs();
-    let header = headers.find(|header| header.key == MESSAGE_ID_HEADER.as_bytes())?;
-    let is_intact = text == id(canary_id, key) && header.value == Some(text.as_bytes());
+    let is_intact = text == id(canary_id, key) && message_id(record.headers.refs()) == Some(text);
     is_intact.then_some((key, sent_us.parse().ok()?))
 }

@@ -83,6 +83,26 @@ fn congestion_defers_copies_but_not_settlements() {
 }
 
 #[test]
+fn failed_messages_wait_for_the_quota_before_they_are_copied() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish_delayed((0..4).map(|_| ("k".repeat(600_000), 0)));
+    let leased: Vec<_> = (0..4).flat_map(|_| world.fetch(1)).collect();
+    assert_eq!(offsets(&leased), [0, 1, 2, 3]);
+    world.is_over_quota = true;
+    for delivery in &leased {
+        world.settle([delivery], release());
+    }
+    let status = world.status();
+    assert_eq!(
+        (status.retrying, status.stall),
+        (2, Some(Stall::StateLimit))
+    );
+    world.is_over_quota = false;
+    world.sleep(2_000);
+    assert_eq!(world.drain(Outcome::Ack).len(), 4);
+}
+
+#[test]
 fn idle_partition_releases_its_buffers_and_stops_reading() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish(&"a".repeat(10_000));
