@@ -6,6 +6,7 @@
 mod http;
 mod http_bodies;
 mod readers;
+mod records;
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
