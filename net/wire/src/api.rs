@@ -10,6 +10,8 @@ use crate::error::{DecodeError, EncodeError};
 use crate::limits::DecodeLimits;
 use crate::messages::*;
 use crate::primitives::{EncodedBytes, Encoding, Reader, Value, Writer};
+use crate::rejection::Failure;
+use crate::schema::{Field, Layout};
 
 /// The version range of one API. All bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +120,13 @@ macro_rules! throttle_accessors {
     };
 }
 
+const fn fields_of<M: Message>() -> &'static [Field] {
+    match M::LAYOUT {
+        Layout::Structure(fields) => fields,
+        _ => &[],
+    }
+}
+
 macro_rules! apis {
     ($(
         $(#[$meta:meta])*
@@ -160,6 +169,13 @@ macro_rules! apis {
                         max: $max,
                         flexible_min: $flexible,
                     },)*
+                }
+            }
+
+            /// The fields of this API's request.
+            pub const fn request_fields(self) -> &'static [Field] {
+                match self {
+                    $(Self::$name => const { fields_of::<$request>() },)*
                 }
             }
 
@@ -250,6 +266,20 @@ macro_rules! apis {
             ) -> Result<Self, DecodeError> {
                 match api {
                     $(ApiKey::$name => $response::decode(body, version, limits).map(Self::$name),)*
+                }
+            }
+
+            /// A response in which every field has its default value.
+            pub(crate) fn empty(api: ApiKey) -> Self {
+                match api {
+                    $(ApiKey::$name => Self::$name($response::default()),)*
+                }
+            }
+
+            /// See [`Value::fail`].
+            pub(crate) fn fail(&mut self, failure: &Failure) -> bool {
+                match self {
+                    $(Self::$name(response) => response.fail(failure),)*
                 }
             }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Name {
-//!     field: Type [versions] null [versions] tag [number] default [value] or reject;
+//!     field: Type [versions] null [versions] tag [number] default [value] or reject, text;
 //! }
 //! ```
 //!
@@ -13,6 +13,8 @@
 //! - `default [value]`: the value of an absent field. Defaults to the type's `Default`.
 //! - `or reject`: encoding a non-default value fails in versions without the field, because
 //!   omitting it would change the meaning of the message. Other fields are silently omitted.
+//! - `text`: a string that a request uses once, however many entries it has. It is exempt from
+//!   [`crate::NAME_BYTES_MAX`].
 
 /// Defines message structs. See the module documentation for the syntax.
 macro_rules! structures {
@@ -22,7 +24,7 @@ macro_rules! structures {
             $(#[$field_meta:meta])*
             $field:ident : $ty:ty [$versions:expr]
                 $(null [$null:expr])? $(tag [$tag:literal])? $(default [$default:expr])?
-                $(or $reject:ident)? ;
+                $(or $reject:ident)? $(, $text:ident)? ;
         )* }
     )*) => {$(
         $(#[$meta])*
@@ -45,6 +47,30 @@ macro_rules! structures {
         }
 
         impl $crate::primitives::Value for $name {
+            #[allow(unused_variables)]
+            const LAYOUT: $crate::schema::Layout = $crate::schema::Layout::Structure(&[$(
+                $crate::schema::Field {
+                    name: stringify!($field),
+                    layout: &<$ty as $crate::primitives::Value>::LAYOUT,
+                    is_present: |version| ($versions).contains(&version),
+                    is_nullable: |version| $crate::definition::nullable!(version $(, $null)?),
+                    tag: $crate::definition::tag!($($tag)?),
+                    is_text: $crate::definition::text!($($text)?),
+                },
+            )*]);
+
+            fn heap_bytes(&self) -> usize {
+                0 $(+ $crate::primitives::Value::heap_bytes(&self.$field))*
+            }
+
+            fn fail(&mut self, failure: &$crate::rejection::Failure) -> bool {
+                let mut has_code = false;
+                $(if ($versions).contains(&failure.version) {
+                    has_code |= $crate::definition::fail_field!($field, self.$field, failure);
+                })*
+                has_code
+            }
+
             #[allow(unused_mut, unused_variables)]
             fn read(
                 reader: &mut $crate::primitives::Reader,
@@ -171,6 +197,29 @@ macro_rules! field_value {
     };
 }
 
+macro_rules! fail_field {
+    (error_code, $value:expr, $failure:ident) => {{
+        $value = $failure.code;
+        true
+    }};
+    (error_message, $value:expr, $failure:ident) => {{
+        $value = Some($failure.message.clone());
+        false
+    }};
+    ($field:ident, $value:expr, $failure:ident) => {
+        $crate::primitives::Value::fail(&mut $value, $failure)
+    };
+}
+
+macro_rules! text {
+    () => {
+        false
+    };
+    (text) => {
+        true
+    };
+}
+
 macro_rules! tag {
     () => {
         None
@@ -198,4 +247,4 @@ macro_rules! nullable {
     };
 }
 
-pub(crate) use {default_value, field_value, nullable, reject, structures, tag};
+pub(crate) use {default_value, fail_field, field_value, nullable, reject, structures, tag, text};

@@ -114,6 +114,82 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
+/// A limit that a well-formed request exceeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    /// A string is too long.
+    StringBytes {
+        /// Name of the field.
+        field: &'static str,
+        /// Length of the string in bytes.
+        bytes: usize,
+        /// The limit of this field.
+        bytes_max: usize,
+    },
+    /// An array is too long.
+    ArrayEntries {
+        /// Name of the field.
+        field: &'static str,
+        /// Number of elements.
+        entries: usize,
+        /// The limit.
+        entries_max: usize,
+    },
+    /// All arrays together are too long.
+    RequestEntries {
+        /// The limit.
+        entries_max: usize,
+    },
+    /// A structure has too many tagged fields.
+    TaggedFields {
+        /// The limit.
+        fields_max: usize,
+    },
+}
+
+impl Limit {
+    /// The name of the limit in metrics and documentation.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::StringBytes { .. } => "kafka_string_bytes",
+            Self::ArrayEntries { .. } => "kafka_array_entries",
+            Self::RequestEntries { .. } => "kafka_request_entries",
+            Self::TaggedFields { .. } => "kafka_tagged_fields",
+        }
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::StringBytes {
+                field,
+                bytes,
+                bytes_max,
+            } => write!(
+                f,
+                "{field} has {bytes} bytes, above the limit of {bytes_max}; shorten it"
+            ),
+            Self::ArrayEntries {
+                field,
+                entries,
+                entries_max,
+            } => write!(
+                f,
+                "{field} has {entries} entries, above the limit of {entries_max}; split the request"
+            ),
+            Self::RequestEntries { entries_max } => write!(
+                f,
+                "the request exceeds the limit of {entries_max} entries; split it"
+            ),
+            Self::TaggedFields { fields_max } => write!(
+                f,
+                "a structure exceeds the limit of {fields_max} tagged fields"
+            ),
+        }
+    }
+}
+
 /// An error from encoding a message. It is caused by the local message, not by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EncodeError {

@@ -1,8 +1,9 @@
 //! Encoding and bounded decoding of Kafka requests and responses.
 //!
 //! A broker extracts a frame ([`frame::take_frame`]), decodes its header
-//! ([`frame::decode_request_header`]) and body ([`AnyRequest::decode`] or [`Message::decode`]), and
-//! responds with [`frame::encode_response`]. A client uses [`frame::encode_request`] and
+//! ([`frame::decode_request_header`]), checks the size of its body ([`schema::measure`]), decodes
+//! that ([`AnyRequest::decode`] or [`Message::decode`]), and responds with
+//! [`frame::encode_response`]. A client uses [`frame::encode_request`] and
 //! [`frame::decode_response`].
 //!
 //! Invariants:
@@ -24,15 +25,17 @@ mod limits;
 pub mod messages;
 pub mod primitives;
 mod produce_view;
+pub mod rejection;
+pub mod schema;
 #[cfg(test)]
 mod tests;
 
 pub use api::{
     API_VERSIONS, AnyRequest, AnyResponse, ApiKey, ApiVersionRange, Message, Request, Response,
 };
-pub use error::{DecodeError, EncodeError};
+pub use error::{DecodeError, EncodeError, Limit};
 pub use error_code::ErrorCode;
-pub use limits::DecodeLimits;
+pub use limits::{DecodeLimits, NAME_BYTES_MAX, STRING_BYTES_MAX};
 pub use messages::*;
 pub use primitives::{EncodedBytes, Encoding, Reader, Records, Uuid, Value, WireString, Writer};
 pub use produce_view::{ProducePartition, ProducePartitions, ProduceView};

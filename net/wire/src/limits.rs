@@ -1,6 +1,13 @@
 //! Limits on the memory that a peer can make the decoder allocate. All are checked before
 //! allocation.
 
+/// The longest string, in bytes. As in Kafka, flexible versions have the same limit as the others.
+pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
+
+/// The longest string of a request that applies to a list of entries, in bytes. An example is the
+/// topic name of a list of partitions.
+pub const NAME_BYTES_MAX: usize = 1_024;
+
 /// Limits for decoding one message. [`crate::frame::take_frame`] bounds the encoded size, and these
 /// limits bound the decoded size.
 ///

@@ -9,7 +9,7 @@ use crate::primitives::WireString;
 structures! {
     /// Requests the coordinator of a group (type 0) or a transactional id (type 1).
     FindCoordinatorRequest {
-        key: WireString [0..=3] or reject;
+        key: WireString [0..=3] or reject, text;
         key_type: i8 [1..] or reject;
         coordinator_keys: Vec<WireString> [4..] or reject;
     }
@@ -46,7 +46,7 @@ structures! {
         group_instance_id: Option<WireString> [5..] null [5..] or reject;
         protocol_type: WireString [0..];
         protocols: Vec<JoinGroupRequestProtocol> [0..];
-        reason: Option<WireString> [8..] null [8..];
+        reason: Option<WireString> [8..] null [8..], text;
     }
 
     /// An assignment protocol that the member supports. The metadata is opaque to the group

@@ -18,7 +18,7 @@ structures! {
         rack_id: Option<WireString> [0..] null [0..];
         rebalance_timeout_ms: i32 [0..] default [-1];
         subscribed_topic_names: Option<Vec<WireString>> [0..] null [0..];
-        subscribed_topic_regex: Option<WireString> [1..] null [1..] or reject;
+        subscribed_topic_regex: Option<WireString> [1..] null [1..] or reject, text;
         server_assignor: Option<WireString> [0..] null [0..];
         /// The partitions that the member owns.
         topic_partitions: Option<Vec<TopicIdPartitions>> [0..] null [0..];

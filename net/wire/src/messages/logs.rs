@@ -153,7 +153,7 @@ structures! {
 
     /// A target directory and the replicas to move into it.
     AlterReplicaLogDir {
-        path: WireString [0..];
+        path: WireString [0..], text;
         topics: Vec<DescribableLogDirTopic> [0..];
     }
 

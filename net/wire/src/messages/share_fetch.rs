@@ -81,7 +81,7 @@ structures! {
         /// One type for the whole range, or one for each offset.
         acknowledge_types: Vec<i8> [0..];
         /// The error text of released and rejected records.
-        error: WireString [0..] tag [10000];
+        error: WireString [0..] tag [10000], text;
         /// The delay of released records, or -1 for the group's backoff.
         delay_ms: i64 [0..] tag [10001] default [-1];
         /// The duration of renewed leases, or 0 for the group's setting.

@@ -174,7 +174,7 @@ structures! {
         /// Selects transactions that started more than this many milliseconds ago (KIP-994).
         duration_filter: i64 [1..] default [-1] or reject;
         /// A regular expression for the whole id (KIP-1152).
-        transactional_id_pattern: Option<WireString> [2..] null [2..] or reject;
+        transactional_id_pattern: Option<WireString> [2..] null [2..] or reject, text;
     }
 
     /// The transactional ids that match all filters.

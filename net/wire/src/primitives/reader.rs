@@ -68,6 +68,11 @@ impl Reader {
         Ok(start)
     }
 
+    /// Skips `length` bytes.
+    pub(crate) fn skip(&mut self, length: usize) -> Result<(), DecodeError> {
+        self.advance(length).map(drop)
+    }
+
     fn read_fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let start = self.advance(N)?;
         self.bytes
@@ -188,6 +193,13 @@ impl Reader {
         };
         let start = self.advance(length)?;
         WireString::from_utf8(self.bytes.slice(start..start + length)).map(Some)
+    }
+
+    /// Skips a nullable string without validating it, and returns its length in bytes.
+    pub(crate) fn skip_nullable_string(&mut self, flexible: bool) -> Result<usize, DecodeError> {
+        let length = self.read_length(flexible, false)?.unwrap_or(0);
+        self.skip(length)?;
+        Ok(length)
     }
 
     /// Reads a nullable byte field with a 32-bit length, or a compact length if `flexible`.

@@ -35,8 +35,8 @@ impl WireString {
 
     /// Returns the contents as a string slice.
     pub fn as_str(&self) -> &str {
-        // This repeats the constructor's validation. Names are short, and an unchecked conversion
-        // would require `unsafe` outside the I/O layer.
+        // This repeats the constructor's validation, because an unchecked conversion would require
+        // `unsafe` outside the I/O layer. `schema::measure` bounds the strings that are used repeatedly.
         core::str::from_utf8(&self.0).unwrap_or_default()
     }
 

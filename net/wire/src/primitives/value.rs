@@ -7,6 +7,8 @@ use crate::error_code::ErrorCode;
 use crate::limits::ARRAY_RESERVE_ELEMENTS_MAX;
 use crate::messages::{HeartbeatAssignment, TopicPartitionsCursor};
 use crate::primitives::{Reader, Records, Uuid, WireString, Writer};
+use crate::rejection::Failure;
+use crate::schema::Layout;
 
 /// The version of a message and whether it is flexible (KIP-482): compact lengths and a section of
 /// tagged fields after each structure.
@@ -27,17 +29,32 @@ pub trait Value: Sized {
     /// Minimum encoded size in bytes, used to validate array lengths.
     const BYTES_MIN: usize = 1;
 
+    /// The encoding.
+    const LAYOUT: Layout;
+
     /// Reads one value.
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError>;
 
     /// Writes one value.
     fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool);
+
+    /// The memory that the value refers to, in bytes, excluding record batches.
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+
+    /// Sets every `error_code` and `error_message`, also in arrays. Returns whether the version of
+    /// the failure encodes any of these codes.
+    fn fail(&mut self, _failure: &Failure) -> bool {
+        false
+    }
 }
 
 macro_rules! fixed_width_values {
     ($($ty:ty, $bytes:literal, $read:ident, $write:ident;)*) => {$(
         impl Value for $ty {
             const BYTES_MIN: usize = $bytes;
+            const LAYOUT: Layout = Layout::Fixed($bytes);
 
             #[inline]
             fn read(reader: &mut Reader, _: Encoding, _: bool) -> Result<Self, DecodeError> {
@@ -63,6 +80,7 @@ fixed_width_values! {
 
 impl Value for ErrorCode {
     const BYTES_MIN: usize = 2;
+    const LAYOUT: Layout = Layout::Fixed(2);
 
     fn read(reader: &mut Reader, _: Encoding, _: bool) -> Result<Self, DecodeError> {
         reader.read_i16().map(Self)
@@ -91,6 +109,8 @@ fn check_nullable<T>(value: Option<T>, nullable: bool) -> Result<Option<T>, Deco
 }
 
 impl Value for WireString {
+    const LAYOUT: Layout = Layout::String;
+
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         null_as_empty(reader.read_nullable_string(encoding.flexible)?, nullable)
     }
@@ -98,9 +118,15 @@ impl Value for WireString {
     fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
         writer.write_nullable_string(Some(self.as_bytes()), encoding.flexible);
     }
+
+    fn heap_bytes(&self) -> usize {
+        self.as_bytes().len()
+    }
 }
 
 impl Value for Option<WireString> {
+    const LAYOUT: Layout = Layout::String;
+
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         check_nullable(reader.read_nullable_string(encoding.flexible)?, nullable)
     }
@@ -110,9 +136,15 @@ impl Value for Option<WireString> {
         let text = self.as_ref().map(|text| &text.as_bytes()[..]).or(absent);
         writer.write_nullable_string(text, encoding.flexible);
     }
+
+    fn heap_bytes(&self) -> usize {
+        self.as_ref().map_or(0, Value::heap_bytes)
+    }
 }
 
 impl Value for Bytes {
+    const LAYOUT: Layout = Layout::Bytes;
+
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         null_as_empty(reader.read_nullable_bytes(encoding.flexible)?, nullable)
     }
@@ -120,9 +152,15 @@ impl Value for Bytes {
     fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
         writer.write_nullable_bytes(Some(self), encoding.flexible);
     }
+
+    fn heap_bytes(&self) -> usize {
+        self.len()
+    }
 }
 
 impl Value for Records {
+    const LAYOUT: Layout = Layout::Records;
+
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         null_as_empty(reader.read_nullable_bytes(encoding.flexible)?, nullable).map(Self::from)
     }
@@ -154,6 +192,8 @@ fn write_array<T: Value>(elements: &[T], writer: &mut Writer, encoding: Encoding
 }
 
 impl<T: Value> Value for Vec<T> {
+    const LAYOUT: Layout = Layout::Array(&T::LAYOUT);
+
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         null_as_empty(read_array(reader, encoding)?, nullable)
     }
@@ -161,9 +201,23 @@ impl<T: Value> Value for Vec<T> {
     fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
         write_array(self, writer, encoding);
     }
+
+    fn heap_bytes(&self) -> usize {
+        size_of_val(self.as_slice()) + self.iter().map(T::heap_bytes).sum::<usize>()
+    }
+
+    fn fail(&mut self, failure: &Failure) -> bool {
+        let mut has_code = false;
+        for element in self {
+            has_code |= element.fail(failure);
+        }
+        has_code
+    }
 }
 
 impl<T: Value> Value for Option<Vec<T>> {
+    const LAYOUT: Layout = Layout::Array(&T::LAYOUT);
+
     fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         check_nullable(read_array(reader, encoding)?, nullable)
     }
@@ -174,12 +228,18 @@ impl<T: Value> Value for Option<Vec<T>> {
             elements => write_array(elements.as_deref().unwrap_or_default(), writer, encoding),
         }
     }
+
+    fn heap_bytes(&self) -> usize {
+        self.as_ref().map_or(0, Value::heap_bytes)
+    }
 }
 
 /// A nullable struct is preceded by a presence byte.
 macro_rules! nullable_structures {
     ($($name:ident),*) => {$(
         impl Value for Option<$name> {
+            const LAYOUT: Layout = $name::LAYOUT;
+
             fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
                 if nullable && reader.read_i8()? < 0 {
                     return Ok(None);
@@ -196,6 +256,10 @@ macro_rules! nullable_structures {
                     None => $name::default().write(writer, encoding, false),
                     Some(value) => value.write(writer, encoding, false),
                 }
+            }
+
+            fn heap_bytes(&self) -> usize {
+                self.as_ref().map_or(0, Value::heap_bytes)
             }
         }
     )*};

@@ -3,6 +3,7 @@
 
 mod golden;
 mod layouts;
+mod limits;
 mod primitives;
 mod round_trip;
 pub(crate) mod sample;
