@@ -95,6 +95,10 @@ pub const MEMBER_BLOB_BYTES_MAX: usize = 1 << 20;
 /// Longest metadata string of one committed offset, in bytes (Kafka: 4096).
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 
+/// Maximum total size of the metadata strings of one group's offsets, in bytes. One small request reads
+/// them all.
+pub const GROUP_OFFSET_METADATA_BYTES_MAX: usize = 16 << 20;
+
 /// Shortest and longest session timeouts of group members, in milliseconds.
 pub const SESSION_TIMEOUT_MS: core::ops::RangeInclusive<u32> = 500..=1_800_000;
 

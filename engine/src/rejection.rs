@@ -110,7 +110,7 @@ rejections! {
     /// A batch or record exceeds the size limit.
     MessageTooLarge, 10, 413, "message_too_large", Never, "the batch exceeds the topic's max.message.bytes, or a record published over HTTP exceeds 256 KiB";
     /// The metadata of a committed offset exceeds the size limit.
-    OffsetMetadataTooLarge, 12, 413, "offset_metadata_too_large", Never, "the metadata string of a committed offset is too long";
+    OffsetMetadataTooLarge, 12, 413, "offset_metadata_too_large", Never, "the metadata of a committed offset exceeds 4096 bytes, or that of all offsets of the group exceeds 16 MiB; commit less metadata";
     /// The coordinator is still replaying its log.
     CoordinatorLoading, 14, 503, "coordinator_load_in_progress", Later, "the group's coordinator is loading; try again shortly";
     /// The coordinator is temporarily unavailable.

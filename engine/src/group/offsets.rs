@@ -5,6 +5,7 @@
 //!    id has been taken over. A non-member cannot commit while the group has members.
 //! 2. An offset becomes visible only after it is committed to the log.
 
+use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -13,12 +14,20 @@ use super::rebalance::Phase;
 use super::record::{Key, StoredOffset};
 use super::state::Group;
 use crate::ids::{Generation, PartitionId, PartitionIndex, TopicId};
-use crate::limits::OFFSET_METADATA_BYTES_MAX;
+use crate::limits::{GROUP_OFFSET_METADATA_BYTES_MAX, OFFSET_METADATA_BYTES_MAX};
 use crate::metadata::Image;
 use crate::rejection::Rejection;
 use crate::request::{
     Commit, CommittedOffset, GroupResponse, MemberFence, OffsetFetch, OffsetToCommit, RequestId,
 };
+
+/// What a group may still store.
+pub(super) struct OffsetCapacity {
+    offsets: usize,
+    metadata_bytes: usize,
+    /// The memory that is left for all groups of the core.
+    pub memory_bytes: usize,
+}
 
 impl Group {
     /// Handles an OffsetCommit request.
@@ -42,6 +51,7 @@ impl Group {
         if offsets.is_empty() {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
+        keep_last(&mut offsets, |(partition, _)| *partition);
         self.append_offsets(id, offsets, results, ctx);
     }
 
@@ -71,17 +81,20 @@ impl Group {
         }
     }
 
-    /// The remaining capacity for offsets, as `(count, bytes)`.
-    pub(super) fn remaining_offset_capacity(&self, ctx: &Context<'_>) -> (usize, usize) {
-        let count = ctx.settings.offsets_max.saturating_sub(self.offsets.len());
+    pub(super) fn remaining_offset_capacity(&self, ctx: &Context<'_>) -> OffsetCapacity {
         let used = ctx.other_bytes + self.bytes;
-        (count, ctx.settings.bytes_max.saturating_sub(used))
+        OffsetCapacity {
+            offsets: ctx.settings.offsets_max.saturating_sub(self.offsets.len()),
+            metadata_bytes: GROUP_OFFSET_METADATA_BYTES_MAX
+                .saturating_sub(self.offset_metadata_bytes),
+            memory_bytes: ctx.settings.bytes_max.saturating_sub(used),
+        }
     }
 
     pub(super) fn check_offset(
         &self,
         entry: &OffsetToCommit,
-        capacity: &mut (usize, usize),
+        capacity: &mut OffsetCapacity,
         ctx: &Context<'_>,
     ) -> Result<(), Rejection> {
         if entry.metadata.len() > OFFSET_METADATA_BYTES_MAX {
@@ -90,17 +103,20 @@ impl Group {
         if ctx.purging_topics.contains(&entry.partition.topic) {
             return Err(Rejection::UnknownTopicOrPartition);
         }
-        let (count, bytes) = match self.offsets.get(&entry.partition) {
-            Some(previous) => (
-                0,
-                entry.metadata.len().saturating_sub(previous.metadata.len()),
-            ),
-            None => (1, entry.metadata.len() + 128),
-        };
-        if count > capacity.0 || bytes > capacity.1 {
+        let previous = self.offsets.get(&entry.partition);
+        let offsets = usize::from(previous.is_none());
+        let previous_bytes = previous.map_or(0, |stored| stored.metadata.len());
+        let metadata_bytes = entry.metadata.len().saturating_sub(previous_bytes);
+        let memory_bytes = metadata_bytes + 128 * offsets;
+        if metadata_bytes > capacity.metadata_bytes {
+            return Err(Rejection::OffsetMetadataTooLarge);
+        }
+        if offsets > capacity.offsets || memory_bytes > capacity.memory_bytes {
             return Err(Rejection::Overloaded);
         }
-        *capacity = (capacity.0 - count, capacity.1 - bytes);
+        capacity.offsets -= offsets;
+        capacity.metadata_bytes -= metadata_bytes;
+        capacity.memory_bytes -= memory_bytes;
         Ok(())
     }
 
@@ -177,7 +193,7 @@ impl Group {
         &mut self,
         id: RequestId,
         generation: Option<Generation>,
-        partitions: Vec<PartitionId>,
+        mut partitions: Vec<PartitionId>,
         ctx: &mut Context<'_>,
     ) {
         if self.deleting {
@@ -190,6 +206,7 @@ impl Group {
                 if expected == self.generation => {}
             (_, Some(_)) => return ctx.reject(id, Rejection::RebalanceInProgress),
         }
+        keep_last(&mut partitions, |partition| *partition);
         if self.keys_exceed_append(partitions.len(), ctx) {
             return ctx.reject(id, Rejection::RecordListTooLarge);
         }
@@ -264,6 +281,17 @@ impl Group {
             (Err(_), None) => {}
         }
     }
+}
+
+/// Keeps the last entry for each partition. Every repetition would store the group's name again.
+pub(super) fn keep_last<T>(entries: &mut Vec<T>, partition: impl Fn(&T) -> PartitionId) {
+    if entries.is_sorted_by(|a, b| partition(a) < partition(b)) {
+        return;
+    }
+    let mut seen = BTreeSet::new();
+    entries.reverse();
+    entries.retain(|entry| seen.insert(partition(entry)));
+    entries.reverse();
 }
 
 fn topic_range(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {

@@ -4,8 +4,8 @@
 //! 1. `instances` maps the instance id of each static member in `members` to its member id, and has
 //!    no other entries.
 //! 2. All members share at least one protocol.
-//! 3. The cached totals `bytes`, `members_bytes`, `joining` and `protocol_counts` equal their
-//!    recomputed values.
+//! 3. The cached totals `bytes`, `members_bytes`, `offset_metadata_bytes`, `joining` and
+//!    `protocol_counts` equal their recomputed values.
 //! 4. `recorded` is the value of the latest group record in the log.
 
 use alloc::boxed::Box;
@@ -104,6 +104,8 @@ pub(super) struct Group {
     pub bytes: usize,
     /// The portion of `bytes` used by members.
     pub members_bytes: usize,
+    /// The total size of the metadata strings in `offsets`, in bytes.
+    pub offset_metadata_bytes: usize,
     /// The number of members with a pending join.
     pub joining: usize,
     /// The number of members that support each protocol.
@@ -199,6 +201,8 @@ impl Member {
 pub(super) fn truncate_name(mut text: String) -> String {
     if text.len() > NAME_BYTES_MAX {
         text.truncate(text.floor_char_boundary(NAME_BYTES_MAX));
+        // Only the length counts against the limits on memory.
+        text.shrink_to_fit();
     }
     text
 }
@@ -245,6 +249,7 @@ impl Group {
             sync_deadline: None,
             bytes,
             members_bytes: 0,
+            offset_metadata_bytes: 0,
             joining: 0,
             protocol_counts: BTreeMap::new(),
             scheduled_wake: None,
@@ -479,14 +484,17 @@ impl Group {
 
     pub(super) fn put_offset(&mut self, partition: PartitionId, stored: StoredOffset) {
         self.bytes += offset_bytes(&stored);
+        self.offset_metadata_bytes += stored.metadata.len();
         if let Some(previous) = self.offsets.insert(partition, stored) {
             self.bytes -= offset_bytes(&previous);
+            self.offset_metadata_bytes -= previous.metadata.len();
         }
     }
 
     pub(super) fn remove_offset(&mut self, partition: PartitionId) {
         if let Some(previous) = self.offsets.remove(&partition) {
             self.bytes -= offset_bytes(&previous);
+            self.offset_metadata_bytes -= previous.metadata.len();
         }
     }
 

@@ -18,7 +18,7 @@ use core::ops::RangeInclusive;
 
 use super::GroupRecord;
 use super::id::GroupId;
-use super::offsets::to_stored_offset;
+use super::offsets::{keep_last, to_stored_offset};
 use super::pending::{Change, Context};
 use super::record::{Key, PendingOffset, StoredOffset};
 use super::state::Group;
@@ -148,7 +148,7 @@ impl Group {
         // The other half of an append is for the commit that supersedes these offsets.
         let append_bytes =
             (ctx.settings.append_bytes_max / 2).saturating_sub(self.pending_offsets.bytes);
-        let mut bytes_left = capacity.1.min(append_bytes);
+        let mut bytes_left = capacity.memory_bytes.min(append_bytes);
         let order = self.pending_offsets.next_order;
         self.pending_offsets.next_order += 1;
         let mut changes = OffsetChanges::default();
@@ -178,6 +178,7 @@ impl Group {
         if results.iter().all(|it| it.1.is_err()) {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
+        keep_last(&mut changes.added, |((partition, _), _)| *partition);
         self.append_transaction(id, changes, GroupResponse::Committed(results), ctx);
     }
 

@@ -7,6 +7,7 @@ mod fencing;
 mod format;
 mod incremental;
 mod ownership;
+mod limits;
 mod membership;
 mod properties;
 mod snapshots;
