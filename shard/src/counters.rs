@@ -109,6 +109,8 @@ pub enum AdmissionRejection {
     RegistryLimit,
     /// The request exceeds the core's entire memory budget.
     ExceedsBudget,
+    /// The request exceeds the limit on its strings or entries that has this label.
+    RequestLimit(&'static str),
     /// The core has reached its connection limit, or its inbox is too full to receive the
     /// connection.
     Connection,
@@ -140,6 +142,7 @@ impl AdmissionRejection {
             Self::MetadataQueueFull => "metadata_queue_full",
             Self::RegistryLimit => "registry_limit",
             Self::ExceedsBudget => "above_budget",
+            Self::RequestLimit(label) => label,
             Self::Connection => "connection",
             Self::CrossOrigin => "cross_origin",
             Self::ShareSession => "share_session",

@@ -29,6 +29,9 @@ pub(crate) const ADMIN_REQUEST_BYTES: usize = 64 << 10;
 /// Requests of at least this size use [`Pool::LargeRequests`].
 const LARGE_REQUEST_BYTES: usize = 4 << 20;
 
+/// [`Pool::Descriptions`] holds the budget divided by this number.
+pub(crate) const DESCRIPTION_DIVISOR: usize = 8;
+
 /// [`Pool::Transfers`] holds the budget divided by this number.
 const TRANSFER_DIVISOR: usize = 4;
 
@@ -44,6 +47,12 @@ pub enum Pool {
     LargeRequests,
     /// Fetched records, until they are sent.
     Responses,
+    /// The decoded entries of Kafka requests that have many, and their results.
+    Entries,
+    /// The same for Kafka fetches. Separate, so that long polls do not block other requests.
+    FetchEntries,
+    /// Large Kafka responses other than records, from the time they are built until they are sent.
+    Descriptions,
     /// Incremental fetch sessions.
     FetchSessions,
     /// Large payloads that are streamed to or from the object store.
@@ -69,7 +78,7 @@ impl Pool {
 /// The pools of one core, indexed by [`Pool`].
 #[derive(Debug)]
 pub(crate) struct Pools {
-    pools: [RefCell<MemoryPool>; 7],
+    pools: [RefCell<MemoryPool>; 10],
     budget_bytes: usize,
     reserved_bytes: Cell<usize>,
     /// The part of `reserved_bytes` that is charged to the engine's budget.
@@ -78,13 +87,16 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// Divides a budget. The remaining sixteenth is left for replication and disk reads.
-    /// Transfers and expansions have no part of their own, and displace cached batches.
+    /// Entries, descriptions, transfers and expansions have no part of their own, and displace cached batches.
     pub fn new(budget_bytes: usize) -> Self {
         let part = budget_bytes / 16;
         let limits = [
             4 * part,
             4 * part,
             6 * part,
+            2 * part,
+            4 * part,
+            budget_bytes / DESCRIPTION_DIVISOR,
             part,
             budget_bytes / TRANSFER_DIVISOR,
             budget_bytes / EXPANSION_DIVISOR,

@@ -149,7 +149,8 @@ fn http_errors_name_the_unknown_topic_or_partition() {
 
 #[test]
 fn request_with_more_entries_than_a_core_inbox_succeeds() {
-    const ENTRIES: i32 = 60_000;
+    // An inbox holds 16,384 messages, and the memory budget allows 32,768 entries.
+    const ENTRIES: i32 = 30_000;
     let mut fixture = Fixture::start();
     assert_eq!(fixture.produce("orders", 1, 1, b"v"), ErrorCode::NONE);
     // Only one of the two partitions is on the connection's core.

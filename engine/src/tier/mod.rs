@@ -29,5 +29,5 @@ mod upload;
 
 pub(crate) use self::cache::Miss;
 pub(crate) use self::scheduler::Tier;
-pub use self::state::TopicState;
 pub(crate) use self::searches::Searches;
+pub use self::state::TopicState;

@@ -1,7 +1,5 @@
 //! DescribeTopicPartitions: paginated topic and partition metadata.
 
-use std::collections::BTreeSet;
-
 use corelog_engine::catalog::Catalog;
 use corelog_engine::health::ClusterView;
 use corelog_engine::metadata::Topic;
@@ -12,62 +10,88 @@ use corelog_wire::{
 };
 
 use super::cluster::{find_topic, metadata_topic};
-use super::{Addressing, error_code};
+use super::{Addressing, TopicKey, error_code};
 
 /// Maximum number of partitions per response, regardless of the requested limit.
 const PARTITIONS_MAX: usize = 2_000;
 
-/// Returns the next page of the requested topics, in name order.
-pub fn describe(
-    catalog: Catalog<'_>,
-    view: &ClusterView,
+/// Builds the next page of the requested topics, one topic at a time.
+#[derive(Debug)]
+pub struct Page {
     addressing: Addressing,
-    request: &DescribeTopicPartitionsRequest,
-) -> DescribeTopicPartitionsResponse {
-    let all_topics = request.topics.is_empty();
-    let names: BTreeSet<&str> = match all_topics {
-        true => catalog.topics().map(|it| it.name.as_str()).collect(),
-        false => request.topics.iter().map(|it| it.name.as_str()).collect(),
-    };
-    let (start, start_index) = match &request.cursor {
-        Some(cursor) => (
-            cursor.topic_name.as_str(),
-            usize::try_from(cursor.partition_index).unwrap_or(0),
-        ),
-        None => ("", 0),
-    };
-    let limit = usize::try_from(request.response_partition_limit).unwrap_or(0);
-    let mut remaining = limit.clamp(1, PARTITIONS_MAX);
-    let mut response = DescribeTopicPartitionsResponse::default();
-    for name in names.range(start..).copied() {
-        if remaining == 0 {
-            response.next_cursor = Some(cursor(name, 0));
-            break;
+    start: TopicPartitionsCursor,
+    /// The number of partitions that the page still has room for.
+    remaining: usize,
+    response: DescribeTopicPartitionsResponse,
+}
+
+impl Page {
+    /// Creates an empty page at the cursor of `request`.
+    pub fn new(request: &DescribeTopicPartitionsRequest, addressing: Addressing) -> Self {
+        let limit = usize::try_from(request.response_partition_limit).unwrap_or(0);
+        Self {
+            addressing,
+            start: request.cursor.clone().unwrap_or_default(),
+            remaining: limit.clamp(1, PARTITIONS_MAX),
+            response: DescribeTopicPartitionsResponse::default(),
+        }
+    }
+
+    /// Adds the next topic in name order, until the page is full. A topic with an id is part of a
+    /// listing, and is omitted if the principal cannot see it.
+    pub fn add(&mut self, catalog: Catalog<'_>, view: &ClusterView, key: &TopicKey) {
+        let name = match key {
+            TopicKey::Name(name) => name.as_str(),
+            TopicKey::Id(_) => match catalog.unaudited().topic(key) {
+                Ok(topic) => topic.name.as_str(),
+                Err(_) => return,
+            },
+        };
+        let start_name: &[u8] = self.start.topic_name.as_bytes();
+        if self.is_full() || name.as_bytes() < start_name {
+            return;
+        }
+        if self.remaining == 0 {
+            self.response.next_cursor = Some(cursor(name, 0));
+            return;
         }
         let topic = match find_topic(catalog, name) {
             Ok(topic) => topic,
-            Err(_) if all_topics => continue,
             Err(rejection) => {
-                response.topics.push(DescribeTopicPartitionsResponseTopic {
-                    error_code: error_code(rejection),
-                    name: Some(WireString::from(name)),
-                    ..DescribeTopicPartitionsResponseTopic::default()
-                });
-                continue;
+                self.response
+                    .topics
+                    .push(DescribeTopicPartitionsResponseTopic {
+                        error_code: error_code(rejection),
+                        name: Some(WireString::from(name)),
+                        ..DescribeTopicPartitionsResponseTopic::default()
+                    });
+                return;
             }
         };
-        let first = if name == start { start_index } else { 0 };
+        let first = if name.as_bytes() == start_name {
+            usize::try_from(self.start.partition_index).unwrap_or(0)
+        } else {
+            0
+        };
         let described =
-            describe_partition_range(catalog, view, addressing, topic, first, remaining);
+            describe_partition_range(catalog, view, self.addressing, topic, first, self.remaining);
         let end = first + described.partitions.len();
-        remaining -= described.partitions.len();
-        response.topics.push(described);
+        self.remaining -= described.partitions.len();
+        self.response.topics.push(described);
         if end < topic.partitions.len() {
-            response.next_cursor = Some(cursor(name, end));
-            break;
+            self.response.next_cursor = Some(cursor(name, end));
         }
     }
-    response
+
+    /// Whether the remaining topics belong to the next page.
+    pub fn is_full(&self) -> bool {
+        self.response.next_cursor.is_some()
+    }
+
+    /// Returns the response.
+    pub fn finish(self) -> DescribeTopicPartitionsResponse {
+        self.response
+    }
 }
 
 fn cursor(topic: &str, partition: usize) -> TopicPartitionsCursor {

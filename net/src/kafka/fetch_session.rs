@@ -17,8 +17,8 @@ const INITIAL_EPOCH: i32 = 0;
 /// Epoch of a sessionless fetch, which also closes any existing session.
 const FINAL_EPOCH: i32 = -1;
 
-/// Approximate memory use per session partition, in bytes.
-pub const PARTITION_BYTES: usize = 256;
+/// Approximate memory use per session partition without its topic name, in bytes.
+const PARTITION_BYTES: usize = 256;
 
 /// The session operation specified by a Fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +88,19 @@ impl FetchSession {
     /// Returns the number of partitions in the session.
     pub fn len(&self) -> usize {
         self.partitions.len()
+    }
+
+    /// The approximate memory of the session, in bytes. Each partition may have two copies of its topic name.
+    pub fn memory_bytes(&self) -> usize {
+        let partition_bytes = |(topic, _): &(TopicKey, i32)| match topic {
+            TopicKey::Name(name) => PARTITION_BYTES + 2 * name.as_bytes().len(),
+            TopicKey::Id(_) => PARTITION_BYTES,
+        };
+        self.partitions
+            .keys()
+            .map(partition_bytes)
+            .sum::<usize>()
+            .max(PARTITION_BYTES)
     }
 
     /// Whether the session has no partitions.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::catalog::{Catalog, resolve_partition};
-use corelog_engine::ids::{GroupOffset, LeaderEpoch, PartitionId};
+use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
+use corelog_engine::ids::{GroupOffset, LeaderEpoch, PartitionId, TopicId};
 use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, CommittedOffset, MemberFence, OffsetToCommit};
@@ -117,6 +117,20 @@ impl CommitPlan {
     }
 }
 
+/// The topics that [`CommitPlan::from_request`] looks up.
+pub fn committed_topics(
+    request: &OffsetCommitRequest,
+    version: i16,
+) -> impl Iterator<Item = TopicRef<'_>> {
+    request.topics.iter().map(move |topic| {
+        if version >= TOPIC_IDS_MIN_VERSION {
+            TopicRef::Id(TopicId(topic.topic_id.0))
+        } else {
+            TopicRef::Name(&topic.name)
+        }
+    })
+}
+
 /// Builds an OffsetCommit response with the same error for every partition.
 pub fn commit_error_response(
     request: &OffsetCommitRequest,
@@ -208,6 +222,11 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
 }
 
 impl OffsetFetchPlan {
+    /// The requested topics.
+    pub fn topic_keys(&self) -> impl Iterator<Item = &TopicKey> {
+        self.topics.iter().flatten().map(|(key, _)| key)
+    }
+
     /// Returns the partitions to query, or `None` for all. Unknown topics have no committed offsets
     /// and are omitted without an error.
     pub fn partitions(&self, catalog: Catalog<'_>) -> Option<Vec<PartitionId>> {

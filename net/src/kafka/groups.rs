@@ -1,5 +1,7 @@
 //! Consumer group membership and administration.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use corelog_engine::ids::Generation;
 use corelog_engine::operation::{JoinOutcome, Synced};
@@ -319,16 +321,31 @@ fn describe_error(group_id: WireString, rejection: Rejection) -> DescribedGroup 
     }
 }
 
-/// Whether a group matches the state and type filters of a ListGroups request.
-pub fn matches_filters(request: &ListGroupsRequest, group: &GroupListing) -> bool {
-    let matches = |filter: &[WireString], name: &str| {
-        filter.is_empty()
-            || filter
-                .iter()
-                .any(|requested| requested.eq_ignore_ascii_case(name))
-    };
-    matches(&request.states_filter, group.state.name())
-        && matches(&request.types_filter, group.group_type.name())
+/// The state and type filters of a ListGroups request, in lower case.
+#[derive(Debug)]
+pub struct GroupFilter {
+    states: BTreeSet<String>,
+    types: BTreeSet<String>,
+}
+
+impl GroupFilter {
+    /// Collects the filters, so that their number does not multiply the number of groups.
+    pub fn new(request: &ListGroupsRequest) -> Self {
+        let lowercase =
+            |names: &[WireString]| names.iter().map(|name| name.to_ascii_lowercase()).collect();
+        Self {
+            states: lowercase(&request.states_filter),
+            types: lowercase(&request.types_filter),
+        }
+    }
+
+    /// Whether a group matches both filters.
+    pub fn matches(&self, group: &GroupListing) -> bool {
+        let matches = |filter: &BTreeSet<String>, name: &str| {
+            filter.is_empty() || filter.contains(&name.to_ascii_lowercase())
+        };
+        matches(&self.states, group.state.name()) && matches(&self.types, group.group_type.name())
+    }
 }
 
 /// Builds the ListGroups entry for a group.

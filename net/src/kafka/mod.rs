@@ -73,6 +73,11 @@ fn invalid_request(detail: impl Into<String>) -> DetailedRejection {
     DetailedRejection::new(Rejection::InvalidRequest, detail)
 }
 
+/// The error for an entry that a request repeats.
+pub fn duplicate_entry() -> DetailedRejection {
+    invalid_request("duplicate entry in the request")
+}
+
 /// Iterates over the first item for each key, in order, so that a repeated request entry produces
 /// only one response entry.
 pub fn unique_by<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> impl Iterator<Item = &T> {
@@ -93,10 +98,7 @@ pub fn reject_duplicates<'a, T, K: Ord>(
     let unique = items.iter().filter_map(|item| {
         let result = match counts.remove(&key(item))? {
             1 => Ok(()),
-            _ => Err(DetailedRejection::new(
-                Rejection::InvalidRequest,
-                "duplicate entry in the request",
-            )),
+            _ => Err(duplicate_entry()),
         };
         Some((item, result))
     });

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::group::GroupType;
-use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::ids::PartitionId;
 use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, GroupState};
@@ -60,11 +60,7 @@ impl OffsetDeletePlan {
     /// # Errors
     /// A request-level error if the group does not exist, is a share group, is preparing a rebalance,
     /// or has members whose subscriptions cannot be decoded.
-    pub fn action(
-        &mut self,
-        group: &GroupDescription,
-        catalog: Catalog<'_>,
-    ) -> Result<DeleteOffsets, Rejection> {
+    pub fn action(&mut self, group: &GroupDescription) -> Result<DeleteOffsets, Rejection> {
         if group.group_type == GroupType::Share {
             return Err(Rejection::WrongGroupType);
         }
@@ -76,11 +72,12 @@ impl OffsetDeletePlan {
             | GroupState::Stable
             | GroupState::Assigning
             | GroupState::Reconciling => {
-                let subscribed = subscribed_topics(group, catalog)?;
-                let entries = self.topics.iter_mut().flat_map(|(_, entries)| entries);
-                for (_, resolved) in entries {
-                    if resolved.is_ok_and(|id| subscribed.contains(&id.topic)) {
-                        *resolved = Err(Rejection::GroupSubscribedToTopic);
+                let subscribed = subscribed_topics(group)?;
+                for (name, entries) in &mut self.topics {
+                    if subscribed.contains(name.as_str()) {
+                        for (_, resolved) in entries {
+                            *resolved = resolved.and(Err(Rejection::GroupSubscribedToTopic));
+                        }
                     }
                 }
                 Some(group.generation)
@@ -125,20 +122,14 @@ pub fn error_response(rejection: Rejection) -> OffsetDeleteResponse {
 }
 
 /// The topics that a group's members have subscribed to.
-fn subscribed_topics(
-    group: &GroupDescription,
-    catalog: Catalog<'_>,
-) -> Result<BTreeSet<TopicId>, Rejection> {
+fn subscribed_topics(group: &GroupDescription) -> Result<BTreeSet<String>, Rejection> {
     if group.protocol_type != CONSUMER_PROTOCOL_TYPE {
         return Err(Rejection::NonEmptyGroup);
     }
     let mut subscribed = BTreeSet::new();
     for member in &group.members {
         let names = decode_subscription(&member.metadata).map_err(|_| Rejection::NonEmptyGroup)?;
-        let topics = names
-            .iter()
-            .filter_map(|name| catalog.unaudited().topic_for(TopicAccess::Read, name).ok());
-        subscribed.extend(topics.map(|topic| topic.id));
+        subscribed.extend(names);
     }
     Ok(subscribed)
 }

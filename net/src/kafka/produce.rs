@@ -26,6 +26,10 @@ const ZSTD: u8 = 4;
 /// accepts such writes without waiting, but here every write waits until it meets the topic's durability.
 const WEAK_ACKS_TIMEOUT_MS_MIN: u64 = 30_000;
 
+/// The number of error messages in a response that name their topic and partition. The name of a topic
+/// would otherwise be repeated for each of its partitions.
+const NAMED_ERRORS_MAX: usize = 64;
+
 /// A decoded Produce request. Only the records reference the request frame, so the records of a
 /// single-partition request own the buffer exclusively and the log can assign offsets in place.
 #[derive(Debug)]
@@ -183,7 +187,7 @@ pub struct PartitionResult {
     pub leader: Option<(Node, i32)>,
 }
 
-/// Builds the Produce response, and prefixes each error message with its topic and partition.
+/// Builds the Produce response, and prefixes the first error messages with their topic and partition.
 /// `partitions` must be in plan order.
 pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> ProduceResponse {
     let mut response = ProduceResponse::default();
@@ -193,6 +197,7 @@ pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> Produc
         partition_responses: Vec::new(),
     };
     response.responses = topics.iter().map(topic_response).collect();
+    let mut named_errors = 0;
     for mut partition in partitions {
         if let Some((node, leader_epoch)) = partition.leader {
             partition.response.current_leader = LeaderIdAndEpoch {
@@ -203,10 +208,12 @@ pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> Produc
         }
         if let Some(message) = &mut partition.response.error_message
             && let Some(topic) = topics.get(partition.topic)
+            && named_errors < NAMED_ERRORS_MAX
         {
+            named_errors += 1;
             let index = partition.response.index;
             *message = WireString::from(match topic {
-                // The name is not validated, and is repeated for every partition.
+                // The name is not validated.
                 TopicKey::Name(name) => format!("{:.249}/{index}: {message}", name.as_str()),
                 TopicKey::Id(id) => format!("{id}/{index}: {message}"),
             });

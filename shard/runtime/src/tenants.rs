@@ -67,7 +67,13 @@ pub async fn yield_if_due() {
 /// Counts one entry of a request, and yields after [`ENTRIES_PER_POLL`] of them. It also yields
 /// without contention, because the core notices another tenant only between polls.
 pub async fn consume_budget() {
-    if ENTRIES.replace(ENTRIES.get() + 1) >= ENTRIES_PER_POLL {
+    consume_entries(1).await;
+}
+
+/// Like [`consume_budget`], for work that costs as much as `count` entries.
+pub async fn consume_entries(count: usize) {
+    ENTRIES.set(ENTRIES.get().saturating_add(count));
+    if ENTRIES.get() > ENTRIES_PER_POLL {
         ENTRIES.set(0);
         tasks::yield_now().await;
     }
@@ -75,8 +81,17 @@ pub async fn consume_budget() {
 
 /// Like [`consume_budget`], for work on `bytes` of data. A kibibyte counts as one entry.
 pub async fn consume_bytes(bytes: usize) {
-    ENTRIES.set(ENTRIES.get().saturating_add(bytes >> 10));
-    consume_budget().await;
+    consume_entries(1 + (bytes >> 10)).await;
+}
+
+/// Like [`Vec::retain`], calling [`consume_budget`] for each item.
+pub async fn retain_yielding<T>(items: &mut Vec<T>, mut keep: impl FnMut(&T) -> bool) {
+    for item in std::mem::take(items) {
+        consume_budget().await;
+        if keep(&item) {
+            items.push(item);
+        }
+    }
 }
 
 /// Collects a lazy iterator, calling [`consume_budget`] for each item.

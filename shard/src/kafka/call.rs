@@ -9,14 +9,20 @@ use std::rc::Rc;
 use corelog_engine::rejection::Rejection;
 use corelog_net::auth::AuthError;
 use corelog_net::kafka::Addressing;
+use corelog_runtime::tenants::consume_bytes;
 use corelog_wire::frame::{FrameError, HeaderError, encode_throttled_response};
-use corelog_wire::{ApiKey, DecodeError, EncodedBytes};
+use corelog_wire::{ApiKey, DecodeError, EncodedBytes, Limit, Value};
 
+use super::response_memory::ResponseMemory;
 use super::throttle::Throttle;
 use crate::counters::CloseReason;
-use crate::reservation::Reservation;
+use crate::reservation::{DESCRIPTION_DIVISOR, Reservation};
 use crate::service::Service;
 use crate::shard::Shard;
+
+/// A read of unknown size first reserves the budget divided by this number, so that a tenant has at most
+/// eight in progress. The limits on what is stored bound each of them.
+const READ_DIVISOR: usize = 8 * DESCRIPTION_DIVISOR;
 
 /// The context of one Kafka request.
 #[derive(Clone)]
@@ -39,6 +45,10 @@ pub(super) struct Call {
     pub is_oversized: bool,
     /// The decision of the tenant's quotas.
     pub throttle: Throttle,
+    /// The size of the response that the reservations of the request cover, in bytes.
+    pub covered_bytes: usize,
+    /// The memory for the rest of the response.
+    pub response_memory: Rc<ResponseMemory>,
 }
 
 /// The action that the writer task takes for a completed request.
@@ -84,6 +94,8 @@ pub(super) enum Disconnect {
     Header(HeaderError),
     /// The request body is malformed.
     Body(DecodeError),
+    /// The request exceeds a limit, and no response can report that.
+    Limit(Limit),
     /// A SASL request arrived outside an exchange.
     UnexpectedApi(ApiKey),
     /// The client failed to authenticate.
@@ -118,7 +130,7 @@ impl Disconnect {
     /// The reason to record in metrics, or `None` if it is not a client error.
     pub fn metric_reason(&self) -> Option<CloseReason> {
         Some(match self {
-            Self::Frame(_) | Self::TooLarge(_) => CloseReason::TooLarge,
+            Self::Frame(_) | Self::TooLarge(_) | Self::Limit(_) => CloseReason::TooLarge,
             Self::Header(HeaderError::Malformed(_)) => CloseReason::Header,
             Self::Header(_) | Self::UnexpectedApi(_) => CloseReason::Unsupported,
             Self::Body(_) => CloseReason::Body,
@@ -172,6 +184,7 @@ impl fmt::Display for Disconnect {
             Self::Frame(error) => write!(f, "malformed frame: {error}"),
             Self::Header(error) => write!(f, "malformed or unsupported request header: {error}"),
             Self::Body(error) => write!(f, "malformed request body: {error}"),
+            Self::Limit(limit) => write!(f, "{limit}"),
             Self::UnexpectedApi(api) => write!(f, "{} outside a SASL exchange", api.name()),
             Self::Authentication(error) => write!(f, "authentication failed: {error}"),
             Self::TooLarge(bytes) => {
@@ -188,6 +201,52 @@ impl fmt::Display for Disconnect {
 }
 
 impl Call {
+    /// Waits until the response may grow by `bytes`, and yields in proportion. Only a deferred handler
+    /// may call this.
+    pub async fn reserve(&self, bytes: usize) {
+        consume_bytes(bytes).await;
+        self.response_memory.add(bytes);
+        self.reserve_total(self.response_memory.bytes()).await;
+    }
+
+    /// Like [`Self::reserve`], before a read of unknown size. The next parts use this memory.
+    pub async fn reserve_read(&self) {
+        self.reserve_read_of(usize::MAX).await;
+    }
+
+    /// Like [`Self::reserve_read`], for a result of at most `bytes_max`.
+    pub async fn reserve_read_of(&self, bytes_max: usize) {
+        let assumed = self.shard.settings().resources.memory_bytes / READ_DIVISOR;
+        self.reserve_total(self.response_memory.bytes() + assumed.min(bytes_max))
+            .await;
+    }
+
+    /// Like [`Self::reserve`], for a part of the response and its encoding.
+    pub async fn reserve_for<T: Value>(&self, part: T) -> T {
+        self.reserve(2 * part.heap_bytes()).await;
+        part
+    }
+
+    async fn reserve_total(&self, bytes: usize) {
+        let memory = &self.response_memory;
+        memory.grow_to(&self.shard, bytes, self.covered_bytes).await;
+    }
+
+    /// Like [`Self::respond`], for a deferred handler. Waits for the memory that it has not reserved.
+    pub async fn reserve_and_respond<R: corelog_wire::Response>(
+        &self,
+        response: R,
+    ) -> ResponseAction {
+        self.reserve_total(2 * response.heap_bytes()).await;
+        let mut action = self.respond(&response);
+        if let ResponseAction::Send(encoded, reservation) = &mut action {
+            *reservation = self
+                .response_memory
+                .finish(&self.shard, encoded.bytes_len());
+        }
+        action
+    }
+
     /// Encodes `response` in the API version of the request.
     pub fn respond<R: corelog_wire::Response>(&self, response: &R) -> ResponseAction {
         self.respond_with_reservation(response, None)
@@ -224,6 +283,6 @@ impl Call {
         self,
         response: impl Future<Output = R> + 'static,
     ) -> Pending {
-        Pending::deferred(async move { self.respond(&response.await) })
+        Pending::deferred(async move { self.reserve_and_respond(response.await).await })
     }
 }

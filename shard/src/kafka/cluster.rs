@@ -1,16 +1,18 @@
 //! Cluster discovery: ApiVersions, Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::{GroupAccess, TransactionAccess};
+use corelog_engine::tenant::{GroupAccess, TopicAccess, TransactionAccess};
+use corelog_engine::transaction::ID_BYTES_MAX;
 use corelog_net::kafka::cluster::{self, CoordinatorKind};
-use corelog_net::kafka::{TopicKey, describe_partitions, node_id, transactions, unique_by};
-use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};
+use corelog_net::kafka::describe_partitions::Page;
+use corelog_net::kafka::{TopicKey, node_id, transactions, unique_by};
+use corelog_runtime::tenants::{collect_yielding, consume_budget, consume_entries};
 use corelog_wire::{
     ApiVersionsRequest, ApiVersionsResponse, Coordinator, DescribeClusterRequest,
     DescribeClusterResponse, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
@@ -18,11 +20,15 @@ use corelog_wire::{
     MetadataRequestTopic, MetadataResponse, MetadataResponseTopic, Uuid, WireString,
 };
 
-use super::call::{Call, Pending};
+use super::call::Call;
+use super::failover;
 use crate::shard::Shard;
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
-pub(super) const KEY_LIST_FROM: i16 = 4;
+const KEY_LIST_FROM: i16 = 4;
+
+/// The memory of a partition in a Metadata response and its encoding, in bytes.
+const PARTITION_BYTES: usize = 256;
 
 /// ApiVersions: returns the supported versions and the cluster's features.
 pub(super) fn api_versions(shard: &Shard, request: &ApiVersionsRequest) -> ApiVersionsResponse {
@@ -35,56 +41,69 @@ pub(super) fn api_versions(shard: &Shard, request: &ApiVersionsRequest) -> ApiVe
 
 /// Metadata: returns brokers, topics and leaders. If both the request and the broker allow
 /// auto-creation, missing topics are created first and included in the response.
-pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
+pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
     let with_operations = request.include_topic_authorized_operations;
-    if request.requests_all_topics(call.version) {
-        let topics = call.service.catalog(|catalog| {
-            let entry = |topic| topic_entry(&call, catalog, topic, with_operations);
-            catalog.topics().map(entry).collect()
-        });
-        return call.ready(&metadata_response(&call, &request, topics));
+    let topics = if request.requests_all_topics(call.version) {
+        all_topics(call, with_operations).await
+    } else {
+        requested_topics(call, &request).await
+    };
+    metadata_response(call, &request, topics)
+}
+
+async fn all_topics(call: &Call, with_operations: bool) -> Vec<MetadataResponseTopic> {
+    let keys = || call.service.topic_ids().into_iter().map(TopicKey::Id);
+    failover::wait_for_topics(call, std::iter::once_with(keys).flatten()).await;
+    let mut topics = Vec::new();
+    for key in keys() {
+        reserve_topic(call, &key).await;
+        topics.extend(call.service.catalog(|catalog| {
+            let topic = catalog.unaudited().topic(&key).ok()?;
+            Some(topic_entry(call, catalog, topic, with_operations))
+        }));
     }
-    let listed_topics = request.topics.as_deref().unwrap_or_default();
-    let requested: Vec<MetadataRequestTopic> =
-        unique_by(listed_topics, topic_key).cloned().collect();
+    topics
+}
+
+async fn requested_topics(call: &Call, request: &MetadataRequest) -> Vec<MetadataResponseTopic> {
+    let listed = request.topics.as_deref().unwrap_or_default();
+    let requested = collect_yielding(unique_by(listed, topic_key)).await;
+    failover::wait_for_topics(call, requested.iter().copied().map(topic_key)).await;
     let auto_create = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
-    let needs_creation = |topic| auto_create && missing_topic(&call, topic).is_some();
-    if requested.len() <= ENTRIES_PER_POLL && !requested.iter().any(needs_creation) {
-        let topics = requested
-            .iter()
-            .map(|topic| describe(&call, topic, with_operations))
-            .collect();
-        return call.ready(&metadata_response(&call, &request, topics));
-    }
-    Pending::deferred(async move {
-        let mut rejections = BTreeMap::new();
-        for topic in requested.iter().filter(|_| auto_create) {
-            consume_budget().await;
-            let Some(name) = missing_topic(&call, topic) else {
-                continue;
-            };
-            match create(&call, &name).await {
-                Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
-                Err(rejection) => {
-                    rejections.insert(name, rejection);
-                }
+    let mut rejections = BTreeMap::new();
+    for topic in requested.iter().filter(|_| auto_create) {
+        consume_budget().await;
+        let Some(name) = missing_topic(call, topic) else {
+            continue;
+        };
+        match create(call, &name).await {
+            Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
+            Err(rejection) => {
+                rejections.insert(name, rejection);
             }
         }
-        let topic = |requested: &MetadataRequestTopic| {
-            let rejection = requested
-                .name
-                .as_ref()
-                .and_then(|name| rejections.get_key_value(name));
-            match rejection {
-                Some((name, rejection)) => {
-                    cluster::metadata_topic_error(Some(name.clone()), Uuid::ZERO, *rejection)
-                }
-                None => describe(&call, requested, with_operations),
+    }
+    let mut topics = Vec::with_capacity(requested.len());
+    for topic in requested {
+        reserve_topic(call, &topic_key(topic)).await;
+        let rejection = topic.name.as_ref().and_then(|name| rejections.get(name));
+        topics.push(match rejection {
+            Some(rejection) => {
+                cluster::metadata_topic_error(topic.name.clone(), Uuid::ZERO, *rejection)
             }
-        };
-        let topics = collect_yielding(requested.iter().map(topic)).await;
-        call.respond(&metadata_response(&call, &request, topics))
-    })
+            None => describe(call, topic, request.include_topic_authorized_operations),
+        });
+    }
+    topics
+}
+
+/// Reserves the memory for the partitions of a topic, if the principal may describe it.
+async fn reserve_topic(call: &Call, key: &TopicKey) {
+    let partitions = call.service.catalog(|catalog| {
+        let topic = catalog.unaudited().topic(key);
+        topic.map_or(0, |topic| topic.partitions.len())
+    });
+    call.reserve(partitions * PARTITION_BYTES).await;
 }
 
 fn metadata_response(
@@ -108,7 +127,7 @@ fn metadata_response(
     response
 }
 
-pub(super) fn topic_key(topic: &MetadataRequestTopic) -> TopicKey {
+fn topic_key(topic: &MetadataRequestTopic) -> TopicKey {
     match &topic.name {
         Some(name) => TopicKey::Name(name.clone()),
         None => TopicKey::new(&WireString::default(), topic.topic_id, true),
@@ -191,32 +210,54 @@ pub(super) fn describe_cluster(
 }
 
 /// DescribeTopicPartitions (KIP-966): describes topics by name, paginated by partition.
-pub(super) fn describe_topic_partitions(
+pub(super) async fn describe_topic_partitions(
     call: &Call,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
-    let view = call.shard.cluster_view();
-    call.service
-        .catalog(|catalog| describe_partitions::describe(catalog, &view, call.addressing, &request))
+    let keys: Vec<TopicKey> = if request.topics.is_empty() {
+        call.service
+            .topic_ids()
+            .into_iter()
+            .map(TopicKey::Id)
+            .collect()
+    } else {
+        let names = BTreeSet::from_iter(request.topics.iter().map(|topic| &topic.name));
+        names.into_iter().cloned().map(TopicKey::Name).collect()
+    };
+    call.reserve_read().await;
+    let mut page = Page::new(&request, call.addressing);
+    for key in keys {
+        // Each operation that a topic allows is a check of its own.
+        consume_entries(TopicAccess::ALL.len()).await;
+        let view = call.shard.cluster_view();
+        call.service
+            .catalog(|catalog| page.add(catalog, &view, &key));
+        if page.is_full() {
+            break;
+        }
+    }
+    page.finish()
 }
 
 /// FindCoordinator: returns the broker that coordinates each group or transactional id.
-pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> Pending {
-    Pending::deferred(async move {
-        let kind = CoordinatorKind::from_code(request.key_type);
-        if call.version < KEY_LIST_FROM {
-            let found = coordinator(&call, kind, request.key).await;
-            return call.respond(&cluster::single_coordinator_response(found));
-        }
-        let mut response = FindCoordinatorResponse::default();
-        for key in request.coordinator_keys {
-            consume_budget().await;
-            response
-                .coordinators
-                .push(coordinator(&call, kind, key).await);
-        }
-        call.respond(&response)
-    })
+pub(super) async fn find_coordinator(
+    call: &Call,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let kind = CoordinatorKind::from_code(request.key_type);
+    if call.version < KEY_LIST_FROM {
+        failover::wait_for_coordinators(call, kind, std::slice::from_ref(&request.key)).await;
+        return cluster::single_coordinator_response(coordinator(call, kind, request.key).await);
+    }
+    failover::wait_for_coordinators(call, kind, &request.coordinator_keys).await;
+    let mut response = FindCoordinatorResponse::default();
+    for key in request.coordinator_keys {
+        consume_budget().await;
+        response
+            .coordinators
+            .push(coordinator(call, kind, key).await);
+    }
+    response
 }
 
 async fn coordinator(call: &Call, kind: CoordinatorKind, key: WireString) -> Coordinator {
@@ -235,5 +276,10 @@ async fn coordinator(call: &Call, kind: CoordinatorKind, key: WireString) -> Coo
     let node = service.catalog(|catalog| {
         cluster::find_coordinator(catalog.placement(), call.addressing, partition?)
     });
-    cluster::coordinator_entry(key, node)
+    let mut entry = cluster::coordinator_entry(key, node);
+    if kind == CoordinatorKind::Transaction && entry.error_code == ErrorCode::INVALID_REQUEST {
+        let message = format!("a transactional id must be 1 to {ID_BYTES_MAX} bytes long");
+        entry.error_message = Some(message.into());
+    }
+    entry
 }

@@ -15,7 +15,7 @@ use corelog_net::kafka::configs::{
     incremental_alter_configs_change, topic_configs,
 };
 use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, error_code, reject_duplicates, unique_by};
-use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
@@ -41,11 +41,12 @@ pub(super) async fn describe(
     let resources = unique_by(&request.resources, |resource| {
         (resource.resource_type, resource.resource_name.clone())
     });
-    let results = resources.map(|resource| describe_resource(call, resource, detail));
-    DescribeConfigsResponse {
-        results: collect_yielding(results).await,
-        ..DescribeConfigsResponse::default()
+    let mut response = DescribeConfigsResponse::default();
+    for resource in resources {
+        let result = describe_resource(call, resource, detail);
+        response.results.push(call.reserve_for(result).await);
     }
+    response
 }
 
 fn describe_resource(
@@ -274,19 +275,19 @@ async fn alter_each<R>(
 }
 
 /// ListConfigResources (KIP-1142): the tenant's topics and configured groups, and the live brokers.
-pub(super) fn list_resources(
+pub(super) async fn list_resources(
     call: &Call,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
     let mut response = ListConfigResourcesResponse::default();
-    match resources(call, &request.resource_types) {
+    match resources(call, &request.resource_types).await {
         Ok(resources) => response.config_resources = resources,
         Err(rejection) => response.error_code = error_code(rejection),
     }
     response
 }
 
-fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rejection> {
+async fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rejection> {
     /// Broker loggers (8) and client metrics (16) are valid types that have no settings here.
     const VALID_TYPES: [i8; 5] = [RESOURCE_TOPIC, RESOURCE_BROKER, RESOURCE_GROUP, 8, 16];
     if !types.iter().all(|kind| VALID_TYPES.contains(kind)) {
@@ -297,25 +298,35 @@ fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rej
         resource_name: name.into(),
         resource_type,
     };
-    let mut listed = Vec::new();
-    call.service
+    let nodes = call
+        .service
         .catalog_for(Action::DescribeBrokerConfigs, |catalog| {
-            if lists_all || types.contains(&RESOURCE_TOPIC) {
-                let topics = catalog.topics();
-                listed.extend(topics.map(|topic| resource(RESOURCE_TOPIC, &topic.name)));
-            }
-            if lists_all || types.contains(&RESOURCE_BROKER) {
-                let nodes = call.addressing.nodes(catalog.placement()).into_iter();
-                listed.extend(nodes.map(|node| resource(RESOURCE_BROKER, &node.id.to_string())));
-            }
+            call.addressing.nodes(catalog.placement())
         })?;
-    if lists_all || types.contains(&RESOURCE_GROUP) {
+    call.reserve_read().await;
+    let mut listed = Vec::new();
+    if lists_all || types.contains(&RESOURCE_TOPIC) {
+        let visible = call
+            .service
+            .catalog_of(TopicAccess::Describe, call.service.topic_ids());
+        visible.await.read(|catalog| {
+            listed.extend(
+                catalog
+                    .topics()
+                    .map(|topic| resource(RESOURCE_TOPIC, &topic.name)),
+            );
+        });
+    }
+    if lists_all || types.contains(&RESOURCE_BROKER) {
         listed.extend(
-            call.service
-                .configured_groups()
+            nodes
                 .iter()
-                .map(|group| resource(RESOURCE_GROUP, group)),
+                .map(|node| resource(RESOURCE_BROKER, &node.id.to_string())),
         );
+    }
+    if lists_all || types.contains(&RESOURCE_GROUP) {
+        let groups = call.service.configured_groups().await;
+        listed.extend(groups.iter().map(|group| resource(RESOURCE_GROUP, group)));
     }
     Ok(listed)
 }

@@ -12,14 +12,16 @@ use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported
 use corelog_wire::{ApiKey, DecodeLimits};
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
-use super::dispatch;
+
 use super::fetch_sessions::FetchSessions;
 use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
+use super::response_memory::ResponseMemory;
 use super::response_queue::{InFlightRequest, ResponseQueue};
 use super::sasl::Exchange;
 use super::share_sessions::ShareSessions;
 use super::throttle::{ConnectionThrottle, Throttle};
+use super::{dispatch, request_limits};
 use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -45,6 +47,7 @@ pub(super) struct Connection {
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
     /// Delays the requests that exceed the tenant's quotas.
     pub throttle: ConnectionThrottle,
+    response_memory: Rc<ResponseMemory>,
     service: Service,
     addressing: Addressing,
     routing: Routing,
@@ -84,6 +87,7 @@ pub(super) async fn serve(
         share_sessions: Rc::default(),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
+        response_memory: Rc::default(),
         throttle,
         addressing,
         routing,
@@ -198,17 +202,25 @@ async fn read_request(
         (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
         (true, _) => return Err(Disconnect::TooLarge(bytes)),
     };
-    let pending = start_request(connection, frame, is_oversized, throttle).await?;
+    let started = start_request(connection, frame, is_oversized, throttle).await?;
     queue.push(InFlightRequest {
         share: tenants::current(),
-        pending,
+        pending: started.pending,
         reservation,
+        entry_reservation: started.entry_reservation,
         bytes,
-        is_barrier: api.is_some_and(dispatch::is_barrier),
+        is_barrier: started.is_barrier,
         in_flight_guard: InFlightGuard::new(shard),
         quota_permit: admitted.map(|(permit, _)| permit),
     });
     Ok(())
+}
+
+/// A request that its handler has started, or that was rejected.
+struct Started {
+    pending: Pending,
+    entry_reservation: Option<Reservation>,
+    is_barrier: bool,
 }
 
 /// Decodes and starts a request. On return, its batches are queued in order on the owning cores.
@@ -217,7 +229,7 @@ async fn start_request(
     frame: Bytes,
     is_oversized: bool,
     throttle: Throttle,
-) -> Result<Pending, Disconnect> {
+) -> Result<Started, Disconnect> {
     let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok(decoded) => decoded,
         Err(HeaderError::UnsupportedVersion {
@@ -227,11 +239,15 @@ async fn start_request(
         }) => {
             let response =
                 encode_unsupported_api_versions(correlation_id).map_err(Disconnect::Encode)?;
-            return Ok(Pending::Ready(ResponseAction::Send(response, None)));
+            return Ok(Started {
+                pending: Pending::Ready(ResponseAction::Send(response, None)),
+                entry_reservation: None,
+                is_barrier: false,
+            });
         }
         Err(error) => return Err(Disconnect::Header(error)),
     };
-    let call = Call {
+    let mut call = Call {
         shard: Rc::clone(&connection.shard),
         service: connection.service.clone(),
         peer: connection.stream.peer_address(),
@@ -241,13 +257,27 @@ async fn start_request(
         correlation_id: header.correlation_id,
         is_oversized,
         throttle,
+        // A response repeats the names of its request, and is encoded into a buffer of its own.
+        covered_bytes: 2 * body.len(),
+        response_memory: Rc::clone(&connection.response_memory),
     };
     let name = header.api.name();
     connection
         .shard
         .counters
         .increment(Counter::KafkaRequest(name));
-    dispatch::handle_request(connection, call, header.api, header.client_id, body).await
+    let api = header.api;
+    let size = request_limits::check(&call, api, &body)?;
+    let entry_reservation = request_limits::reserve_entries(&mut call, api, size).await;
+    let pending = match size.exceeded {
+        Some(limit) => Pending::Ready(request_limits::respond(&call, api, body, limit)),
+        None => dispatch::handle_request(connection, call, api, header.client_id, body).await?,
+    };
+    Ok(Started {
+        pending,
+        entry_reservation,
+        is_barrier: dispatch::is_barrier(api, size.entries),
+    })
 }
 
 /// Sends the responses in request order. On failure, aborts the stream, which also stops the reader
@@ -262,6 +292,7 @@ async fn write_loop(
             share,
             pending,
             reservation,
+            mut entry_reservation,
             bytes,
             in_flight_guard,
             quota_permit,
@@ -274,6 +305,10 @@ async fn write_loop(
         };
         let sent = match action {
             ResponseAction::Send(encoded, response_reservation) => {
+                // Only their results remain of the entries, however slowly the client reads.
+                if let Some(entries) = &mut entry_reservation {
+                    entries.resize(entries.bytes().min(encoded.bytes_len()));
+                }
                 let sent = stream.write_all_parts(&mut encoded.into_chunks()).await;
                 drop(response_reservation);
                 sent.map_err(Disconnect::from)
@@ -281,7 +316,12 @@ async fn write_loop(
             ResponseAction::NoResponse => Ok(()),
             ResponseAction::Close(reason) => Err(reason),
         };
-        drop((reservation, in_flight_guard, quota_permit));
+        drop((
+            reservation,
+            entry_reservation,
+            in_flight_guard,
+            quota_permit,
+        ));
         queue.complete(bytes);
         if let Err(reason) = sent {
             close_reason.set(Some(reason));

@@ -5,14 +5,15 @@
 //! [`Pending`] response themselves.
 
 use bytes::Bytes;
+use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
-    ApiKey, ApiVersionsRequest, DecodeLimits, FindCoordinatorRequest, JoinGroupRequest, Message,
-    MetadataRequest, Reader, Request, WireString,
+    ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, Reader, Request,
+    WireString,
 };
 
-use super::call::{Call, Disconnect, Pending};
+use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::connection::Connection;
-use super::failover::after_failover;
+
 use super::{
     cluster, configs, fetch, group_heartbeats, group_offsets, groups, logs, mirror, offsets,
     partitions, payloads, produce, quorum, replicas, sasl, share_acknowledge, share_fetch,
@@ -22,7 +23,12 @@ use super::{
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
 /// large, and a client that does not read them could otherwise accumulate many. The other APIs are
 /// deferred, and must neither see nor delete the effects of a later request.
-pub(super) const fn is_barrier(api: ApiKey) -> bool {
+pub(super) const fn is_barrier(api: ApiKey, entries: usize) -> bool {
+    if let ApiKey::OffsetCommit | ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat = api
+    {
+        // The service defers a request that lists this many topics.
+        return entries > ENTRIES_PER_POLL;
+    }
     matches!(
         api,
         ApiKey::Fetch
@@ -57,14 +63,7 @@ pub(super) async fn handle_request(
     client_id: Option<WireString>,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
-    // `corelog cluster health` finds the HTTP listeners with these requests.
-    let is_diagnostic = matches!(
-        api,
-        ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::DescribeConfigs
-    );
-    call.service
-        .check_control_lease(is_diagnostic)
-        .map_err(|_| Disconnect::StaleCredentials)?;
+    check_control_lease(&call, api)?;
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {
@@ -74,12 +73,10 @@ pub(super) async fn handle_request(
         }
         ApiKey::Fetch => fetch::fetch(connection, call, decode(body, version)?),
         ApiKey::ListOffsets => deferred(call, body, offsets::list_offsets)?,
-        ApiKey::Metadata => after_failover(call, decode::<MetadataRequest>(body, version)?),
-        ApiKey::OffsetCommit => group_offsets::commit(call, decode(body, version)?),
+        ApiKey::Metadata => deferred(call, body, cluster::metadata)?,
+        ApiKey::OffsetCommit => group_offsets::commit(call, decode(body, version)?).await,
         ApiKey::OffsetFetch => deferred(call, body, group_offsets::fetch)?,
-        ApiKey::FindCoordinator => {
-            after_failover(call, decode::<FindCoordinatorRequest>(body, version)?)
-        }
+        ApiKey::FindCoordinator => deferred(call, body, cluster::find_coordinator)?,
         ApiKey::JoinGroup => {
             let request: JoinGroupRequest = decode(body, version)?;
             connection.throttle.on_join(request.session_timeout_ms);
@@ -115,14 +112,14 @@ pub(super) async fn handle_request(
         ApiKey::DeleteRecords => deferred(call, body, partitions::delete_records)?,
         ApiKey::ElectLeaders => deferred(call, body, replicas::elect_leaders)?,
         ApiKey::AlterPartitionReassignments => deferred(call, body, replicas::reassign)?,
-        ApiKey::ListPartitionReassignments => immediate(call, body, replicas::list)?,
+        ApiKey::ListPartitionReassignments => deferred(call, body, replicas::list)?,
         ApiKey::DescribeCluster => immediate(call, body, cluster::describe_cluster)?,
         ApiKey::DescribeTopicPartitions => {
-            immediate(call, body, cluster::describe_topic_partitions)?
+            deferred(call, body, cluster::describe_topic_partitions)?
         }
         ApiKey::DescribeQuorum => deferred(call, body, quorum::describe)?,
-        ApiKey::ListConfigResources => immediate(call, body, configs::list_resources)?,
-        ApiKey::AlterReplicaLogDirs => immediate(call, body, logs::alter_directories)?,
+        ApiKey::ListConfigResources => deferred(call, body, configs::list_resources)?,
+        ApiKey::AlterReplicaLogDirs => deferred(call, body, logs::alter_directories)?,
         ApiKey::DescribeLogDirs => deferred(call, body, logs::describe)?,
         ApiKey::DescribeProducers => deferred(call, body, logs::describe_producers)?,
         ApiKey::OffsetDelete => deferred(call, body, group_offsets::delete)?,
@@ -163,7 +160,18 @@ pub(super) async fn handle_request(
     })
 }
 
-/// Runs a handler that never waits.
+fn check_control_lease(call: &Call, api: ApiKey) -> Result<(), Disconnect> {
+    // `corelog cluster health` finds the HTTP listeners with these requests.
+    let is_diagnostic = matches!(
+        api,
+        ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::DescribeConfigs
+    );
+    call.service
+        .check_control_lease(is_diagnostic)
+        .map_err(|_| Disconnect::StaleCredentials)
+}
+
+/// Runs a handler that never waits, and whose response is small.
 fn immediate<R: Request>(
     call: Call,
     body: Bytes,
@@ -181,7 +189,12 @@ fn deferred<R: Request + 'static>(
 ) -> Result<Pending, Disconnect> {
     let request = decode(body, call.version)?;
     Ok(Pending::deferred(async move {
-        call.respond(&handler(&call, request).await)
+        // The lease may have ended while the earlier requests were running.
+        if let Err(reason) = check_control_lease(&call, R::API) {
+            return ResponseAction::Close(reason);
+        }
+        call.reserve_and_respond(handler(&call, request).await)
+            .await
     }))
 }
 

@@ -1,78 +1,48 @@
 //! Delays Metadata and FindCoordinator responses while a requested partition is failing over
 //! ([`corelog_engine::failover`]).
+//!
+//! Both run at the head of the connection's queue, so a connection holds one list of partitions at a time.
 
 use std::collections::BTreeSet;
 
-use corelog_engine::ids::PartitionId;
-use corelog_engine::metadata::Topic;
+use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::cluster::CoordinatorKind;
-use corelog_wire::{FindCoordinatorRequest, MetadataRequest};
+use corelog_runtime::tenants::consume_budget;
+use corelog_wire::WireString;
 
-use super::call::{Call, Pending};
-use super::cluster::{self, KEY_LIST_FROM, topic_key};
+use super::call::Call;
 
-/// A request whose response names partition leaders.
-pub(super) trait LeaderLookup: 'static {
-    /// The partitions in the response, without duplicates.
-    fn partitions(&self, call: &Call) -> Vec<PartitionId>;
-
-    /// Responds from the current metadata image.
-    fn respond(self, call: Call) -> Pending;
-}
-
-/// Responds once no requested partition is failing over, or when the failover window ends.
-pub(super) fn after_failover(call: Call, request: impl LeaderLookup) -> Pending {
+/// Waits until no partition of the topics is failing over, or until the failover window ends.
+pub(super) async fn wait_for_topics(call: &Call, topics: impl Iterator<Item = TopicKey>) {
     let Some(deadline) = call.service.failover_deadline() else {
-        return request.respond(call);
+        return;
     };
-    // Runs at the head of the connection's queue, so a connection holds one list of partitions at a time.
-    Pending::deferred(async move {
-        let partitions = request.partitions(&call);
-        call.service.wait_for_failover(partitions, deadline).await;
-        match request.respond(call) {
-            Pending::Ready(response) => response,
-            Pending::Deferred(response) => response.await,
-        }
-    })
-}
-
-impl LeaderLookup for MetadataRequest {
-    fn partitions(&self, call: &Call) -> Vec<PartitionId> {
+    let mut partitions = Vec::new();
+    for key in topics {
+        consume_budget().await;
         call.service.catalog(|catalog| {
-            let mut topics: Vec<&Topic> = if self.requests_all_topics(call.version) {
-                catalog.topics().collect()
-            } else {
-                let keys = self.topics.iter().flatten().map(topic_key);
-                keys.filter_map(|key| catalog.unaudited().topic(&key).ok())
-                    .collect()
-            };
-            let mut seen = BTreeSet::new();
-            topics.retain(|topic| seen.insert(topic.id));
-            let partitions = topics.into_iter().flat_map(Topic::iter);
-            partitions.map(|(id, _)| id).collect()
-        })
+            if let Ok(topic) = catalog.unaudited().topic(&key) {
+                partitions.extend(topic.iter().map(|(id, _)| id));
+            }
+        });
     }
-
-    fn respond(self, call: Call) -> Pending {
-        cluster::metadata(call, self)
-    }
+    call.service.wait_for_failover(partitions, deadline).await;
 }
 
-impl LeaderLookup for FindCoordinatorRequest {
-    fn partitions(&self, call: &Call) -> Vec<PartitionId> {
-        let single = (call.version < KEY_LIST_FROM).then_some(&self.key);
-        let keys = self.coordinator_keys.iter().chain(single);
-        let partitions: BTreeSet<_> = keys
-            .filter_map(|key| match CoordinatorKind::from_code(self.key_type) {
-                CoordinatorKind::Group => call.service.coordinator(key).ok(),
-                CoordinatorKind::Transaction => call.service.transaction_coordinator(key),
-                CoordinatorKind::Other => None,
-            })
-            .collect();
-        partitions.into_iter().collect()
+/// Like [`wait_for_topics`], for the coordinators of groups or transactional ids.
+pub(super) async fn wait_for_coordinators(call: &Call, kind: CoordinatorKind, keys: &[WireString]) {
+    let Some(deadline) = call.service.failover_deadline() else {
+        return;
+    };
+    let mut partitions = BTreeSet::new();
+    for key in keys {
+        consume_budget().await;
+        partitions.extend(match kind {
+            CoordinatorKind::Group => call.service.coordinator(key).ok(),
+            CoordinatorKind::Transaction => call.service.transaction_coordinator(key),
+            CoordinatorKind::Other => None,
+        });
     }
-
-    fn respond(self, call: Call) -> Pending {
-        cluster::find_coordinator(call, self)
-    }
+    let partitions = partitions.into_iter().collect();
+    call.service.wait_for_failover(partitions, deadline).await;
 }

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use corelog_net::kafka::fetch::RequestedPartition;
-use corelog_net::kafka::fetch_session::{FetchSession, PARTITION_BYTES};
+use corelog_net::kafka::fetch_session::FetchSession;
 use corelog_wire::{ErrorCode, FetchRequest};
 
 use crate::randomness::random_id;
@@ -20,7 +20,7 @@ struct SessionEntry {
     id: i32,
     session: FetchSession,
     reservations: Vec<Reservation>,
-    reserved_partitions: usize,
+    reserved_bytes: usize,
 }
 
 /// The sessions of one connection.
@@ -46,8 +46,8 @@ impl FetchSessions {
             return 0;
         }
         let session = FetchSession::open(request, version);
-        let partitions = session.len().max(1);
-        let Some(reservation) = self.reserve(partitions) else {
+        let bytes = session.memory_bytes();
+        let Some(reservation) = self.reserve(bytes) else {
             return 0;
         };
         let mut entries = self.entries.borrow_mut();
@@ -64,7 +64,7 @@ impl FetchSessions {
             id,
             session,
             reservations: vec![reservation],
-            reserved_partitions: partitions,
+            reserved_bytes: bytes,
         });
         id
     }
@@ -90,8 +90,8 @@ impl FetchSessions {
             entry.session.advance(epoch, request, version)?;
             entry
                 .session
-                .len()
-                .saturating_sub(entry.reserved_partitions)
+                .memory_bytes()
+                .saturating_sub(entry.reserved_bytes)
         };
         let additional = if missing > 0 {
             self.reserve(missing)
@@ -107,7 +107,7 @@ impl FetchSessions {
             .iter_mut()
             .find(|entry| entry.id == id)
             .ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
-        entry.reserved_partitions += missing;
+        entry.reserved_bytes += missing;
         entry.reservations.extend(additional);
         Ok(entry.session.requested())
     }
@@ -130,9 +130,8 @@ impl FetchSessions {
             .map(|entry| access(&mut entry.session))
     }
 
-    /// Tries to reserve memory for `partitions` entries without waiting.
-    fn reserve(&self, partitions: usize) -> Option<Reservation> {
-        let bytes = partitions.saturating_mul(PARTITION_BYTES);
+    /// Tries to reserve memory without waiting.
+    fn reserve(&self, bytes: usize) -> Option<Reservation> {
         Reservation::try_new(&self.shard, Pool::FetchSessions, bytes)
     }
 }

@@ -11,7 +11,7 @@ use corelog_net::kafka::group_heartbeats::{
     share_response,
 };
 use corelog_net::kafka::unique_by;
-use corelog_runtime::tenants::collect_yielding;
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
     DescribedConsumerGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
@@ -42,7 +42,7 @@ pub(super) fn consumer(
     mut request: ConsumerGroupHeartbeatRequest,
 ) -> Pending {
     if call.version == 0
-        && request.member_id.is_empty()
+        && request.member_id.trim().is_empty()
         && request.member_epoch == MemberHeartbeat::JOIN
     {
         request.member_id = new_member_id(client_id).into();
@@ -68,6 +68,7 @@ pub(super) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
     let result = async move {
         let status = sent.await?;
         for assigned in status.assignment.iter().flatten().filter(|_| subscribes) {
+            consume_budget().await;
             // ShareFetch reports a topic that the member may not read, as in Kafka, and other lasting
             // errors of one topic.
             if service.permits_topic(TopicAccess::Read, assigned.topic)
@@ -126,12 +127,13 @@ async fn describe(
     expected: GroupType,
     with_operations: bool,
 ) -> Vec<DescribedConsumerGroup> {
-    let names: Vec<&WireString> = unique_by(names, Clone::clone).collect();
-    let queries = names.iter().map(|name| (name.as_str(), DescribeGroup));
-    let results = call.service.call_groups(queries).await;
-    let groups = names.into_iter().zip(results).map(|(name, result)| {
+    call.reserve_read().await;
+    let mut groups = Vec::new();
+    for name in unique_by(names, Clone::clone) {
+        let result = call.service.call_group(name, DescribeGroup).await;
         let operations = with_operations.then(|| call.service.group_operations(name));
-        described_group(name.clone(), expected, result, operations)
-    });
-    collect_yielding(groups).await
+        let group = described_group(name.clone(), expected, result, operations);
+        groups.push(call.reserve_for(group).await);
+    }
+    groups
 }

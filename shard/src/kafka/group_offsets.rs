@@ -1,35 +1,35 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
+use corelog_engine::catalog::TopicRef;
+use corelog_engine::ids::PartitionId;
+use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{CommittedOffset, OffsetFetch};
-use corelog_engine::tenant::GroupAccess;
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::kafka::group_offsets::{
-    CommitPlan, OffsetFetchPlan, OffsetFetchTopics, commit_error_response, offset_fetch_plans,
-    offset_fetch_response,
+    CommitPlan, OffsetFetchPlan, OffsetFetchTopics, commit_error_response, committed_topics,
+    offset_fetch_plans, offset_fetch_response,
 };
 use corelog_net::kafka::offset_deletion::{self, OffsetDeletePlan};
-use corelog_runtime::tenants::consume_budget;
+
 use corelog_wire::{
     OffsetCommitRequest, OffsetDeleteRequest, OffsetDeleteResponse, OffsetFetchRequest,
-    OffsetFetchResponse,
+    OffsetFetchResponse, OffsetFetchResponseGroup,
 };
 
 use super::call::{Call, Pending};
 
 /// OffsetCommit.
-pub(super) fn commit(call: Call, request: OffsetCommitRequest) -> Pending {
-    let allowed = call
-        .service
-        .require_group(GroupAccess::Read, &request.group_id);
-    let planned = allowed.map(|()| {
-        call.service
-            .catalog(|catalog| CommitPlan::from_request(&request, call.version, catalog))
-    });
-    let mut plan = match planned {
-        Ok(plan) => plan,
-        Err(rejection) => return call.ready(&commit_error_response(&request, rejection)),
-    };
+pub(super) async fn commit(call: Call, request: OffsetCommitRequest) -> Pending {
+    let service = &call.service;
+    if let Err(rejection) = service.require_group(GroupAccess::Read, &request.group_id) {
+        return call.ready(&commit_error_response(&request, rejection));
+    }
+    let topics = committed_topics(&request, call.version);
+    let checked = service.catalog_of(TopicAccess::Read, topics).await;
+    let mut plan =
+        checked.read(|catalog| CommitPlan::from_request(&request, call.version, catalog));
     if request.topics.iter().any(|it| !it.mirror_source.is_empty()) {
         let service = call.service.clone();
         return call.deferred(async move {
@@ -48,37 +48,60 @@ pub(super) fn commit(call: Call, request: OffsetCommitRequest) -> Pending {
     call.deferred(async move { plan.response(&pending.await) })
 }
 
-/// OffsetFetch for one or more groups, whose coordinators may be on different cores.
+/// OffsetFetch for one or more groups. Queries them sequentially, so that each has its memory before the
+/// next is read.
 pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let plans = offset_fetch_plans(&request, call.version);
     let shapes: Vec<OffsetFetchTopics> = plans.iter().map(|plan| plan.requested_topics()).collect();
-    let queries = plans.iter().map(|plan| {
-        let query = OffsetFetch {
-            fence: plan.fence.clone(),
-            partitions: call.service.catalog(|catalog| plan.partitions(catalog)),
-            requires_stable: request.require_stable,
-        };
-        (plan.group.as_str(), query)
-    });
-    let results = call.service.call_groups(queries).await;
     let mut groups = Vec::with_capacity(plans.len());
-    for (mut plan, mut result) in plans.into_iter().zip(results) {
-        consume_budget().await;
-        if matches!(result, Err(Rejection::UnstableOffsetCommit)) {
-            result = fetch_each(call, &mut plan).await;
-        }
-        groups.push(
-            call.service
-                .catalog(|catalog| plan.response(catalog, result)),
-        );
+    for plan in plans {
+        let group = fetch_group(call, plan, request.require_stable).await;
+        groups.push(call.reserve_for(group).await);
     }
     offset_fetch_response(groups, &shapes, call.version)
+}
+
+async fn fetch_group(
+    call: &Call,
+    mut plan: OffsetFetchPlan,
+    requires_stable: bool,
+) -> OffsetFetchResponseGroup {
+    let service = &call.service;
+    // Without the permission, the query fails and records the denial.
+    let mut partitions = Some(Vec::new());
+    if service.permits(Action::Group(GroupAccess::Describe, &plan.group)) {
+        let checked = service
+            .catalog_of(TopicAccess::Describe, plan.topic_keys())
+            .await;
+        partitions = checked.read(|catalog| plan.partitions(catalog));
+    }
+    let count = partitions.as_ref().map_or(usize::MAX, Vec::len);
+    let bytes_max = count.saturating_mul(OFFSET_METADATA_BYTES_MAX);
+    call.reserve_read_of(bytes_max).await;
+    let query = OffsetFetch {
+        fence: plan.fence.clone(),
+        partitions: partitions.clone(),
+        requires_stable,
+    };
+    let mut result = service.call_group(&plan.group, query).await;
+    if matches!(result, Err(Rejection::UnstableOffsetCommit)) {
+        result = fetch_each(call, &mut plan, partitions).await;
+    }
+    let stored = result.iter().flatten().map(|offset| &offset.partition);
+    let stored = stored
+        .chain(&plan.unstable)
+        .map(|id| TopicRef::Id(id.topic));
+    let requested = plan.topic_keys().filter(|_| result.is_ok());
+    let topics = requested.map(TopicRef::from).chain(stored);
+    let checked = service.catalog_of(TopicAccess::Describe, topics).await;
+    checked.read(|catalog| plan.response(catalog, result))
 }
 
 /// Queries each partition separately, because clients expect UNSTABLE_OFFSET_COMMIT per partition (KIP-447).
 async fn fetch_each(
     call: &Call,
     plan: &mut OffsetFetchPlan,
+    requested: Option<Vec<PartitionId>>,
 ) -> Result<Vec<CommittedOffset>, Rejection> {
     let (service, group) = (&call.service, plan.group.as_str());
     let query = |partitions, requires_stable| OffsetFetch {
@@ -86,7 +109,7 @@ async fn fetch_each(
         partitions,
         requires_stable,
     };
-    let partitions = match service.catalog(|catalog| plan.partitions(catalog)) {
+    let partitions = match requested {
         Some(requested) => requested,
         None => {
             let all = service.call_group(group, query(None, false)).await?;
@@ -113,9 +136,12 @@ pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetD
     let service = &call.service;
     let response = async {
         service.require_group(GroupAccess::Delete, &request.group_id)?;
+        let names = request.topics.iter().map(|topic| &topic.name);
+        let checked = service.catalog_of(TopicAccess::Read, names).await;
+        let mut plan = checked.read(|catalog| OffsetDeletePlan::from_request(&request, catalog));
+        call.reserve_read().await;
         let group = service.call_group(&request.group_id, DescribeGroup).await?;
-        let mut plan = service.catalog(|catalog| OffsetDeletePlan::from_request(&request, catalog));
-        let deletion = service.catalog(|catalog| plan.action(&group, catalog))?;
+        let deletion = plan.action(&group)?;
         Ok(plan.response(service.call_group(&request.group_id, deletion).await?))
     };
     response

@@ -2,7 +2,7 @@
 
 use corelog_engine::operation::{DescribeGroup, GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
-use corelog_net::kafka::groups::{self, JoiningClient, group_error_code, result_code};
+use corelog_net::kafka::groups::{self, GroupFilter, JoiningClient, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
@@ -93,23 +93,21 @@ pub(super) fn leave(call: Call, request: LeaveGroupRequest) -> Pending {
     })
 }
 
-/// DescribeGroups.
+/// DescribeGroups. Queries the groups sequentially, so that each has its memory before the next is read.
 pub(super) async fn describe(
     call: &Call,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let names: Vec<&WireString> = unique_by(&request.groups, Clone::clone).collect();
-    let queries = names.iter().map(|name| (name.as_str(), DescribeGroup));
-    let results = call.service.call_groups(queries).await;
+    call.reserve_read().await;
     let with_operations = request.include_authorized_operations;
-    let groups = names.into_iter().zip(results).map(|(name, result)| {
+    let mut response = DescribeGroupsResponse::default();
+    for name in unique_by(&request.groups, Clone::clone) {
+        let result = call.service.call_group(name, DescribeGroup).await;
         let operations = with_operations.then(|| call.service.group_operations(name));
-        groups::describe_result(name.clone(), call.version, result, operations)
-    });
-    DescribeGroupsResponse {
-        groups: collect_yielding(groups).await,
-        ..DescribeGroupsResponse::default()
+        let group = groups::describe_result(name.clone(), call.version, result, operations);
+        response.groups.push(call.reserve_for(group).await);
     }
+    response
 }
 
 /// ListGroups: queries every coordinator on this broker, or on the virtual node that the client
@@ -120,12 +118,14 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
         true => call.service.with_routing(Routing::ClusterWithoutRetries),
         false => call.service.clone(),
     };
+    let filter = GroupFilter::new(&request);
+    call.reserve_read().await;
     for result in service.list_groups().await {
         match result {
             Ok(listed) => {
                 for group in listed {
                     consume_budget().await;
-                    if groups::matches_filters(&request, &group) {
+                    if filter.matches(&group) {
                         response.groups.push(groups::listed_group(group));
                     }
                 }
@@ -134,7 +134,7 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
         }
     }
     if request.is_cluster_wide {
-        let configured = service.configured_groups().into_iter();
+        let configured = service.configured_groups().await.into_iter();
         response.groups.extend(configured.map(|group| ListedGroup {
             group_id: group.as_str().into(),
             ..ListedGroup::default()
@@ -143,9 +143,9 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
     response
 }
 
-/// DeleteGroups.
+/// DeleteGroups. As in Kafka, a repeated group has one result.
 pub(super) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let names = Vec::from_iter(unique_by(&request.groups_names, Clone::clone).cloned());
+    let names = collect_yielding(unique_by(&request.groups_names, Clone::clone).cloned()).await;
     let results = call
         .service
         .delete_groups(names.iter().map(|name| name.as_str()))

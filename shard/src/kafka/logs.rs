@@ -1,8 +1,9 @@
 //! Local log administration: DescribeLogDirs, AlterReplicaLogDirs, DescribeProducers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::partition::query::{DescribeOpenTransactions, DescribeProducers};
@@ -11,9 +12,9 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::logs::describe_log_dir;
 use corelog_net::kafka::transactions::producer_to_wire;
-use corelog_net::kafka::{error_code, error_code_and_message};
+use corelog_net::kafka::{duplicate_entry, error_code, error_code_and_message};
 use corelog_runtime::directory;
-use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::tenants::collect_yielding;
 use corelog_wire::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
@@ -35,6 +36,7 @@ pub(super) async fn describe(
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let settings = call.shard.settings();
+    call.reserve_read().await;
     let logs = match call.service.describe_logs().await {
         Ok(logs) => logs,
         Err(rejection) => {
@@ -45,9 +47,10 @@ pub(super) async fn describe(
         }
     };
     let path = settings.data_dir.to_string_lossy();
-    let mut log_dir = call
-        .service
-        .catalog(|catalog| describe_log_dir(&path, catalog, request.topics.as_deref(), logs));
+    let topics = logs.iter().map(|(id, _)| id.topic);
+    let checked = call.service.catalog_of(TopicAccess::Describe, topics).await;
+    let mut log_dir =
+        checked.read(|catalog| describe_log_dir(&path, catalog, request.topics.as_deref(), logs));
     match directory::space(&settings.data_dir).await {
         // The free space would reveal how much other tenants store.
         Ok(_) if !call.service.is_operator() => {}
@@ -65,15 +68,15 @@ pub(super) async fn describe(
 }
 
 /// AlterReplicaLogDirs (KIP-113). A broker has one log directory, so a valid request changes nothing.
-pub(super) fn alter_directories(
+pub(super) async fn alter_directories(
     call: &Call,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
     let service = call.service.with_routing(Routing::Broker);
-    let check = |path: &str, topic: &WireString, index: i32| {
-        let is_data_dir =
-            service.plan_commands(|_, _| Path::new(path) == call.shard.settings().data_dir);
-        if !is_data_dir.map_err(error_code)? {
+    let allowed = service.require_operator().map_err(error_code);
+    let check = |is_data_dir: bool, topic: &WireString, index: i32| {
+        allowed?;
+        if !is_data_dir {
             return Err(ErrorCode::LOG_DIR_NOT_FOUND);
         }
         let id = service.partition(topic, index).map_err(error_code)?;
@@ -84,16 +87,17 @@ pub(super) fn alter_directories(
     };
     let mut response = AlterReplicaLogDirsResponse::default();
     for directory in &request.dirs {
+        let is_data_dir = Path::new(directory.path.as_str()) == call.shard.settings().data_dir;
         for topic in &directory.topics {
             let result = |&partition_index| AlterReplicaLogDirPartitionResult {
                 partition_index,
-                error_code: check(&directory.path, &topic.topic, partition_index)
+                error_code: check(is_data_dir, &topic.topic, partition_index)
                     .err()
                     .unwrap_or(ErrorCode::NONE),
             };
             response.results.push(AlterReplicaLogDirTopicResult {
                 topic_name: topic.topic.clone(),
-                partitions: topic.partitions.iter().map(result).collect(),
+                partitions: collect_yielding(topic.partitions.iter().map(result)).await,
             });
         }
     }
@@ -107,25 +111,32 @@ pub(super) async fn describe_producers(
 ) -> DescribeProducersResponse {
     let mut response = DescribeProducersResponse::default();
     let mut remaining = PRODUCERS_MAX;
+    let mut seen = BTreeSet::new();
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in topic.partition_indexes {
-            consume_budget().await;
-            let found = match active_producers(call, &topic.name, index).await {
+            let found = match call
+                .service
+                .partition_for(TopicAccess::Read, &topic.name, index)
+            {
+                Ok(id) if !seen.insert(id) => Err(duplicate_entry()),
+                Ok(id) => active_producers(call, id).await.map_err(Into::into),
                 Err(rejection @ Rejection::UnknownTopicOrPartition) => {
                     check_topic_name(&topic.name).and(Err(rejection.into()))
                 }
+                Err(rejection) => Err(rejection.into()),
+            };
+            let found = match found {
                 Ok(found) if found.len() > remaining => Err(DetailedRejection::new(
                     Rejection::InvalidRequest,
                     format!(
                         "response exceeds the limit of {PRODUCERS_MAX} producers; request fewer partitions"
                     ),
                 )),
-                Ok(found) => Ok(found),
-                Err(rejection) => Err(rejection.into()),
+                found => found,
             };
             remaining -= found.as_ref().map_or(0, Vec::len);
-            partitions.push(producers_result(index, found));
+            partitions.push(call.reserve_for(producers_result(index, found)).await);
         }
         response.topics.push(DescribeProducersResponseTopic {
             name: topic.name,
@@ -137,10 +148,9 @@ pub(super) async fn describe_producers(
 
 async fn active_producers(
     call: &Call,
-    name: &WireString,
-    index: i32,
+    id: PartitionId,
 ) -> Result<Vec<ProducerDescription>, Rejection> {
-    let id = call.service.partition_for(TopicAccess::Read, name, index)?;
+    call.reserve_read().await;
     let (active, open) = zip(
         call.service.call(DescribeProducers(id)),
         call.service.call(DescribeOpenTransactions(id)),

@@ -33,17 +33,17 @@ pub(super) async fn describe(
     let mut response = DescribeMirrorResponse::default();
     let mut sources = Vec::new();
     for name in BTreeSet::from_iter(request.topics.iter().map(|it| it.as_str())) {
-        consume_budget().await;
         let described = find(&service, name);
         let (error_code, error_message) = error_code_and_message(&described);
         let (topic, source) = described.unwrap_or_default();
         sources.push(source);
-        response.topics.push(DescribedMirrorTopic {
+        let topic = DescribedMirrorTopic {
             name: name.into(),
             error_code,
             error_message,
             ..topic
-        });
+        };
+        response.topics.push(call.reserve_for(topic).await);
     }
     let queries = response.topics.iter().flat_map(|topic| {
         (0..topic.partitions.len() as u32).map(|index| {

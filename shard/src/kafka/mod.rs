@@ -2,9 +2,11 @@
 //!
 //! [`sasl`] determines the identity of a new connection. Its requests then take these steps:
 //! 1. [`connection`] reserves memory from the core's budget and reads the frame.
-//! 2. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`].
-//! 3. The pending response joins the connection's [`response_queue`].
-//! 4. A writer task awaits the responses in request order and sends them.
+//! 2. [`request_limits`] checks its strings and entries, and reserves memory for the entries.
+//! 3. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`].
+//! 4. The pending response joins the connection's [`response_queue`].
+//! 5. A writer task awaits the responses in request order and sends them. A large one first waits
+//!    for its [`response_memory`].
 //!
 //! A client can therefore pipeline requests, and each partition receives them in the order sent.
 //!
@@ -32,6 +34,8 @@ mod payloads;
 mod produce;
 mod quorum;
 mod replicas;
+mod request_limits;
+mod response_memory;
 mod response_queue;
 mod sasl;
 mod share_acknowledge;

@@ -1,5 +1,9 @@
 //! ListOffsets, OffsetForLeaderEpoch and InitProducerId.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FindOffset, OffsetQuery};
 use corelog_engine::tenant::TransactionAccess;
 use corelog_net::kafka::offsets::{
@@ -20,6 +24,7 @@ const NOT_AVAILABLE_FROM: i16 = 5;
 
 /// ListOffsets: looks up offsets by timestamp or position.
 pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let searched = RefCell::new(BTreeSet::new());
     let operations = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
             let partition = call.service.partition(&topic.name, entry.partition_index)?;
@@ -27,6 +32,14 @@ pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
                 OffsetSpec::Query(query) => query,
                 OffsetSpec::PendingUpload => OffsetQuery::LatestTiered,
             };
+            // A search reads and decompresses records. Kafka rejects any repeated partition.
+            let is_search = matches!(
+                query,
+                OffsetQuery::AtOrAfterMs(_) | OffsetQuery::MaxTimestamp
+            );
+            if is_search && !searched.borrow_mut().insert(partition) {
+                return Err(Rejection::InvalidRequest);
+            }
             Ok(FindOffset {
                 partition,
                 query,

@@ -32,6 +32,7 @@ async fn respond(
     call: &Call,
     request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, DetailedRejection> {
+    call.service.describe_cluster(|_| ())?;
     let mut response = DescribeQuorumResponse::default();
     for topic in request.topics {
         let partitions = topic.partitions.iter().map(|entry| QuorumPartition {

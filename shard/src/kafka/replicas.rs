@@ -1,13 +1,14 @@
 //! Leadership and replica placement: ElectLeaders, AlterPartitionReassignments,
 //! ListPartitionReassignments.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
 
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{Image, Topic};
-use corelog_engine::tenant::Action;
+use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::replicas::{
     ElectionKind, election_command, election_result, ongoing_reassignment, reassignment_command,
@@ -147,15 +148,26 @@ pub(super) async fn reassign(
 }
 
 /// ListPartitionReassignments.
-pub(super) fn list(
+pub(super) async fn list(
     call: &Call,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
+    let mut response = ListPartitionReassignmentsResponse::default();
+    if let Err(rejection) = call.service.catalog_for(Action::DescribeReplicas, |_| ()) {
+        response.error_code = error_code(rejection);
+        response.error_message = Some(WireString::from_static(rejection.text()));
+        return response;
+    }
+    let mut requested: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+    for topic in request.topics.iter().flatten() {
+        let indexes = requested.entry(topic.name.as_str()).or_default();
+        indexes.extend(&topic.partition_indexes);
+    }
     let is_requested = |name: &str, index: i32| {
-        request.topics.as_ref().is_none_or(|topics| {
-            let mut requested = topics.iter().filter(|entry| *entry.name == *name);
-            requested.any(|entry| entry.partition_indexes.contains(&index))
-        })
+        request.topics.is_none()
+            || requested
+                .get(name)
+                .is_some_and(|indexes| indexes.contains(&index))
     };
     let reassignments = |name: &str, topic: &Topic| {
         let partitions: Vec<_> = zip(&topic.partitions, 0..)
@@ -165,21 +177,14 @@ pub(super) fn list(
         let name = name.into();
         (!partitions.is_empty()).then_some(OngoingTopicReassignment { name, partitions })
     };
-    let topics = call
+    let visible = call
         .service
-        .catalog_for(Action::DescribeReplicas, |catalog| {
-            catalog
-                .administered_topics()
-                .filter_map(|topic| reassignments(&catalog.name(topic), topic))
-                .collect()
-        });
-    let mut response = ListPartitionReassignmentsResponse::default();
-    match topics {
-        Ok(topics) => response.topics = topics,
-        Err(rejection) => {
-            response.error_code = error_code(rejection);
-            response.error_message = Some(WireString::from_static(rejection.text()));
-        }
-    }
+        .catalog_of(TopicAccess::Describe, call.service.topic_ids());
+    response.topics = visible.await.read(|catalog| {
+        let topics = catalog.administered_topics();
+        topics
+            .filter_map(|topic| reassignments(&catalog.name(topic), topic))
+            .collect()
+    });
     response
 }

@@ -30,6 +30,8 @@ pub(super) struct InFlightRequest {
     pub pending: Pending,
     /// Memory reserved for the request until its response is sent.
     pub reservation: Reservation,
+    /// Memory reserved for the entries of the request, if it has many.
+    pub entry_reservation: Option<Reservation>,
     /// Size of the request frame.
     pub bytes: usize,
     /// Whether later requests must wait for this one.

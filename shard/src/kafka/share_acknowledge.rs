@@ -3,6 +3,7 @@
 //! Acknowledgments are accepted even if this broker no longer leads the source partition, because leases
 //! survive a leader change.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use corelog_engine::ids::{Offset, PartitionId};
@@ -32,6 +33,10 @@ pub(super) const WHOLE_LEASE: Offset = Offset(i64::MAX as u64);
 /// A request with receipts for at most this many partitions starts without waiting for earlier responses.
 /// This bounds the fan-out of a connection.
 const PIPELINED_PARTITIONS_MAX: usize = 16;
+
+/// The most offsets of one partition that the receipts of a request may cover: twice the messages that can be
+/// in flight. Overlapping ranges would otherwise visit the same messages any number of times.
+const SETTLED_OFFSETS_MAX: u64 = 1 << 18;
 
 /// ShareAcknowledge.
 pub(super) fn acknowledge(
@@ -160,18 +165,27 @@ async fn settle_receipts(
     let (service, group) = (&call.service, request.group_id.as_str());
     let (mut acknowledged, mut checks, mut operations) =
         (Acknowledged::default(), Vec::new(), Vec::new());
+    let mut covered: BTreeMap<PartitionId, u64> = BTreeMap::new();
     for (key, batches) in requested_partitions(&request.topics) {
         consume_budget().await;
         let source = service.partition_for(TopicAccess::Read, key.0, key.1);
         acknowledged.add(key, source.err());
         let Ok(source) = source else { continue };
         let log = service.retry_log(group, source);
+        let offsets = covered.entry(source).or_default();
         let converted = collect_yielding(batches.iter().map(|batch| {
             let receipt = service.verify_receipt(group, &batch.receipt)?;
             let settlement = match Some(receipt.log) == log && receipt.offset == WHOLE_LEASE {
                 true => receipt_settlement(batch, receipt.lease, lease_ms),
                 false => Err(Rejection::InvalidReceipt),
             };
+            let settlement = settlement.and_then(|settlement| {
+                *offsets += u64::from(settlement.count);
+                let is_within_limit = *offsets <= SETTLED_OFFSETS_MAX;
+                is_within_limit
+                    .then_some(settlement)
+                    .ok_or(Rejection::InvalidRequest)
+            });
             settlement.inspect_err(|_| count_invalid(call))
         }))
         .await;

@@ -1,19 +1,19 @@
 //! The start offsets of share groups: DescribeShareGroupOffsets, AlterShareGroupOffsets and
 //! DeleteShareGroupOffsets (KIP-932).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::group::GroupType;
-use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::{DescribeGroup, DescribePartition};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::GroupState;
-use corelog_engine::share::{DescribeShare, ResetShare};
+use corelog_engine::share::{DescribeShare, ResetShare, SubscriptionKind};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
 use corelog_net::kafka::group_heartbeats::{coordinator_error, require_type};
-use corelog_net::kafka::{error_code_and_message, unique_by};
+use corelog_net::kafka::{duplicate_entry, error_code_and_message, unique_by};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 use corelog_wire::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareOffsetsTopic,
@@ -41,11 +41,10 @@ pub(super) async fn describe(
         };
         match requested_topics(&service, group) {
             Ok(topics) => {
+                let shadowed = shadowed_topics(&service, &group.group_id);
                 for topic in topics {
-                    consume_budget().await;
-                    entry
-                        .topics
-                        .push(describe_topic(&service, &group.group_id, topic).await);
+                    let topic = describe_topic(&service, &group.group_id, topic, &shadowed).await;
+                    entry.topics.push(call.reserve_for(topic).await);
                 }
             }
             Err(rejection) => {
@@ -78,10 +77,20 @@ fn requested_topics(
     Ok(group.topics.clone().unwrap_or_else(|| subscribed.collect()))
 }
 
+/// The topics of which a group receives only the messages of shadow redrives.
+fn shadowed_topics(service: &Service, group: &str) -> BTreeSet<TopicId> {
+    let subscriptions = service.subscriptions(group).into_iter().flatten();
+    subscriptions
+        .filter(|(_, _, kind)| *kind == SubscriptionKind::Shadow)
+        .map(|(source, ..)| source)
+        .collect()
+}
+
 async fn describe_topic(
     service: &Service,
     group: &str,
     topic: DescribeShareOffsetsTopic,
+    shadowed: &BTreeSet<TopicId>,
 ) -> DescribedShareOffsetsTopic {
     let lookups =
         topic
@@ -100,12 +109,7 @@ async fn describe_topic(
         .call_shares(logs.values().map(|log| (*log, DescribeShare)))
         .await;
     let sources = service.describe_partitions(logs.keys()).await;
-    let is_shadow = service.subscriptions(group).is_ok_and(|all| {
-        let topic = logs.keys().next().map(|it| it.topic);
-        (all.iter()).any(|it| {
-            Some(it.0) == topic && it.2 == corelog_engine::share::SubscriptionKind::Shadow
-        })
-    });
+    let is_shadow = logs.keys().any(|source| shadowed.contains(&source.topic));
     let states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
     let partitions = topic
         .partitions
@@ -169,9 +173,15 @@ pub(super) async fn alter(
             return response;
         }
     };
+    let mut seen = BTreeSet::new();
     for topic in request.topics {
         consume_budget().await;
-        let results = alter_topic(&service, &request.group_id, &topic).await;
+        // Subscribing looks up every partition of the topic, however few the entry lists.
+        let results = if seen.insert(topic.topic_name.clone()) {
+            alter_topic(&service, &request.group_id, &topic).await
+        } else {
+            vec![Err(duplicate_entry()); topic.partitions.len()]
+        };
         let partitions = topic.partitions.iter().zip(results).map(|(it, result)| {
             let (error_code, error_message) = error_code_and_message(&result);
             AlteredShareOffsetsPartition {

@@ -9,6 +9,7 @@ use corelog_engine::tenant::{Action, TenantAccess};
 use corelog_net::kafka::{
     acls, client_quotas, error_code_and_message, reject_duplicates, scram_credentials,
 };
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
     AclCreationResult, AlterClientQuotasRequest, AlterClientQuotasResponse,
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
@@ -42,6 +43,7 @@ pub(super) async fn describe_acls(
     call: &Call,
     request: DescribeAclsRequest,
 ) -> DescribeAclsResponse {
+    call.reserve_read().await;
     let admitted = admit(call, own_tenant(call, TenantAccess::DescribeAcls), 1);
     let outcome = admitted.and_then(|()| match acls::describe_filter(request)? {
         Some(filter) => call.service.acls(None, &filter),
@@ -115,6 +117,7 @@ pub(super) async fn describe_credentials(
     call: &Call,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
+    call.reserve_read().await;
     scram_credentials::describe_response(&request, &call.service.users())
 }
 
@@ -131,6 +134,7 @@ pub(super) async fn alter_credentials(
     );
     let mut response = AlterUserScramCredentialsResponse::default();
     for (user, alteration) in users {
+        consume_budget().await;
         let outcome = match admitted.clone().and_then(|()| alteration.patch(user)) {
             Ok(patch) => call.service.upsert_user(user, patch).await,
             Err(error) => Err(error),
@@ -180,6 +184,7 @@ pub(super) async fn alter_quotas(
     });
     let mut response = AlterClientQuotasResponse::default();
     for (entry, unique) in entries {
+        consume_budget().await;
         let checked = admitted.clone().and(unique);
         let mut outcome = match checked.and_then(|()| client_quotas::alteration(entry)) {
             Ok((tenant, patch)) => {

@@ -18,11 +18,11 @@ const DELETE_BY_ID_FROM: i16 = 6;
 pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut response = CreateTopicsResponse::default();
     for (topic, uniqueness) in reject_duplicates(&request.topics, |topic| &topic.name) {
-        consume_budget().await;
-        response.topics.push(match uniqueness {
+        let result = match uniqueness {
             Ok(()) => create_one(call, topic, request.validate_only).await,
             Err(rejection) => create_error(topic.name.clone(), &rejection),
-        });
+        };
+        response.topics.push(call.reserve_for(result).await);
     }
     response
 }

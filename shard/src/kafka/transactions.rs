@@ -5,7 +5,7 @@ use corelog_engine::ids::{PartitionId, ProducerId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{Outcome, Participant, TransactionRef};
-use corelog_net::kafka::group_offsets::{CommitPlan, commit_error_response};
+use corelog_net::kafka::group_offsets::{CommitPlan, commit_error_response, committed_topics};
 use corelog_net::kafka::transactions::{
     self, UNUSED_STATE_NAMES, coordinator_error_code, producer, producer_to_wire, protocol,
     state_named,
@@ -146,7 +146,9 @@ pub(super) async fn commit_offsets(
     let committed = async {
         service.require_transaction(TransactionAccess::Write, &transaction.id)?;
         service.require_group(GroupAccess::Read, &request.group_id)?;
-        let mut plan = service.catalog(|catalog| CommitPlan::from_request(&request, 0, catalog));
+        let topics = committed_topics(&request, 0);
+        let checked = service.catalog_of(TopicAccess::Read, topics).await;
+        let mut plan = checked.read(|catalog| CommitPlan::from_request(&request, 0, catalog));
         let commit = plan.take_commit();
         let results = match commit.offsets.is_empty() {
             true => Ok(Vec::new()),
@@ -212,13 +214,17 @@ pub(super) async fn describe(
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
     let mut response = DescribeTransactionsResponse::default();
+    call.reserve_read().await;
     for id in unique_by(&request.transactional_ids, Clone::clone) {
-        consume_budget().await;
         let result = call.service.describe_transaction(id).await;
-        let entry = call
-            .service
-            .catalog(|catalog| transactions::described_transaction(id.clone(), catalog, result));
-        response.transaction_states.push(entry);
+        let participants = result.iter().flat_map(|found| &found.participants);
+        let topics = participants.map(|participant| participant.partition.topic);
+        let checked = call.service.catalog_of(TopicAccess::Describe, topics).await;
+        let entry = checked
+            .read(|catalog| transactions::described_transaction(id.clone(), catalog, result));
+        response
+            .transaction_states
+            .push(call.reserve_for(entry).await);
     }
     response
 }
@@ -246,6 +252,7 @@ pub(super) async fn list(
             older_than_ms: u64::try_from(request.duration_filter).ok(),
             pattern: pattern.map(|it| Pattern::new(it)).transpose()?,
         };
+        call.reserve_read().await;
         let listed = call.service.list_transactions(filter).await;
         listed.map_err(|error| match error.rejection {
             // The only error that the Java client retries in this response.

@@ -1,8 +1,9 @@
 //! Applies the engine's authorizer to a service's principal, and writes the audit log.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use corelog_engine::catalog::Catalog;
+use corelog_engine::catalog::{Catalog, TopicRef};
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::objects::ObjectAction;
@@ -11,6 +12,8 @@ use corelog_engine::request::{GroupAction, GroupRequest, Request};
 use corelog_engine::tenant::{
     AccessPolicy, Action, Authorizer, GroupAccess, Principal, TopicAccess, TransactionAccess,
 };
+use corelog_engine::transaction::TransactionAction;
+use corelog_runtime::tenants::{ENTRIES_PER_POLL, consume_budget};
 
 use super::Service;
 use crate::counters::AdmissionRejection;
@@ -21,6 +24,112 @@ const CHECK_WORK: usize = 16;
 fn check(authorizer: Authorizer<'_>, action: Action<'_>) -> Result<(), Rejection> {
     corelog_runtime::cost::count_work(CHECK_WORK);
     authorizer.check(action)
+}
+
+/// A catalog whose decisions on a long list of topics were made in advance ([`Service::catalog_of`]).
+pub struct CheckedCatalog<'a> {
+    service: &'a Service,
+    access: TopicAccess,
+    decisions: BTreeMap<String, Result<(), Rejection>>,
+}
+
+impl CheckedCatalog<'_> {
+    /// Like [`Service::catalog`]. Consuming the decisions keeps them from outliving a revocation.
+    pub fn read<T>(self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
+        let decided = |access: TopicAccess, name: &str| {
+            self.decisions
+                .get(name)
+                .copied()
+                .filter(|_| access == self.access)
+        };
+        self.service.catalog_with(&decided, read)
+    }
+}
+
+/// The permission that a request needs on one of the topics that it lists.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum TopicCheck<'a> {
+    Describe(&'a str),
+    /// A deleted topic passes, because the core reports it per partition and the others must still succeed.
+    Read(TopicId),
+    Write(TopicId),
+}
+
+/// The checks of the topics that a request lists, with one for consecutive partitions of a topic.
+pub(super) fn topic_checks(request: &Request) -> impl Iterator<Item = TopicCheck<'_>> {
+    let read = |partition: PartitionId| TopicCheck::Read(partition.topic);
+    let checks: Box<dyn Iterator<Item = TopicCheck<'_>>> = match request {
+        Request::Fetch(fetch) => Box::new(
+            fetch
+                .partitions
+                .iter()
+                .map(move |entry| read(entry.partition)),
+        ),
+        Request::Transaction(_, request) => match &request.action {
+            TransactionAction::Add(add) => {
+                let partitions = add
+                    .participants
+                    .iter()
+                    .filter(|participant| participant.group.is_none());
+                Box::new(
+                    partitions.map(|participant| TopicCheck::Write(participant.partition.topic)),
+                )
+            }
+            _ => Box::new(std::iter::empty()),
+        },
+        Request::Group(request) => match &request.action {
+            GroupAction::MemberHeartbeat(heartbeat) => Box::new(
+                heartbeat
+                    .topics
+                    .iter()
+                    .flatten()
+                    .map(|name| TopicCheck::Describe(name)),
+            ),
+            GroupAction::Commit(commit) => Box::new(
+                commit
+                    .offsets
+                    .iter()
+                    .map(move |entry| read(entry.partition)),
+            ),
+            GroupAction::CommitInTransaction(request) => Box::new(
+                request
+                    .commit
+                    .offsets
+                    .iter()
+                    .map(move |entry| read(entry.partition)),
+            ),
+            GroupAction::DeleteOffsets(ids) | GroupAction::DeleteUnsubscribedOffsets(_, ids) => {
+                Box::new(ids.iter().copied().map(read))
+            }
+            _ => Box::new(std::iter::empty()),
+        },
+        _ => Box::new(std::iter::empty()),
+    };
+    let mut previous = None;
+    checks.filter(move |check| previous.replace(*check) != Some(*check))
+}
+
+/// Checks read access to a list of partitions, with one decision for consecutive partitions of a topic.
+/// It yields only before a decision, and its user must not wait between calls, so none is outdated.
+#[derive(Default)]
+pub(super) struct ReadChecker(Option<(TopicId, Result<(), Rejection>)>);
+
+impl ReadChecker {
+    pub async fn check(
+        &mut self,
+        service: &Service,
+        partition: PartitionId,
+    ) -> Result<(), Rejection> {
+        if let Some((topic, result)) = self.0
+            && topic == partition.topic
+        {
+            return result;
+        }
+        consume_budget().await;
+        let result = service.authorize_topic(TopicAccess::Read, partition.topic);
+        self.0 = Some((partition.topic, result));
+        result
+    }
 }
 
 impl Service {
@@ -80,8 +189,63 @@ impl Service {
     /// Reads the metadata that the principal can see. `read` must not send requests, because the
     /// core's state is borrowed while it runs.
     pub fn catalog<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
+        self.catalog_with(&|_, _| None, read)
+    }
+
+    /// Decides `access` to each of `topics` while yielding, for a caller that then looks them all up.
+    pub async fn catalog_of<'t>(
+        &self,
+        access: TopicAccess,
+        topics: impl IntoIterator<Item = impl Into<TopicRef<'t>>>,
+    ) -> CheckedCatalog<'_> {
+        let mut decisions = BTreeMap::new();
+        for (index, topic) in topics.into_iter().enumerate() {
+            consume_budget().await;
+            // The first ones are decided by their lookups, so that a short list is checked only once.
+            if index < ENTRIES_PER_POLL {
+                continue;
+            }
+            self.with_authorizer(|authorizer, image| {
+                let name = match topic.into() {
+                    TopicRef::Name(name) => Some(name),
+                    TopicRef::Id(id) => image.topic(id).map(|topic| topic.name.as_str()),
+                };
+                if let Some(name) = name.filter(|name| !decisions.contains_key(*name)) {
+                    decisions.insert(
+                        name.to_owned(),
+                        check(authorizer, Action::Topic(access, name)),
+                    );
+                }
+            });
+        }
+        CheckedCatalog {
+            service: self,
+            access,
+            decisions,
+        }
+    }
+
+    /// The ids of the tenant's topics in name order, for a listing that looks them up while yielding.
+    /// An id grants no access.
+    pub fn topic_ids(&self) -> Vec<TopicId> {
+        self.shard.image(|image| {
+            image
+                .topics_of(&self.principal.tenant)
+                .map(|topic| topic.id)
+                .collect()
+        })
+    }
+
+    fn catalog_with<T>(
+        &self,
+        decided: &impl Fn(TopicAccess, &str) -> Option<Result<(), Rejection>>,
+        read: impl FnOnce(Catalog<'_>) -> T,
+    ) -> T {
         self.with_authorizer(|authorizer, image| {
-            let check = |access, name: &str| check(authorizer, Action::Topic(access, name));
+            let check = |access, name: &str| {
+                decided(access, name)
+                    .unwrap_or_else(|| check(authorizer, Action::Topic(access, name)))
+            };
             let record = |action: Action<'_>, rejection| self.record_denial(action, rejection);
             let catalog = Catalog::new(image, &self.principal.tenant, &check);
             read(
@@ -115,6 +279,25 @@ impl Service {
     /// Authorizes a request to a core. The broker that forwards a request and the broker that
     /// receives it both apply these rules.
     pub(super) fn authorize_request(&self, request: &Request) -> Result<(), Rejection> {
+        self.authorize_operation(request)?;
+        topic_checks(request).try_for_each(|check| self.check_topic(check))
+    }
+
+    pub(super) fn check_topic(&self, check: TopicCheck<'_>) -> Result<(), Rejection> {
+        match check {
+            TopicCheck::Describe(name) => {
+                self.authorize(Action::Topic(TopicAccess::Describe, name))
+            }
+            TopicCheck::Read(topic) if self.shard.image(|image| image.topic(topic).is_none()) => {
+                Ok(())
+            }
+            TopicCheck::Read(topic) => self.authorize_topic(TopicAccess::Read, topic),
+            TopicCheck::Write(topic) => self.authorize_topic(TopicAccess::Write, topic),
+        }
+    }
+
+    /// The part of [`Self::authorize_request`] that precedes the [`topic_checks`].
+    pub(super) fn authorize_operation(&self, request: &Request) -> Result<(), Rejection> {
         let (access, partition) = match request {
             Request::Publish(publish) => {
                 if let Some(transaction) = &publish.transaction {
@@ -137,9 +320,7 @@ impl Service {
             }
             Request::DeleteRecords(id, _) => (TopicAccess::Delete, *id),
             Request::Query(id, query) => (query.access(), *id),
-            Request::Fetch(fetch) => {
-                return self.authorize_reads(fetch.partitions.iter().map(|it| it.partition));
-            }
+            Request::Fetch(_) => return Ok(()),
             Request::ShareFetch(fetch) => {
                 return fetch
                     .logs
@@ -192,43 +373,29 @@ impl Service {
                 if heartbeat.principal.as_ref() != Some(self.principal()) {
                     return Err(Rejection::GroupAuthorizationFailed);
                 }
-                let mut topics = heartbeat.topics.iter().flatten();
-                topics
-                    .try_for_each(|name| self.authorize(Action::Topic(TopicAccess::Describe, name)))
+                Ok(())
             }
-            GroupAction::Commit(commit) => {
-                group(GroupAccess::Read)?;
-                self.authorize_reads(commit.offsets.iter().map(|it| it.partition))
-            }
-            GroupAction::CommitInTransaction(it) => {
-                self.require_transaction(TransactionAccess::Write, &it.transaction.id)?;
-                group(GroupAccess::Read)?;
-                self.authorize_reads(it.commit.offsets.iter().map(|it| it.partition))
+            GroupAction::Commit(_) => group(GroupAccess::Read),
+            GroupAction::CommitInTransaction(request) => {
+                self.require_transaction(TransactionAccess::Write, &request.transaction.id)?;
+                group(GroupAccess::Read)
             }
             // Brokers send this without a principal.
             GroupAction::EndTransaction(_) => Err(Rejection::ClusterAuthorizationFailed(None)),
-            GroupAction::Delete => group(GroupAccess::Delete),
-            GroupAction::DeleteOffsets(ids) | GroupAction::DeleteUnsubscribedOffsets(_, ids) => {
-                group(GroupAccess::Delete)?;
-                self.authorize_reads(ids.iter().copied())
-            }
+            GroupAction::Delete
+            | GroupAction::DeleteOffsets(_)
+            | GroupAction::DeleteUnsubscribedOffsets(..) => group(GroupAccess::Delete),
         }
     }
 
-    /// Checks read access to the topics of `partitions`. Deleted topics are skipped, because the
-    /// core reports them per partition and the others must still succeed.
+    /// Checks [`TopicCheck::Read`] for the topics of `partitions`.
     pub(super) fn authorize_reads(
         &self,
-        partitions: impl Iterator<Item = PartitionId>,
+        mut partitions: impl Iterator<Item = PartitionId>,
     ) -> Result<(), Rejection> {
-        let exists = |id: &PartitionId| self.shard.image(|image| image.topic(id.topic).is_some());
-        partitions.filter(exists).try_for_each(self.read_checker())
-    }
-
-    /// Returns a check of read access that decides once for consecutive partitions of a topic. It
-    /// must not be used across an `.await`, during which the ACLs may change.
-    pub(super) fn read_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
-        once_per_topic(|topic| self.authorize_topic(TopicAccess::Read, topic))
+        partitions.try_for_each(once_per_topic(|topic| {
+            self.check_topic(TopicCheck::Read(topic))
+        }))
     }
 
     pub(super) fn authorize_topic(

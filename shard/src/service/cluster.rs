@@ -12,6 +12,7 @@ use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::channel::reply;
+use corelog_runtime::tenants::retain_yielding;
 use corelog_runtime::{sleep, timeout};
 
 use super::Service;
@@ -79,9 +80,10 @@ impl Service {
                 logs.extend(report.partitions);
             }
         }
-        logs.retain(|(id, _)| {
+        retain_yielding(&mut logs, |(id, _)| {
             self.serves(*id) && self.permits_topic(TopicAccess::Describe, id.topic)
-        });
+        })
+        .await;
         Ok(logs)
     }
 

@@ -24,9 +24,11 @@ use corelog_engine::request::{
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::Isolation;
+use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{sleep, timeout};
 
 use super::Service;
+use super::access::ReadChecker;
 use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, Routing, is_retriable};
 use crate::forwarding::Owner;
 use crate::reservation::{Pool, Reservation};
@@ -202,13 +204,16 @@ impl Service {
         let mut wait_until = parameters.wait_until;
         // Ordered by first partition, so the rotation also decides which core may exceed the limit.
         let mut cores: Vec<(Owner, Vec<FetchPartition>, Vec<usize>)> = Vec::new();
-        let mut check_read = self.read_checker();
+        let mut read_checker = ReadChecker::default();
         let first = parameters.rotation % requested.len().max(1);
         for index in (first..requested.len()).chain(0..first) {
-            let routed = requested[index].and_then(|entry| {
-                check_read(entry.partition)?;
-                Ok((self.route(entry.partition)?, entry))
-            });
+            let routed = match requested[index] {
+                Ok(entry) => {
+                    let allowed = read_checker.check(self, entry.partition).await;
+                    allowed.and_then(|()| Ok((self.route(entry.partition)?, entry)))
+                }
+                Err(rejection) => Err(rejection),
+            };
             match routed {
                 Ok((owner, entry)) => {
                     let known = cores.iter().position(|core| core.0 == owner);
@@ -251,7 +256,7 @@ impl Service {
         });
         let responses =
             collect_responses(pending.collect(), self.until_revoked(requested, wait_until)).await;
-        let mut check_read = self.read_checker();
+        let mut read_checker = ReadChecker::default();
         // Every core may return one oversized batch, so the limit is applied again to the total.
         let mut limit = ResponseLimit::new(bytes_max);
         for (response, (_, _, indexes)) in responses.into_iter().zip(cores) {
@@ -259,7 +264,7 @@ impl Service {
                 Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
                     for (mut part, index) in fetched.into_iter().zip(indexes) {
                         if self.is_revocable()
-                            && let Err(rejection) = check_read(part.partition)
+                            && let Err(rejection) = read_checker.check(self, part.partition).await
                         {
                             part.result = Err(fetch_error(rejection));
                         }
@@ -290,12 +295,18 @@ impl Service {
             && wait_until.ms_since(self.shard.now().monotonic) > REVOCATION_CHECK_INTERVAL_MS
         {
             sleep(Duration::from_millis(REVOCATION_CHECK_INTERVAL_MS)).await;
-            if !requested
+            let mut previous = None;
+            for topic in requested
                 .iter()
                 .flatten()
-                .all(|it| self.permits_topic(TopicAccess::Read, it.partition.topic))
+                .map(|entry| entry.partition.topic)
             {
-                return;
+                if previous.replace(topic) != Some(topic) {
+                    consume_budget().await;
+                    if !self.permits_topic(TopicAccess::Read, topic) {
+                        return;
+                    }
+                }
             }
         }
         std::future::pending().await

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::metadata::Topic;
+use corelog_engine::metadata::{FeatureLevel, Topic};
 use corelog_engine::operation::{GroupOperation, JoinIncrementally, JoinOutcome, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Commit, GroupAction, GroupListing, GroupRequest, GroupResponse, Join, Joined, OffsetFetch,
-    Request, Response,
+    Commit, CommittedOffset, GroupAction, GroupDescription, GroupListing, GroupRequest,
+    GroupResponse, Join, Joined, OffsetFetch, Request, Response,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
-use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
 use corelog_wire::consumer_protocol::decode_subscription;
 use futures_lite::future::zip;
 
@@ -129,29 +129,51 @@ impl Service {
             if let Some(group) = rebalancing {
                 service.require_group(GroupAccess::Read, &group)?;
             }
-            if let Ok(GroupResponse::Offsets(offsets)) = &mut response {
-                // Omitting offsets because the session has ended would make the consumer reset them.
-                service
-                    .authorize(Action::DescribeBrokers)
-                    .map_err(|_| Rejection::CoordinatorUnavailable)?;
-                offsets
-                    .retain(|it| service.permits_topic(TopicAccess::Describe, it.partition.topic));
-            }
-            if let Ok(GroupResponse::Described(group)) = &mut response {
-                for details in group
-                    .members
-                    .iter_mut()
-                    .filter_map(|it| it.details.as_mut())
-                {
-                    for topics in [&mut details.assignment, &mut details.target] {
-                        topics.retain(|it| service.permits_topic(TopicAccess::Describe, it.topic));
-                    }
-                    details
-                        .topics
-                        .retain(|it| service.permits(Action::Topic(TopicAccess::Describe, it)));
-                }
+            match &mut response {
+                Ok(GroupResponse::Offsets(offsets)) => service.filter_offsets(offsets).await?,
+                Ok(GroupResponse::Described(group)) => service.filter_members(group).await,
+                _ => {}
             }
             response
+        }
+    }
+
+    /// Removes the offsets of topics that the principal may not describe.
+    async fn filter_offsets(&self, offsets: &mut Vec<CommittedOffset>) -> Result<(), Rejection> {
+        // Omitting offsets because the session has ended would make the consumer reset them.
+        let require_session = || {
+            self.authorize(Action::DescribeBrokers)
+                .map_err(|_| Rejection::CoordinatorUnavailable)
+        };
+        require_session()?;
+        for offset in std::mem::take(offsets) {
+            consume_budget().await;
+            if self.permits_topic(TopicAccess::Describe, offset.partition.topic) {
+                offsets.push(offset);
+            } else {
+                require_session()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the topics that the principal may not describe from subscriptions and assignments.
+    async fn filter_members(&self, group: &mut GroupDescription) {
+        for details in group
+            .members
+            .iter_mut()
+            .filter_map(|member| member.details.as_mut())
+        {
+            for topics in [&mut details.assignment, &mut details.target] {
+                retain_yielding(topics, |assigned| {
+                    self.permits_topic(TopicAccess::Describe, assigned.topic)
+                })
+                .await;
+            }
+            retain_yielding(&mut details.topics, |name| {
+                self.permits(Action::Topic(TopicAccess::Describe, name))
+            })
+            .await;
         }
     }
 
@@ -226,14 +248,27 @@ impl Service {
     pub fn commit(
         &self,
         group: &str,
-        commit: Commit,
+        mut commit: Commit,
     ) -> impl Future<Output = Result<PartitionResults, Rejection>> + use<> {
+        // During an upgrade, a negative offset fails only its own partition.
+        let mut rejected: PartitionResults = Vec::new();
+        if self
+            .shard
+            .image(|image| image.feature_level() < FeatureLevel::HARDENING)
+        {
+            let negative = commit
+                .offsets
+                .extract_if(.., |entry| entry.offset.position().is_none());
+            rejected.extend(
+                negative.map(|entry| (entry.partition, Err(Rejection::OffsetOutOfRange(None)))),
+            );
+        }
         let offsets = offsets_by_partition(&commit);
         let sent = (!commit.offsets.is_empty()).then(|| self.call_group(group, commit));
         let service = self.with_routing(Routing::Broker);
         async move {
             let Some(sent) = sent else {
-                return Ok(Vec::new());
+                return Ok(rejected);
             };
             // The check runs concurrently with the commit, so that the metric adds no latency.
             let (results, errors) = zip(sent, service.check_log_ends(&offsets)).await;
@@ -244,7 +279,9 @@ impl Service {
                     service.count_past_end(PastEndOutcome::Stored);
                 }
             }
-            results
+            let mut results = results?;
+            results.append(&mut rejected);
+            Ok(results)
         }
     }
 
@@ -355,11 +392,11 @@ impl Service {
             action,
             tenant: (tenant != TenantId::ZERO).then_some(tenant),
         });
-        self.authorize_request(&request)?;
         if is_unsupported {
+            self.authorize_operation(&request)?;
             return Err(Rejection::UnsupportedVersion);
         }
-        let sent = self.send_with_retries(coordinator, request);
+        let sent = self.authorize_and_send(coordinator, request)?;
         let meter = self.meter.clone();
         Ok(async move {
             match sent.await {

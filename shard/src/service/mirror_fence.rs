@@ -15,6 +15,7 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::peer::forward::MirrorFence;
+use corelog_runtime::tenants::consume_budget;
 
 use super::Service;
 
@@ -30,6 +31,7 @@ impl Service {
         self.refresh_metadata().await?;
         let mut topics = Vec::new();
         for (name, source) in sources.into_iter().filter(|it| !it.1.is_empty()) {
+            consume_budget().await;
             let (id, actual) = self.topic_for(TopicAccess::Read, name, |it| {
                 (it.id, it.settings.mirror_source())
             })?;
@@ -43,6 +45,9 @@ impl Service {
             };
             topics.push((id, source.ok_or_else(conflict)?));
         }
+        // The fence is checked for every request that it covers.
+        topics.sort_unstable();
+        topics.dedup();
         Ok(self.clone().with_fence(MirrorFence(topics)))
     }
 

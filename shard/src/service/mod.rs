@@ -13,7 +13,8 @@
 //! 3. Fan-out is bounded. A fetch sends one request per core, the batches of a produce request count
 //!    against the memory budget, and other operations use [`routing::fan_out`].
 //! 4. A method that returns `impl Future` enqueues its request before it returns, so a core receives
-//!    such requests in the order of the calls. An `async fn` sends nothing until it is polled.
+//!    such requests in the order of the calls. An `async fn` sends nothing until it is polled, and
+//!    neither does a request that lists hundreds of topics, because it yields while it is authorized.
 
 mod access;
 mod routing;
@@ -51,7 +52,7 @@ use corelog_engine::tenant::{Principal, TopicAccess};
 use corelog_net::http::payloads::Grant;
 use corelog_net::peer::forward::MirrorFence;
 
-use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
+use self::routing::fan_out;
 use crate::counters::AdmissionRejection;
 use crate::quotas::Meter;
 use crate::shard::Shard;
@@ -60,7 +61,7 @@ pub use self::fetch::{Delivery, FetchParameters};
 pub use self::groups::Positions;
 pub use self::lag::ShareStatuses;
 pub use self::produce::{PendingPublish, Produce};
-pub use self::routing::Routing;
+pub use self::routing::{IN_FLIGHT_REQUESTS_MAX, Routing};
 pub use self::share_fetch::{Leases, ShareFetchParameters};
 pub use self::transactions::TransactionFilter;
 pub use self::transfers::{Download, Upload};
@@ -185,20 +186,21 @@ impl Service {
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
         let (partition, request) = operation.into_request();
-        let allowed = self.authorize_request(&request);
-        let entry = match (allowed, &request) {
-            (Ok(()), Request::DeleteRecords(id, before)) => {
-                let (topic, index) = (self.audit_name(id.topic), id.partition);
-                let before =
-                    before.map_or("the high watermark".into(), |it| format!("offset {it}"));
-                Some(self.begin_audit(
-                    "delete_records",
-                    format_args!("partition {topic}-{index} before {before}"),
-                ))
-            }
+        let deletion = match request {
+            Request::DeleteRecords(id, before) => Some((id, before)),
             _ => None,
         };
-        let sent = allowed.map(|()| self.send_with_retries(partition, request));
+        let sent = self.authorize_and_send(partition, request);
+        let entry = deletion.filter(|_| sent.is_ok()).map(|(id, before)| {
+            let (topic, index) = (self.audit_name(id.topic), id.partition);
+            let before = before.map_or("the high watermark".into(), |offset| {
+                format!("offset {offset}")
+            });
+            self.begin_audit(
+                "delete_records",
+                format_args!("partition {topic}-{index} before {before}"),
+            )
+        });
         async move {
             let response = sent?.await;
             if let Some(entry) = entry {

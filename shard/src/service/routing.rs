@@ -1,5 +1,6 @@
 //! Chooses the core that serves a request, retries across leader changes and bounds fan-out.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use corelog_engine::ids::PartitionId;
@@ -10,16 +11,17 @@ use corelog_engine::share::ShareAction;
 use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::TransactionAction;
 use corelog_runtime::sleep;
-use corelog_runtime::tenants::collect_yielding;
+use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};
 use futures_lite::future::or;
 
+use super::access::topic_checks;
 use super::{Leases, Service};
 use crate::forwarding::{Origin, Owner};
 use crate::shard::PendingResponse;
 
 /// Maximum in-flight requests to cores per operation. All senders share a core's inbox, which holds
 /// [`crate::mesh::INBOX_MESSAGES_MAX`] messages.
-pub(super) const IN_FLIGHT_REQUESTS_MAX: usize = 1_000;
+pub const IN_FLIGHT_REQUESTS_MAX: usize = 1_000;
 
 /// How long a request is retried, in milliseconds. A failover usually takes less than a second.
 pub(super) const RETRY_TIMEOUT_MS: u64 = 5_000;
@@ -127,31 +129,77 @@ impl Service {
         })
     }
 
+    /// Authorizes a request and passes it to [`Self::send_with_retries`]. If it lists more topics than
+    /// one poll may check, both happen only when the future is polled.
+    pub(super) fn authorize_and_send(
+        &self,
+        partition: PartitionId,
+        request: Request,
+    ) -> Result<impl Future<Output = RequestResult> + use<>, Rejection> {
+        let lists_many_topics = topic_checks(&request).nth(ENTRIES_PER_POLL).is_some();
+        let sending = if lists_many_topics {
+            self.authorize_operation(&request)?;
+            let service = self.clone();
+            Sending::Deferred(Box::pin(async move {
+                for check in topic_checks(&request) {
+                    consume_budget().await;
+                    service.check_topic(check)?;
+                }
+                // The principal may have lost its rights in the meantime.
+                service.authorize_operation(&request)?;
+                service.send_with_retries(partition, request).await
+            }))
+        } else {
+            self.authorize_request(&request)?;
+            self.start_sending(partition, request)
+        };
+        Ok(sending.response())
+    }
+
     /// Enqueues an authorized, idempotent request, and retries it if the routing policy allows.
     pub(super) fn send_with_retries(
         &self,
         partition: PartitionId,
         request: Request,
     ) -> impl Future<Output = RequestResult> + use<> {
+        self.start_sending(partition, request).response()
+    }
+
+    fn start_sending(&self, partition: PartitionId, request: Request) -> Sending {
         // A retry log, the object catalog or a transaction coordinator must also load on a standalone broker.
         let may_be_loading = self.routing == Routing::Cluster
             && matches!(
                 request,
                 Request::Share(..) | Request::Object(..) | Request::Transaction(..)
             );
-        let retry = (may_be_loading || self.retries()).then(|| Retry {
+        if !may_be_loading && !self.retries() {
+            return Sending::Once(self.send(partition, request));
+        }
+        let retry = Box::new(Retry {
             service: self.clone(),
             partition,
             request: request.clone(),
             deadline: self.shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS),
         });
-        let pending = self.send(partition, request);
-        async move {
-            match retry {
-                // Boxed to keep the futures that wait in a fan-out small.
-                Some(retry) => Box::pin(retry.response(pending)).await,
-                None => pending.await,
-            }
+        Sending::Retried(retry, self.send(partition, request))
+    }
+}
+
+/// A request on its way to a core. Its large parts are boxed, because every future that calls the
+/// service contains it, and many wait in a fan-out.
+enum Sending {
+    Once(PendingResponse),
+    Retried(Box<Retry>, PendingResponse),
+    /// Not authorized or enqueued yet.
+    Deferred(Pin<Box<dyn Future<Output = RequestResult>>>),
+}
+
+impl Sending {
+    async fn response(self) -> RequestResult {
+        match self {
+            Self::Once(pending) => pending.await,
+            Self::Retried(retry, pending) => Box::pin(retry.response(pending)).await,
+            Self::Deferred(response) => response.await,
         }
     }
 }

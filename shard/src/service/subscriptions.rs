@@ -25,6 +25,7 @@ use corelog_engine::request::{FindOffset, OffsetQuery};
 use corelog_engine::share::{Redrive, RedriveId, RedriveState, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::spawn_local;
+use corelog_runtime::tenants::retain_yielding;
 
 use super::routing::fan_out;
 use super::{Routing, Service};
@@ -304,14 +305,17 @@ impl Service {
     }
 
     /// The groups that have settings which the principal may see.
-    pub fn configured_groups(&self) -> Vec<String> {
+    pub async fn configured_groups(&self) -> Vec<String> {
         let mut groups: Vec<String> = self.shard.image(|image| {
             image
                 .configured_groups(self.principal.tenant_id)
                 .cloned()
                 .collect()
         });
-        groups.retain(|group| self.permits(Action::Group(GroupAccess::DescribeConfigs, group)));
+        retain_yielding(&mut groups, |group| {
+            self.permits(Action::Group(GroupAccess::DescribeConfigs, group))
+        })
+        .await;
         groups
     }
 

@@ -19,7 +19,7 @@ use corelog_engine::transaction::{
     TransactionDescription, TransactionOperation, TransactionRef, TransactionRequest,
     TransactionState, TransactionalCommit, WriteMarker,
 };
-use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::tenants::{consume_budget, retain_yielding};
 use corelog_runtime::yield_now;
 
 use super::{Routing, Service};
@@ -225,10 +225,11 @@ impl Service {
         let mut description = self
             .call_transaction(coordinator, id, DescribeTransaction)
             .await?;
-        description.participants.retain(|it| match &it.group {
+        let is_visible = |participant: &Participant| match &participant.group {
             Some(group) => self.permits(Action::Group(GroupAccess::Describe, group)),
-            None => self.permits_topic(TopicAccess::Describe, it.partition.topic),
-        });
+            None => self.permits_topic(TopicAccess::Describe, participant.partition.topic),
+        };
+        retain_yielding(&mut description.participants, is_visible).await;
         Ok(description)
     }
 
@@ -364,11 +365,9 @@ impl Service {
             }
             TransactionAction::Add(add) => {
                 require(TransactionAccess::Write)?;
-                let mut check_write = super::access::once_per_topic(|it| {
-                    self.authorize_topic(TopicAccess::Write, it)
-                });
                 add.participants.iter().try_for_each(|it| match &it.group {
-                    None => check_write(it.partition),
+                    // A partition is one of the request's `topic_checks`.
+                    None => Ok(()),
                     Some(group) if self.group_participant(group)? == *it => Ok(()),
                     Some(_) => Err(Rejection::InvalidRequest),
                 })

@@ -18,7 +18,7 @@ use corelog_wire::{
 use super::{Cluster, text};
 use crate::kafka::logs::describe_log_dir;
 use crate::kafka::offset_deletion::OffsetDeletePlan;
-use crate::kafka::{Addressing, describe_partitions};
+use crate::kafka::{Addressing, TopicKey, describe_partitions};
 
 /// The topics of one page with their partition numbers, and the next cursor.
 type Page = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);
@@ -34,6 +34,24 @@ fn to_page(response: DescribeTopicPartitionsResponse) -> Page {
     let next = response.next_cursor;
     let next = next.map(|next| (next.topic_name.to_string(), next.partition_index));
     (topics.collect(), next)
+}
+
+fn describe_page(
+    cluster: &Cluster,
+    request: &DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let catalog = cluster.catalog();
+    let names = request.topics.iter().map(|topic| topic.name.clone());
+    let mut keys: Vec<TopicKey> = names.map(TopicKey::Name).collect();
+    keys.sort();
+    if keys.is_empty() {
+        keys.extend(catalog.topics().map(|topic| TopicKey::Id(topic.id)));
+    }
+    let mut page = describe_partitions::Page::new(request, Addressing::Brokers);
+    for key in &keys {
+        page.add(catalog, &ClusterView::default(), key);
+    }
+    page.finish()
 }
 
 #[test]
@@ -54,13 +72,7 @@ fn pagination_covers_all_partitions() {
             topic_name: text(&name),
             partition_index,
         });
-        let addressing = Addressing::Brokers;
-        to_page(describe_partitions::describe(
-            cluster.catalog(),
-            &ClusterView::default(),
-            addressing,
-            &request,
-        ))
+        to_page(describe_page(&cluster, &request))
     };
     let next = |name: &str, partition| Some((name.to_owned(), partition));
     let (first, cursor) = describe(None);
@@ -85,13 +97,7 @@ fn unknown_or_invalid_topic_returns_per_topic_error() {
             topics: topics.collect(),
             ..DescribeTopicPartitionsRequest::default()
         };
-        let addressing = Addressing::Brokers;
-        let results = describe_partitions::describe(
-            cluster.catalog(),
-            &ClusterView::default(),
-            addressing,
-            &request,
-        );
+        let results = describe_page(&cluster, &request);
         let topics = results.topics.into_iter();
         let results: Vec<_> = topics
             .map(|it| (it.name.unwrap().to_string(), it.error_code, it.is_internal))
@@ -187,8 +193,7 @@ fn offset_delete_rejects_subscribed_topics() {
     };
     let plan = |group: &GroupDescription| {
         let mut plan = OffsetDeletePlan::from_request(&request, cluster.catalog());
-        plan.action(group, cluster.catalog())
-            .map(|action| (plan, action))
+        plan.action(group).map(|action| (plan, action))
     };
     let subscribed = encode_subscription(["read"].into_iter()).unwrap();
     let (planned, action) = plan(&group(GroupState::Stable, &[subscribed])).unwrap();
