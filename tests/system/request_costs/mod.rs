@@ -5,6 +5,7 @@
 
 mod http;
 mod http_bodies;
+mod kafka;
 mod readers;
 mod records;
 
@@ -94,7 +95,7 @@ enum Counter {
 pub struct Fixture {
     pub secured: Secured,
     counters: File,
-    _directory: Scratch,
+    directory: Scratch,
 }
 
 impl Fixture {
@@ -122,8 +123,17 @@ impl Fixture {
         Self {
             secured,
             counters: counters.unwrap(),
-            _directory: directory,
+            directory,
         }
+    }
+
+    /// Starts the stopped broker again, with new counters.
+    pub fn restart(&mut self) {
+        let path = self.directory.path().join("counters");
+        fs::remove_file(&path).unwrap();
+        self.secured.cluster.brokers[0].restart().unwrap();
+        let counters = OpenOptions::new().read(true).write(true).open(path);
+        self.counters = counters.unwrap();
     }
 
     pub fn admin(&self) -> Access {
