@@ -4,13 +4,17 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use corelog_net::http::limits::{BODY_BYTES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX};
+use corelog_net::http::limits::{BODY_BYTES_MAX, ENTRY_BYTES, NAME_BYTES_MAX, PATH_BYTES_MAX};
 use corelog_net::http::{JsonBody, ROUTES, RouteSpec, openapi_response};
 use corelog_tests::http::{Connection, Response};
+use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
+use corelog_wire::{
+    JoinGroupRequest, JoinGroupRequestProtocol, SyncGroupRequest, SyncGroupRequestAssignment,
+};
 use serde_json::{Value, json};
 
 use super::http_bodies::{Field, Names, Plan, Schemas, has_type};
-use super::{ADMIN, Fixture, NOBODY, TENANT};
+use super::{ADMIN, Fixture, NOBODY, TENANT, TOPIC};
 use crate::security::{OPERATOR, Setup};
 
 /// The user that requests change and delete.
@@ -470,4 +474,51 @@ fn entries_that_exceed_the_memory_budget_are_rejected() {
     let detail = rejected.json().unwrap()["detail"].to_string();
     assert!(detail.contains("memory_bytes_per_core"), "{detail}");
     assert_eq!(publish(1_000).json().unwrap()["messages"][0]["offset"], 0);
+}
+
+/// Makes a Kafka client the only member of `group`, with `assignment`. Returns the body of its fetch.
+fn store_assignment(fixture: &Fixture, group: &str, assignment: &Assignment) -> String {
+    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
+    let join = JoinGroupRequest {
+        group_id: group.into(),
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 10_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol {
+            name: "custom".into(),
+            metadata: encode_subscription([TOPIC].into_iter()).unwrap(),
+        }],
+        ..JoinGroupRequest::default()
+    };
+    let joined = kafka.request(&join, 3).unwrap();
+    let sync = SyncGroupRequest {
+        group_id: group.into(),
+        generation_id: joined.generation_id,
+        member_id: joined.member_id.clone(),
+        assignments: vec![SyncGroupRequestAssignment {
+            member_id: joined.member_id.clone(),
+            assignment: encode_assignment(assignment, None).unwrap(),
+        }],
+        ..SyncGroupRequest::default()
+    };
+    assert!(kafka.request(&sync, 2).unwrap().error_code.is_none());
+    json!({ "member_id": joined.member_id.as_str(), "generation": joined.generation_id })
+        .to_string()
+}
+
+#[test]
+fn stored_assignment_is_not_multiplied_by_its_topic_name() {
+    const ASSIGNED: u32 = 20_000;
+    let fixture = Fixture::start();
+    for (group, name_bytes, status) in [("longest", 249, 404), ("oversized", 30_000, 400)] {
+        let assignment = Assignment::from([("t".repeat(name_bytes), (0..ASSIGNED).collect())]);
+        let body = store_assignment(&fixture, group, &assignment);
+        let mut http = fixture.secured.http(0, &fixture.admin());
+        let path = format!("/v1/groups/{group}/messages:fetch");
+        let (response, cost) = fixture.measure(|| http.request("POST", &path, body.as_bytes()));
+        assert_eq!(response.unwrap().status, status);
+        let reserved_bytes = u64::from(ASSIGNED) * ENTRY_BYTES as u64;
+        cost.check_charged(body.len(), reserved_bytes).unwrap();
+    }
+    fixture.read_back();
 }
