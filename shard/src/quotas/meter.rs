@@ -37,6 +37,9 @@ const OTHER_START_MS_MAX: u64 = 1_000;
 /// How long one chunk of a large payload waits for its tokens, in milliseconds.
 const CHUNK_DELAY_MS_MAX: u64 = 60_000;
 
+/// How far a batch may take a tenant above its quota of stored bytes, if its sender has sent as much.
+const STORED_OVERSHOOT_BYTES_MAX: usize = 1 << 20;
+
 /// Determines the quotas that apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
@@ -283,11 +286,12 @@ impl Meter {
         limit.is_some_and(|limit| prepaid > limit.tokens_in(1_000))
     }
 
-    /// Checks that the tenant is below [`Quota::StoredBytes`], and that a batch of `bytes` takes it at most
-    /// `overshoot_bytes` above. The error is [counted](Self::count).
-    pub fn admit_batch(&self, bytes: usize, overshoot_bytes: usize) -> Result<(), Rejection> {
+    /// Checks that the tenant is below [`Quota::StoredBytes`], and that a batch of `bytes` that arrived as
+    /// `sent_bytes` takes it little above. The error is [counted](Self::count).
+    pub fn admit_batch(&self, bytes: usize, sent_bytes: usize) -> Result<(), Rejection> {
         self.admit_storage()
             .map_err(|rejection| self.count(rejection))?;
+        let overshoot_bytes = sent_bytes.min(STORED_OVERSHOOT_BYTES_MAX);
         if bytes <= overshoot_bytes {
             return Ok(());
         }

@@ -53,9 +53,6 @@ const OFFLOADED_SLICE_BYTES: usize = 16 << 20;
 /// A batch counts toward the ingress quota with at least its decompressed size divided by this number.
 const UNCHARGED_COMPRESSION_RATIO: usize = 32;
 
-/// How far a batch may take a tenant above its quota of stored bytes, if the client has sent as much.
-const STORED_OVERSHOOT_BYTES_MAX: usize = 1 << 20;
-
 /// An admitted produce request. It must be kept until all of its batches have completed.
 pub struct Produce {
     service: Service,
@@ -199,7 +196,7 @@ impl Produce {
         };
         let (meter, stored) = (&self.service.meter, batches.bytes().len());
         meter
-            .admit_batch(stored, received.min(STORED_OVERSHOOT_BYTES_MAX))
+            .admit_batch(stored, received)
             .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
         meter.charge_stored(stored);
         // A mirror pays 1 MiB for the offsets that fill a segment.
@@ -277,7 +274,7 @@ impl Produce {
         if stored > cost.received {
             // The tenant must not pay for a batch that cannot be stored.
             (self.service.meter)
-                .admit_batch(stored, cost.received.min(STORED_OVERSHOOT_BYTES_MAX))
+                .admit_batch(stored, cost.received)
                 .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
             let mut reservation = Reservation::new(&self.service.shard, Pool::Unqueued);
             if !reservation.try_grow(stored - cost.received) {

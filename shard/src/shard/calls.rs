@@ -45,8 +45,9 @@ async fn call(shard: &Rc<Shard>, share: Share, id: PartitionId, request: Request
     })?;
     if let Request::Publish(publish) = &request {
         let meter = Meter::new(shard, share.tenant);
-        meter.admit_storage()?;
-        meter.charge_stored(publish.batches.bytes().len());
+        let bytes = publish.batches.bytes().len();
+        meter.admit_batch(bytes, bytes)?;
+        meter.charge_stored(bytes);
     }
     let now = clock::monotonic();
     let limit = Duration::from_millis(request.response_deadline(now).ms_since(now));

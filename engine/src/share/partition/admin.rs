@@ -148,6 +148,9 @@ pub(super) fn redrive(
         if is_added && state.is_full(cx) && in_progress > 0 {
             break;
         }
+        if (resumes_key || is_added) && !state.admits_copy(message.bytes(), cx) {
+            break;
+        }
         budget.spend_row(message.bytes());
         if let Some(entry) = redrives.advance(resumes_key || is_added, cx) {
             state.write(Entry::Redrive(entry));

@@ -182,7 +182,10 @@ impl Step<'_> {
             && let Some(message) = batch.messages(offset).next()
             && let Some(due_ms) = message.deliver_at_ms().filter(|it| *it > now_ms)
         {
-            if cx.is_congested || message.bytes() > COPY_BYTES_MAX {
+            if cx.is_congested
+                || message.bytes() > COPY_BYTES_MAX
+                || !self.state.admits_copy(message.bytes(), cx)
+            {
                 return false;
             }
             self.budget.spend(message.bytes());

@@ -49,6 +49,9 @@ pub(super) fn park_failed(
             return;
         };
         let (key, delivery) = (run.key, delivery.clone());
+        if state.parked.get(offset).is_none() && !state.admits_copy(message.bytes(), cx) {
+            return;
+        }
         budget.spend_row(message.bytes() + delivery.failure.error.len());
         park(message, key, &delivery, state, cx);
         rescan.evict(key, state);
@@ -209,6 +212,9 @@ pub(super) fn report(
     let evicted = evicted.max(state.reported.last().copied().filter(|_| is_rewound));
     let mut message =
         Message::find(&failure.batch, failure.offset).ok_or(Rejection::InvalidRequest)?;
+    if !state.admits_copy(message.bytes(), cx) {
+        return Err(Rejection::Overloaded);
+    }
     let now_ms = cx.now.wall.0;
     message
         .history

@@ -341,6 +341,7 @@ impl SharePartition {
         let mut budgets = [(); 5].map(|()| Budget::new(cx));
         let [decoding, expiring, parking, redriving, snapshotting] = &mut budgets;
         let state = &mut self.state;
+        state.awaits_quota = false;
         state.recent.shrink(cx.memory_bytes_max);
         self.buffers.decode(state, decoding, cx);
         let Buffers { source, copies, .. } = &mut self.buffers;
@@ -529,8 +530,11 @@ impl SharePartition {
         } else if admin::failed_head(state, KeyHash::PARTITION).is_some() {
             Some(Stall::FailedMessage)
         } else {
-            (state.is_full(cx) || is_window_full || self.buffers.awaits_memory())
-                .then_some(Stall::StateLimit)
+            (state.is_full(cx)
+                || state.awaits_quota
+                || is_window_full
+                || self.buffers.awaits_memory())
+            .then_some(Stall::StateLimit)
         }
     }
 

@@ -35,6 +35,8 @@ pub(super) struct State {
     /// The offsets that a consumer group has dead-lettered.
     pub reported: BTreeSet<u64>,
     pub journal: Journal,
+    /// Whether [`Self::admits_copy`] has refused a message since the start of the last poll. It is not logged.
+    pub awaits_quota: bool,
     logged_progress: Progress,
     settlements_max: usize,
     /// A backlog is rescanned once its key has at most this many pending messages.
@@ -82,7 +84,14 @@ impl State {
             || self.exceeds_quota(cx)
     }
 
-    /// Whether the tenant's quota of stored bytes forbids copying another message into the retry log.
+    /// Whether the tenant's quota of stored bytes allows copying one message of `bytes` into the retry log.
+    pub fn admits_copy(&mut self, bytes: usize, cx: &ShareContext) -> bool {
+        let is_too_large = cx.is_over_quota && bytes as u64 > OVER_QUOTA_COPY_BYTES_MAX;
+        self.awaits_quota |= is_too_large;
+        !is_too_large
+    }
+
+    /// Whether the copies in the retry log have reached the size that a tenant over its quota may have.
     pub fn exceeds_quota(&self, cx: &ShareContext) -> bool {
         cx.is_over_quota && self.copy_bytes() >= OVER_QUOTA_COPY_BYTES_MAX
     }

@@ -83,6 +83,19 @@ fn congestion_defers_copies_but_not_settlements() {
 }
 
 #[test]
+fn tenant_over_its_quota_copies_no_large_message() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish_delayed([("k".repeat(2 << 20), 60_000)]);
+    world.publish("a");
+    world.is_over_quota = true;
+    world.expect([]);
+    let status = world.status();
+    assert_eq!((status.delayed, status.stall), (0, Some(Stall::StateLimit)));
+    world.is_over_quota = false;
+    world.expect([1]);
+}
+
+#[test]
 fn failed_messages_wait_for_the_quota_before_they_are_copied() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish_delayed((0..4).map(|_| ("k".repeat(600_000), 0)));
@@ -92,11 +105,8 @@ fn failed_messages_wait_for_the_quota_before_they_are_copied() {
     for delivery in &leased {
         world.settle([delivery], release());
     }
-    let status = world.status();
-    assert_eq!(
-        (status.retrying, status.stall),
-        (2, Some(Stall::StateLimit))
-    );
+    assert_eq!(world.partition.as_ref().unwrap().state.parked.len(), 2);
+    assert_eq!(world.status().stall, Some(Stall::StateLimit));
     world.is_over_quota = false;
     world.sleep(2_000);
     assert_eq!(world.drain(Outcome::Ack).len(), 4);
