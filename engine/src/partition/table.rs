@@ -3,7 +3,8 @@
 //! A log that lost a promise or acknowledged records is no longer the same replica. It is first
 //! discarded durably, then reported to the controller until the metadata marks it lost. The broker
 //! creates a replacement once the old directory is removed. The only replica of a partition is
-//! never discarded.
+//! never discarded. A log that fails recovery and still has segments is reported first, and discarded
+//! once it is marked lost, because the other replicas may have lost the same file.
 //!
 //! Invariants:
 //! 1. A partition has at most one replica on a core, which is either open or being removed.
@@ -44,6 +45,8 @@ pub(crate) struct Partitions {
     removing: BTreeMap<PartitionId, Box<Replica>>,
     /// Logs that lost durable state and are not yet marked lost in the metadata.
     lost_logs: BTreeMap<PartitionId, LogId>,
+    /// The replicas in `removing` whose removal waits until the metadata marks them lost.
+    retained: BTreeSet<PartitionId>,
     failed_logs: FailedLogs,
     moving: Option<CoreMove>,
     preallocation: PreallocationBudget,
@@ -62,6 +65,7 @@ impl Partitions {
             recovering: BTreeSet::new(),
             removing: BTreeMap::new(),
             lost_logs: BTreeMap::new(),
+            retained: BTreeSet::new(),
             failed_logs: FailedLogs::default(),
             moving: None,
             preallocation: PreallocationBudget::new(settings.preallocation),
@@ -265,6 +269,9 @@ impl Partitions {
             replica.store.log.remove(cx.disk(id));
             self.removing.insert(id, replica);
         }
+        while let Some(&id) = self.retained.range(partitions_of(topic)).next() {
+            self.discard_retained(id, cx);
+        }
         self.to_open.retain(|id| id.topic != topic);
         self.lost_logs.retain(|id, _| id.topic != topic);
         self.failed_logs.remove_topic(topic);
@@ -294,7 +301,12 @@ impl Partitions {
                 replica.invalidate_role(cx)
             }
             Some(_) => self.discard(id, cx),
-            None => self.queue_replacement(id, cx.env),
+            None => {
+                if self.retained.contains(&id) {
+                    cx.scheduler.mark_dirty(id);
+                }
+                self.queue_replacement(id, cx.env)
+            }
         }
     }
 
@@ -390,6 +402,7 @@ impl Partitions {
         let was_recovering = self.recovering.remove(&id);
         self.moving.take_if(|it| it.partition == id);
         let replica = self.expect_open(id);
+        let has_remains = was_recovering && replica.store.log.has_found_segments();
         let is_last_copy = was_recovering && replica.has_lost_last_copy(error, cx.env);
         let is_replaceable = replica.is_replaceable(error, cx.env) && !is_last_copy;
         if is_replaceable && was_recovering && !replica.store.is_initialized() {
@@ -402,6 +415,9 @@ impl Partitions {
         if is_last_copy {
             cx.counters.last_replicas_damaged += 1;
             cx.report(Report::DataLost(id, error.to_string()));
+        }
+        if is_replaceable && has_remains {
+            return self.retain_lost(id, cx);
         }
         if is_replaceable && !replica.store.is_marked_corrupt() {
             // Recovery does not detect corruption at a truncation point, so reopening would hit it
@@ -418,6 +434,24 @@ impl Partitions {
         self.lost_logs.insert(id, self.replicas[&id].log().log_id());
         cx.counters.replicas_lost += 1;
         self.discard(id, cx);
+    }
+
+    /// Like [`Partitions::discard_lost`], but keeps the files for now. Every recovery of them fails.
+    fn retain_lost(&mut self, id: PartitionId, cx: &mut Context) {
+        let replica = self.close(id, Rejection::NotLeader, cx);
+        self.lost_logs.insert(id, replica.log().log_id());
+        cx.counters.replicas_lost += 1;
+        self.removing.insert(id, replica);
+        self.retained.insert(id);
+        cx.scheduler.mark_dirty(id);
+    }
+
+    fn discard_retained(&mut self, id: PartitionId, cx: &mut Context) {
+        if self.retained.remove(&id)
+            && let Some(replica) = self.removing.get_mut(&id)
+        {
+            replica.store.log.discard(cx.disk(id));
+        }
     }
 
     fn discard(&mut self, id: PartitionId, cx: &mut Context) {
@@ -443,8 +477,9 @@ impl Partitions {
         };
         if !is_in_metadata(id, log_id, cx.env) {
             self.lost_logs.remove(&id);
-        } else if !self.removing.contains_key(&id) {
-            // The removal is durable, so the log cannot reappear.
+            self.discard_retained(id, cx);
+        } else if !self.removing.contains_key(&id) || self.retained.contains(&id) {
+            // The log cannot reappear: its removal is durable, or its recovery fails again.
             let report = ReplicaReport::LogLost { log_id };
             cx.emit(Effect::ReportToController(id, log_id, report));
             let retry_ms = cx.env.settings.replication.report_retry_ms;

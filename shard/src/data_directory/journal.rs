@@ -98,7 +98,11 @@ fn read(root: &Path, core: CoreIndex) -> io::Result<Replay> {
             Err(error) => return Err(failed("read", file, error)),
         }
     }
-    Ok(Replay::new(files))
+    let replay = Replay::new(files);
+    match &replay.unsupported {
+        Some(file) => Err(io::Error::new(io::ErrorKind::Unsupported, file.to_string())),
+        None => Ok(replay),
+    }
 }
 
 fn apply(root: &Path, core: CoreIndex, replay: &Replay) -> io::Result<()> {

@@ -628,3 +628,37 @@ fn only_replica_in_a_cluster_stops_until_the_loss_is_accepted() {
     assert_eq!(produce(&fixture, "single", partition, 10), 2);
     fixture.cluster.wait_converged("orders").unwrap();
 }
+
+#[test]
+fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    append_events(&fixture, END_OFFSET, VALUE_BYTES);
+    fixture.cluster.wait_converged("events").unwrap();
+    let directories = [0, 1, 2].map(|broker| Directory::of(&fixture, broker));
+    for (broker, directory) in fixture.cluster.brokers.iter_mut().zip(&directories) {
+        assert!(broker.stop().unwrap().success());
+        fs::remove_file(directory.resolve("{events}/0/00000000000000000003.log")).unwrap();
+    }
+    fixture.cluster.start_stopped().unwrap();
+    let last = wait::for_value("one replica is left", || {
+        let mut kept = (0..3).filter(|broker| {
+            let segment = directories[*broker].resolve("{events}/0/00000000000000000000.log");
+            segment.exists()
+        });
+        kept.next().filter(|_| kept.next().is_none())
+    });
+    let mut report = Value::Null;
+    wait::until("the broker knows that it has the last replica", || {
+        restart_cleanly(&mut fixture, last, || {
+            report = accept_loss(&directories[last].root)
+        });
+        report["partitions"] != json!([])
+    });
+    assert_eq!(report["partitions"][0]["lost_offsets"], json!([[3, 6]]));
+    let expected = [0, 1, 2, 6, 7, 8, 9, 10];
+    for broker in &fixture.cluster.brokers {
+        assert_eq!(stored_offsets(broker, 0, END_OFFSET), expected);
+    }
+    assert_eq!(produce(&fixture, "events", 0, VALUE_BYTES), END_OFFSET);
+}

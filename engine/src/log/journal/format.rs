@@ -11,7 +11,7 @@ use crate::corruption::Corruption;
 use crate::disk::{FileId, LogFile};
 use crate::ids::{Offset, PartitionId, PartitionIndex, Position, TopicId};
 use crate::limits::BLOCK_BYTES;
-use crate::log::frame::{self, Format};
+use crate::log::frame::{self, Format, FrameError};
 
 /// Version 2 has a [`Marker`]. A build that does not know about it must not remove the files.
 const FORMAT: Format = Format {
@@ -43,12 +43,12 @@ impl Header {
         frame::encode(&FORMAT, body.as_flattened()).into()
     }
 
-    fn decode(file: &[u8]) -> Result<Self, String> {
+    fn decode(file: &[u8]) -> Result<Self, FrameError> {
         let block = &file[..file.len().min(BLOCK_BYTES)];
-        let mut body = frame::decode(&FORMAT, block).map_err(|error| error.into_reason())?;
+        let mut body = frame::decode(&FORMAT, block)?;
         match (body.try_get_u64(), body.try_get_u64()) {
             (Ok(generation), Ok(salt)) => Ok(Self { generation, salt }),
-            _ => Err(String::from("journal header is too short")),
+            _ => Err(FrameError::Invalid("journal header is too short".into())),
         }
     }
 
@@ -152,6 +152,8 @@ pub struct Replay {
     pub files: Vec<FileId>,
     /// The first proof that records may be lost, if there is one. `writes` then has those that remain.
     pub loss: Option<Corruption>,
+    /// A file that a newer build wrote. No step may be performed.
+    pub unsupported: Option<Corruption>,
 }
 
 impl Replay {
@@ -183,7 +185,10 @@ impl Replay {
                     decoded.push(JournalFile { id, header, bytes });
                 }
                 Ok(_) => replay.reject(id, String::from("file belongs to another journal")),
-                Err(reason) => replay.reject(id, reason),
+                Err(FrameError::UnsupportedVersion(reason)) => {
+                    replay.unsupported = Some(corrupt(id, 0, reason));
+                }
+                Err(error) => replay.reject(id, error.into_reason()),
             }
         }
         decoded.sort_by_key(|file| file.header.generation);
