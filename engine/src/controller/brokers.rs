@@ -144,8 +144,8 @@ pub fn accept_loss(image: &Image, broker: BrokerId, loss: &AcceptedLoss) -> Vec<
         1
     };
     let affected = image.replicas_on(broker).filter(|(id, partition, _)| {
-        (loss.is_rolled_back || loss.partitions.contains(id))
-            && !partition.has_voter_besides(broker)
+        loss.partitions.contains(id)
+            || (loss.is_rolled_back && !partition.has_voter_besides(broker))
     });
     let records = affected.map(|(id, partition, replica)| {
         MetadataRecord::LossAccepted(LossAccepted {

@@ -19,10 +19,10 @@ use corelog_engine::controller::{AcceptedLoss, last_replicas};
 use corelog_engine::disk::{
     CONTROL_NAME, DiskError, DiskRequest, DiskResult, FileId, JOURNALS_NAME, LogFile,
 };
-use corelog_engine::ids::{ClusterId, LeaderEpoch, Offset, PartitionId};
+use corelog_engine::ids::{BrokerId, ClusterId, LeaderEpoch, Offset, PartitionId};
 use corelog_engine::log::{LogError, OfflineLog, Salvaged};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_engine::metadata::{Image, Replica};
+use corelog_engine::metadata::{Image, Partition, Replica};
 use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{CoreOptions, clock, run_core};
 use serde::{Deserialize, Serialize};
@@ -146,11 +146,12 @@ pub struct PartitionLoss {
 }
 
 /// Makes the data directory at `root` start with the data that remains, and reports what is lost.
-/// Logs that have another replica are left to the broker, which copies them.
+/// Logs that have another replica are left to the broker, which copies them, unless `replicated` names them as
+/// `TOPIC-PARTITION`.
 ///
 /// # Errors
 /// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or the disk fails.
-pub fn accept(root: &Path) -> io::Result<LossReport> {
+pub fn accept(root: &Path, replicated: &[String]) -> io::Result<LossReport> {
     let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
     if !names.iter().any(|name| root.join(name).exists()) {
         return Err(io::Error::other("it is not a data directory"));
@@ -163,6 +164,7 @@ pub fn accept(root: &Path) -> io::Result<LossReport> {
     recovery::reject_interrupted(root)?;
     let mut acceptance = Acceptance {
         root,
+        replicated,
         lost: root.join(LOST_NAME).join(clock::wall().0.to_string()),
         report: LossReport::default(),
     };
@@ -181,6 +183,7 @@ pub fn accept(root: &Path) -> io::Result<LossReport> {
 /// One run of the command.
 struct Acceptance<'a> {
     root: &'a Path,
+    replicated: &'a [String],
     lost: PathBuf,
     report: LossReport,
 }
@@ -252,7 +255,7 @@ impl Acceptance<'_> {
         }
         let write_list =
             |list: &LossList| write_durably(root, PENDING_NAME, &serde_json::to_vec(list)?);
-        let logs = Vec::from_iter(last_replicas(image, identity.broker));
+        let logs = self.select_logs(image, identity.broker)?;
         if list.has_lost_journal {
             list.partitions
                 .extend(logs.iter().map(|(id, ..)| list_entry(*id)));
@@ -295,6 +298,28 @@ impl Acceptance<'_> {
         }
         fs::rename(root.join(PENDING_NAME), root.join(ACCEPTED_NAME))?;
         File::open(root)?.sync_all()
+    }
+
+    /// The logs that no other replica will replace.
+    fn select_logs<'i>(
+        &self,
+        image: &'i Image,
+        broker: BrokerId,
+    ) -> io::Result<Vec<(PartitionId, &'i Partition, &'i Replica)>> {
+        let mut logs = Vec::from_iter(last_replicas(image, broker));
+        for name in self.replicated {
+            let has_name = |id: PartitionId| {
+                let topic = image.topic(id.topic).map(qualified_name);
+                *name == format!("{}-{}", topic.unwrap_or_default(), id.partition)
+            };
+            let mut replicas = image.replicas_on(broker);
+            let log = replicas.find(|(id, _, replica)| replica.initialized && has_name(*id));
+            let missing = || io::Error::other(format!("this broker has no replica of {name}"));
+            logs.push(log.ok_or_else(missing)?);
+        }
+        logs.sort_by_key(|(id, ..)| *id);
+        logs.dedup_by_key(|(id, ..)| *id);
+        Ok(logs)
     }
 
     /// Only the cluster id cannot be derived from the metadata. It is the name of the default object store's directory.

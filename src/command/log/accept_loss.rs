@@ -14,10 +14,14 @@ pub struct AcceptLossArguments {
     /// Data directory of the broker, which must be stopped.
     #[arg(long, env = "CORELOG_DATA_DIR")]
     data_dir: PathBuf,
+    /// Also continue this replicated partition from this broker's log, because all of its replicas
+    /// are damaged. The other replicas are discarded. May be repeated.
+    #[arg(long = "partition", value_name = "TOPIC-PARTITION")]
+    partitions: Vec<String>,
 }
 
 pub(super) fn run(arguments: &AcceptLossArguments, output: &Output) -> Result<(), Failure> {
-    let report = loss::accept(&arguments.data_dir).map_err(|error| {
+    let report = loss::accept(&arguments.data_dir, &arguments.partitions).map_err(|error| {
         let directory = arguments.data_dir.display();
         Failure::io(format!("cannot accept a loss in {directory}"), &error)
     })?;

@@ -347,9 +347,13 @@ fn populate(root: &Path, value_bytes: usize) -> (Directory, Directory) {
 }
 
 fn accept_loss(root: &Path) -> Value {
+    accept_loss_with(root, &[])
+}
+
+fn accept_loss_with(root: &Path, arguments: &[&str]) -> Value {
     let mut command = Command::new(binary().unwrap());
     command.args(["log", "accept-loss", "--json", "--data-dir"]);
-    let output = command.arg(root).output().unwrap();
+    let output = command.arg(root).args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
@@ -640,20 +644,20 @@ fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
         assert!(broker.stop().unwrap().success());
         fs::remove_file(directory.resolve("{events}/0/00000000000000000003.log")).unwrap();
     }
-    fixture.cluster.start_stopped().unwrap();
-    let last = wait::for_value("one replica is left", || {
-        let mut kept = (0..3).filter(|broker| {
-            let segment = directories[*broker].resolve("{events}/0/00000000000000000000.log");
-            segment.exists()
-        });
-        kept.next().filter(|_| kept.next().is_none())
+    for broker in &mut fixture.cluster.brokers[..2] {
+        broker.spawn().unwrap();
+    }
+    wait::until("two replicas are marked as lost", || {
+        let first = "{events}/0/00000000000000000000.log";
+        !directories[..2]
+            .iter()
+            .any(|directory| directory.resolve(first).exists())
     });
+    fixture.cluster.start_stopped().unwrap();
+    assert!(fixture.cluster.brokers[VICTIM].log_tail().contains(REMEDY));
     let mut report = Value::Null;
-    wait::until("the broker knows that it has the last replica", || {
-        restart_cleanly(&mut fixture, last, || {
-            report = accept_loss(&directories[last].root)
-        });
-        report["partitions"] != json!([])
+    restart_cleanly(&mut fixture, VICTIM, || {
+        report = accept_loss_with(&directories[VICTIM].root, &["--partition", "events-0"]);
     });
     assert_eq!(report["partitions"][0]["lost_offsets"], json!([[3, 6]]));
     let expected = [0, 1, 2, 6, 7, 8, 9, 10];
