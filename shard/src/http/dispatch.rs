@@ -1,6 +1,7 @@
 //! Routes a request to its handler and converts the result to a hyper response.
 
 use std::cell::Cell;
+use std::pin::Pin;
 use std::rc::Rc;
 
 use corelog_engine::rejection::Rejection;
@@ -190,85 +191,85 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         context.reserve_listing().await?;
     }
     match route {
-        Route::CreateTopic => topics::create(context).await,
+        Route::CreateTopic => boxed(|| topics::create(context)).await,
         Route::ListTopics(page) => topics::list(context, page).await,
-        Route::DescribeTopic { topic } => topics::describe(context, topic).await,
-        Route::ChangeTopic { topic } => topics::change(context, topic).await,
+        Route::DescribeTopic { topic } => boxed(|| topics::describe(context, topic)).await,
+        Route::ChangeTopic { topic } => boxed(|| topics::change(context, topic)).await,
         Route::DeleteTopic { topic } => topics::delete(context, topic).await,
         Route::Publish { topic, parameters } => publish::publish(context, topic, parameters).await,
-        Route::CreateUpload { topic } => Box::pin(payloads::create_upload(context, topic)).await,
+        Route::CreateUpload { topic } => boxed(|| payloads::create_upload(context, topic)).await,
         Route::CreateDownload { topic } => {
-            Box::pin(payloads::create_download(context, topic)).await
+            boxed(|| payloads::create_download(context, topic)).await
         }
-        Route::PutObject => Box::pin(payloads::put(context)).await,
-        Route::GetObject => Box::pin(payloads::get(context)).await,
-        Route::DeleteMessages { topic } => messages::delete(context, topic).await,
+        Route::PutObject => boxed(|| payloads::put(context)).await,
+        Route::GetObject => boxed(|| payloads::get(context)).await,
+        Route::DeleteMessages { topic } => boxed(|| messages::delete(context, topic)).await,
         Route::ReadMessage {
             topic,
             partition,
             offset,
             query,
         } => messages::read(context, topic, *partition, *offset, query.isolation.into()).await,
-        Route::ReadMessages { topic } => Box::pin(fetch::read_positions(context, topic)).await,
+        Route::ReadMessages { topic } => boxed(|| fetch::read_positions(context, topic)).await,
         Route::InitProducer => producers::init(context).await,
         Route::RunTransaction { transactional_id } => {
-            Box::pin(transactions::run(context, transactional_id)).await
+            boxed(|| transactions::run(context, transactional_id)).await
         }
-        Route::ListTransactions(page) => Box::pin(transactions::list(context, page)).await,
+        Route::ListTransactions(page) => boxed(|| transactions::list(context, page)).await,
         Route::DescribeTransaction { transactional_id } => {
-            Box::pin(transactions::describe(context, transactional_id)).await
+            boxed(|| transactions::describe(context, transactional_id)).await
         }
         Route::AbortTransaction { transactional_id } => {
-            Box::pin(transactions::abort(context, transactional_id)).await
+            boxed(|| transactions::abort(context, transactional_id)).await
         }
         Route::ListOpenTransactions { topic, partition } => {
-            Box::pin(transactions::list_open(context, topic, *partition)).await
+            boxed(|| transactions::list_open(context, topic, *partition)).await
         }
         Route::AbortHangingTransaction {
             topic,
             partition,
             offset,
-        } => {
-            Box::pin(transactions::abort_hanging(
-                context, topic, *partition, *offset,
-            ))
-            .await
-        }
+        } => boxed(|| transactions::abort_hanging(context, topic, *partition, *offset)).await,
         Route::Fetch { group } => fetch::fetch(context, group).await,
         Route::Ack { group } => share::settle(context, group, AckBody::validate).await,
         Route::Nack { group } => share::settle(context, group, NackBody::validate).await,
         Route::Extend { group } => share::settle(context, group, ExtendBody::validate).await,
-        Route::ListPausedKeys { group, query } => share::list_paused(context, group, query).await,
-        Route::SkipKey { group } => share::skip(context, group).await,
+        Route::ListPausedKeys { group, query } => {
+            boxed(|| share::list_paused(context, group, query)).await
+        }
+        Route::SkipKey { group } => boxed(|| share::skip(context, group)).await,
         Route::CommitOffsets { group } => offsets::commit(context, group).await,
-        Route::ResetOffsets { group } => offsets::reset(context, group).await,
-        Route::JoinGroup { group } => groups::join(context, group).await,
+        Route::ResetOffsets { group } => boxed(|| offsets::reset(context, group)).await,
+        Route::JoinGroup { group } => boxed(|| groups::join(context, group)).await,
         Route::Heartbeat { group } => groups::heartbeat(context, group).await,
         Route::LeaveGroup { group } => groups::leave(context, group).await,
-        Route::ListGroups(page) => groups::list(context, page).await,
-        Route::DescribeGroup { group } => groups::describe(context, group).await,
+        Route::ListGroups(page) => boxed(|| groups::list(context, page)).await,
+        Route::DescribeGroup { group } => boxed(|| groups::describe(context, group)).await,
         Route::DescribeGroupSettings { group } => groups::settings(context, group),
         Route::ChangeGroupSettings { group } => groups::change_settings(context, group).await,
-        Route::DeleteGroup { group } => groups::delete(context, group).await,
-        Route::DeadLetter { group } => Box::pin(dead_letters::create(context, group)).await,
+        Route::DeleteGroup { group } => boxed(|| groups::delete(context, group)).await,
+        Route::DeadLetter { group } => boxed(|| dead_letters::create(context, group)).await,
         Route::ListDeadLetters { group, query } => {
-            Box::pin(dead_letters::list(context, group, &query.validate()?)).await
+            let query = query.validate()?;
+            boxed(|| dead_letters::list(context, group, &query)).await
         }
         Route::CreateRedrive { group } => {
-            Box::pin(dead_letters::create_redrive(context, group)).await
+            boxed(|| dead_letters::create_redrive(context, group)).await
         }
-        Route::ListRedrives { group } => dead_letters::list_redrives(context, group).await,
+        Route::ListRedrives { group } => {
+            boxed(|| dead_letters::list_redrives(context, group)).await
+        }
         Route::DescribeRedrive { group, id } => {
-            dead_letters::describe_redrive(context, group, id).await
+            boxed(|| dead_letters::describe_redrive(context, group, id)).await
         }
         Route::PauseRedrive { group, id } => {
-            dead_letters::change_redrive(context, group, id, RedriveState::Paused).await
+            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Paused)).await
         }
         Route::ResumeRedrive { group, id } => {
-            dead_letters::change_redrive(context, group, id, RedriveState::Running).await
+            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Running)).await
         }
         Route::CancelRedrive { group, id } => {
-            dead_letters::change_redrive(context, group, id, RedriveState::Canceled).await
+            boxed(|| dead_letters::change_redrive(context, group, id, RedriveState::Canceled)).await
         }
         Route::WhoAmI => users::whoami(context),
         Route::ListTenants(page) => tenants::list(context, page).await,
@@ -290,15 +291,22 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::ListPartitions(page) => cluster::partitions(context, page),
         Route::ClusterHealth => cluster::health(context),
         Route::ChangeCluster => cluster::change(context).await,
-        Route::ListStoredTopics(page) => Box::pin(store::list(context, page)).await,
-        Route::CheckStore => Box::pin(store::check(context)).await,
-        Route::RestoreTopic => Box::pin(store::restore(context)).await,
+        Route::ListStoredTopics(page) => boxed(|| store::list(context, page)).await,
+        Route::CheckStore => boxed(|| store::check(context)).await,
+        Route::RestoreTopic => boxed(|| store::restore(context)).await,
         Route::OpenApi => Ok(openapi_response()),
         Route::Options { allow } => Ok(options_response(allow)),
         Route::Live => Ok(health::live()),
         Route::Ready => Ok(health::ready(&context.shard, &context.service).await),
-        Route::Metrics => metrics::metrics(&context.shard, &context.service).await,
+        Route::Metrics => boxed(|| metrics::metrics(&context.shard, &context.service)).await,
     }
+}
+
+/// Puts a large handler on the heap, so that it enlarges neither the future of every request nor
+/// the stack frame of [`handle`].
+#[inline(never)]
+fn boxed<F: Future>(handler: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::pin(handler())
 }
 
 /// Whether the route reads stored state of a size that is unknown beforehand.

@@ -49,6 +49,8 @@ pub(super) async fn commit(
                 metadata: entry.metadata.clone(),
             }));
     }
+    // A broker to which the commit is forwarded then authorizes each topic once.
+    commit.offsets.sort_by_key(|entry| entry.partition);
     let results = BTreeMap::from_iter(service.commit_within_log(group, commit).await?);
     let result = |id| *results.get(&id).ok_or(Rejection::CoordinatorUnavailable)?;
     let outcomes: Vec<_> = partitions.iter().map(|id| id.and_then(result)).collect();

@@ -156,6 +156,8 @@ async fn check_commit(
             metadata: entry.metadata.clone(),
         });
     }
+    // A broker to which the commit is forwarded then authorizes each topic once.
+    commit.offsets.sort_by_key(|entry| entry.partition);
     service.require_within_log(&commit).await?;
     // The coordinator accepts such a commit in a transaction, because older Kafka clients name no member.
     if commit.fence.is_none()
