@@ -20,7 +20,6 @@ use corelog_engine::transaction::{
     TransactionState, TransactionalCommit, WriteMarker,
 };
 use corelog_runtime::tenants::{consume_budget, retain_yielding};
-use corelog_runtime::yield_now;
 
 use super::{Routing, Service};
 use crate::mesh::ToSupport;
@@ -44,7 +43,12 @@ pub struct TransactionFilter {
 }
 
 impl TransactionFilter {
-    async fn matches(&mut self, it: &TransactionDescription, now_ms: u64) -> bool {
+    async fn matches(
+        &mut self,
+        service: &Service,
+        it: &TransactionDescription,
+        now_ms: u64,
+    ) -> bool {
         let age_ms = now_ms.saturating_sub(it.started_ms.unwrap_or(0));
         let is_selected = self
             .states
@@ -55,14 +59,18 @@ impl TransactionFilter {
                 .as_ref()
                 .is_none_or(|all| all.contains(&it.producer.id))
             && self.older_than_ms.is_none_or(|ms| age_ms > ms);
-        match &mut self.pattern {
-            Some(pattern) if is_selected => {
-                // The client determines the cost of a match.
-                yield_now().await;
-                pattern.matches(&it.id)
-            }
-            _ => is_selected,
-        }
+        let Some(mut pattern) = self.pattern.take_if(|_| is_selected) else {
+            return is_selected;
+        };
+        // The client determines the cost of a match, which can be tens of milliseconds.
+        let _permit = service.shard.validation_permits.acquire().await;
+        let id = it.id.clone();
+        let matched = service
+            .meter
+            .offload(move || (pattern.matches(&id), pattern));
+        let (is_match, pattern) = matched.await;
+        self.pattern = Some(pattern);
+        is_match
     }
 }
 
@@ -263,7 +271,7 @@ impl Service {
                     if self.permits(Action::Transaction(
                         TransactionAccess::Describe,
                         &description.id,
-                    )) && filter.matches(&description, now_ms).await
+                    )) && filter.matches(self, &description, now_ms).await
                     {
                         listed.push(description);
                     }
