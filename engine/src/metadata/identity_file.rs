@@ -42,9 +42,12 @@ pub struct StoreIdentity {
     /// The id of the offsets topic, which is random and never changes.
     #[n(0)]
     pub offsets_topic: TopicId,
-    /// The index of an entry that the store has durably. `None` if other brokers have the metadata too.
+    /// The index of an entry that the store has durably. It stops advancing once the store is shared.
     #[n(1)]
-    pub index: Option<u64>,
+    pub index: u64,
+    /// Whether another broker has joined the cluster.
+    #[n(2)]
+    pub is_shared: bool,
 }
 
 impl DataDirectoryIdentity {

@@ -119,6 +119,11 @@ fn list_entry(id: PartitionId) -> String {
     format!("{}/{}", id.topic, id.partition)
 }
 
+fn partition_name(image: &Image, id: PartitionId) -> String {
+    let topic = image.topic(id.topic).map(qualified_name);
+    format!("{}-{}", topic.unwrap_or_default(), id.partition)
+}
+
 /// What [`accept`] has found.
 #[derive(Debug, Default, Serialize)]
 pub struct LossReport {
@@ -146,12 +151,12 @@ pub struct PartitionLoss {
 }
 
 /// Makes the data directory at `root` start with the data that remains, and reports what is lost.
-/// Logs that have another replica are left to the broker, which copies them, unless `replicated` names them as
-/// `TOPIC-PARTITION`.
+/// Logs that have another replica are left to the broker, which copies them. The partitions that are `named` as
+/// `TOPIC-PARTITION` are rebuilt in any case, which also drops their corrupt batches.
 ///
 /// # Errors
 /// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or the disk fails.
-pub fn accept(root: &Path, replicated: &[String]) -> io::Result<LossReport> {
+pub fn accept(root: &Path, named: &[String]) -> io::Result<LossReport> {
     let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
     if !names.iter().any(|name| root.join(name).exists()) {
         return Err(io::Error::other("it is not a data directory"));
@@ -164,7 +169,7 @@ pub fn accept(root: &Path, replicated: &[String]) -> io::Result<LossReport> {
     recovery::reject_interrupted(root)?;
     let mut acceptance = Acceptance {
         root,
-        replicated,
+        named,
         lost: root.join(LOST_NAME).join(clock::wall().0.to_string()),
         report: LossReport::default(),
     };
@@ -183,7 +188,7 @@ pub fn accept(root: &Path, replicated: &[String]) -> io::Result<LossReport> {
 /// One run of the command.
 struct Acceptance<'a> {
     root: &'a Path,
-    replicated: &'a [String],
+    named: &'a [String],
     lost: PathBuf,
     report: LossReport,
 }
@@ -195,12 +200,7 @@ impl Acceptance<'_> {
         problem: &str,
         identity: Option<DataDirectoryIdentity>,
     ) -> io::Result<()> {
-        let store = identity.and_then(|identity| identity.store);
-        if store.is_some_and(|store| store.index.is_none()) {
-            return Err(io::Error::other(format!(
-                "the metadata store {problem}, but other brokers have it: start this one with `seed_brokers`"
-            )));
-        }
+        reject_shared_store(problem, identity)?;
         create_all(&self.lost)?;
         // The files that make a start fail are moved last.
         let lists = [PENDING_NAME, ACCEPTED_NAME];
@@ -246,6 +246,7 @@ impl Acceptance<'_> {
         let mut list = pending.map_or_else(|| LossList::read_accepted(root), Ok)?;
         list.is_rolled_back |= metadata_store::is_rolled_back(stored, &identity);
         if list.is_rolled_back {
+            reject_shared_store("is an older copy", Some(identity))?;
             self.report_rollback(image)?;
         }
         for loss in journal::replay_intact(root)? {
@@ -267,6 +268,10 @@ impl Acceptance<'_> {
         for (id, _, replica) in &logs {
             let mut perform = |request| disk.perform(request);
             outcomes.push(match offline_log(*id, replica, &mut perform).recover() {
+                Ok(_) if self.named.contains(&partition_name(image, *id)) => {
+                    list.partitions.insert(list_entry(*id));
+                    Err(String::from("named with --partition"))
+                }
                 Ok(end) => Ok(end),
                 Err(LogError::Corruption(cause)) => {
                     list.partitions.insert(list_entry(*id));
@@ -293,7 +298,7 @@ impl Acceptance<'_> {
             }
         }
         if let Some(store) = identity.store.as_mut().filter(|_| list.is_rolled_back) {
-            store.index = Some(stored.last_index());
+            store.index = stored.last_index();
             metadata_store::update_identity(root, &identity)?;
         }
         fs::rename(root.join(PENDING_NAME), root.join(ACCEPTED_NAME))?;
@@ -307,11 +312,8 @@ impl Acceptance<'_> {
         broker: BrokerId,
     ) -> io::Result<Vec<(PartitionId, &'i Partition, &'i Replica)>> {
         let mut logs = Vec::from_iter(last_replicas(image, broker));
-        for name in self.replicated {
-            let has_name = |id: PartitionId| {
-                let topic = image.topic(id.topic).map(qualified_name);
-                *name == format!("{}-{}", topic.unwrap_or_default(), id.partition)
-            };
+        for name in self.named {
+            let has_name = |id| *name == partition_name(image, id);
             let mut replicas = image.replicas_on(broker);
             let log = replicas.find(|(id, _, replica)| replica.initialized && has_name(*id));
             let missing = || io::Error::other(format!("this broker has no replica of {name}"));
@@ -436,6 +438,15 @@ impl Acceptance<'_> {
         File::open(&copy)?.sync_all()?;
         File::open(directory)?.sync_all()
     }
+}
+
+fn reject_shared_store(problem: &str, identity: Option<DataDirectoryIdentity>) -> io::Result<()> {
+    if identity.as_ref().is_some_and(metadata_store::is_shared) {
+        return Err(io::Error::other(format!(
+            "the metadata store {problem}, but other brokers have it: start this one with `seed_brokers`"
+        )));
+    }
+    Ok(())
 }
 
 fn offline_log<'a>(

@@ -63,9 +63,9 @@ pub(super) fn is_foreign(stored: &StoredState, identity: &DataDirectoryIdentity)
     both.is_some_and(|(topic, expected)| topic.id != expected.offsets_topic)
 }
 
-/// Whether the store of a cluster's only broker lacks entries that it had.
+/// Whether the store lacks entries that it had, and would not ask another voter before it leads.
 pub(super) fn is_rolled_back(stored: &StoredState, identity: &DataDirectoryIdentity) -> bool {
-    let expected = identity.store.and_then(|store| store.index);
+    let expected = identity.store.map(|store| store.index);
     stored.is_only_voter(identity.broker) && Some(stored.last_index()) < expected
 }
 
@@ -95,15 +95,14 @@ pub(super) fn check(
                 .store
                 .is_some_and(|store| has_directory(root, store.offsets_topic));
             if has_seeds && has_logs {
-                tracing::error!(
-                    "the metadata store belongs to another cluster; rebuilding it from the other brokers"
-                );
-                fs::rename(&path, path.with_extension("discarded"))?;
-                return File::open(root.join(CONTROL_NAME))?.sync_all();
+                return discard(root, "belongs to another cluster");
             }
             format!("and {IDENTITY_NAME} belong to different clusters")
         }
-        StoreFile::Intact(stored) if !has_seeds && is_rolled_back(&stored, identity) => {
+        StoreFile::Intact(stored) if is_rolled_back(&stored, identity) => {
+            if has_seeds && is_shared(identity) {
+                return discard(root, "is an older copy");
+            }
             format!(
                 "is an older copy, which ends at entry {}",
                 stored.last_index()
@@ -117,6 +116,17 @@ pub(super) fn check(
         remedy(root)
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, message))
+}
+
+/// Whether other brokers have the metadata too.
+pub(super) fn is_shared(identity: &DataDirectoryIdentity) -> bool {
+    identity.store.is_some_and(|store| store.is_shared)
+}
+
+fn discard(root: &Path, problem: &str) -> io::Result<()> {
+    tracing::error!("the metadata store {problem}; rebuilding it from the other brokers");
+    fs::rename(path(root), path(root).with_extension("discarded"))?;
+    File::open(root.join(CONTROL_NAME))?.sync_all()
 }
 
 /// Durably replaces the identity file with one that describes the current store.

@@ -158,6 +158,8 @@ impl Survivor {
     fn finish(&self, cluster: ClusterId) -> io::Result<()> {
         let identity = DataDirectoryIdentity {
             cluster,
+            // The store was rewritten. The next start records it.
+            store: None,
             ..self.identity
         };
         write_durably(&self.path, IDENTITY_NAME, &identity.encode())?;

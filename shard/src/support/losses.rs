@@ -90,10 +90,16 @@ pub(super) async fn track_store(
         let index = applied.borrow_and_update().0;
         let mut identity = recorded;
         identity.store = control.read(|image| {
-            Some(StoreIdentity {
+            let current = StoreIdentity {
                 offsets_topic: image.offsets_topic()?.id,
-                index: (image.brokers().count() == 1).then_some(index),
-            })
+                index,
+                is_shared: image.brokers().count() > 1,
+            };
+            // The other brokers recognize every later rollback.
+            let shared = recorded
+                .store
+                .filter(|store| store.is_shared && current.is_shared);
+            Some(shared.unwrap_or(current))
         });
         if identity != recorded {
             let root = options.data_dir.clone();

@@ -14,8 +14,8 @@ pub struct AcceptLossArguments {
     /// Data directory of the broker, which must be stopped.
     #[arg(long, env = "CORELOG_DATA_DIR")]
     data_dir: PathBuf,
-    /// Also continue this replicated partition from this broker's log, because all of its replicas
-    /// are damaged. The other replicas are discarded. May be repeated.
+    /// Also rebuild this partition from this broker's valid batches, because no replica has an
+    /// intact copy. The other replicas are discarded. May be repeated.
     #[arg(long = "partition", value_name = "TOPIC-PARTITION")]
     partitions: Vec<String>,
 }

@@ -666,3 +666,21 @@ fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
     }
     assert_eq!(produce(&fixture, "events", 0, VALUE_BYTES), END_OFFSET);
 }
+
+#[test]
+fn metadata_store_of_another_cluster_is_rebuilt() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    let seed = format!("127.0.0.1:{}", fixture.cluster.control_ports[1]);
+    let founder = &mut fixture.cluster.brokers[0];
+    assert!(founder.stop().unwrap().success());
+    let alone = Scratch::new("lost-files").unwrap();
+    let mut other = Broker::start(options(Some(alone.path()))).unwrap();
+    assert!(other.stop().unwrap().success());
+    let file = "control/metadata.redb";
+    fs::copy(alone.path().join(file), founder.data_directory().join(file)).unwrap();
+    assert_startup_fails(founder, "seed_brokers");
+    founder.set_argument("--seed-brokers", &seed);
+    founder.restart().unwrap();
+    fixture.get("/v1/topics/events");
+}

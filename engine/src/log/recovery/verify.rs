@@ -1,10 +1,11 @@
 //! Checks that no segment below the checkpoint is missing or was replaced, without reading it all.
 //!
-//! A closed segment must match its seal and start with data. The checkpoint's segment must have
+//! A closed segment must match its seal and start with its first batch. The checkpoint's segment must have
 //! data up to the checkpoint. If a probe fails, the batches of that segment decide, because a seal
 //! may be lost too.
 //!
-//! A read error or a corrupt batch proves no loss. It is left to reads and to the repair.
+//! A read error, or a corrupt batch among intact ones, proves no loss. It is left to reads and to
+//! the repair.
 
 use alloc::format;
 use alloc::string::String;
@@ -19,6 +20,7 @@ use crate::limits::SCAN_READ_BYTES;
 use crate::log::DiskQueue;
 use crate::log::batch_check::{BatchCheck, check_header};
 use crate::log::cursor::{Chunk, Cursor};
+use crate::log::placeholder::find_intact;
 use crate::log::progress::LogResult;
 use crate::log::seal::{SEAL_FILE_BYTES, Seal};
 use crate::log::store::Store;
@@ -97,7 +99,7 @@ impl SegmentCheck {
         let next = match self.step {
             Step::Seal => Some(self.on_seal(&chunk.bytes, store)?),
             Step::Checkpoint => self.on_checkpoint(chunk, store)?,
-            Step::FirstHeader => is_blank(&chunk.bytes).then(|| self.first_batch()),
+            Step::FirstHeader => (!starts_with(chunk, self.base)).then(|| self.first_batch()),
             Step::Batches(cursor) => self.on_batches(cursor, chunk, store)?,
         };
         self.step = next.unwrap_or(self.step);
@@ -149,13 +151,23 @@ impl SegmentCheck {
             match check_header(chunk.at(cursor), cursor.offset) {
                 BatchCheck::Valid(header, _) => cursor.skip(&header),
                 _ if cursor != start => return Ok(Some(Step::Batches(cursor))),
-                BatchCheck::Invalid(_) if !is_blank(&chunk.bytes) => return Ok(None),
+                BatchCheck::Invalid(_) if self.is_repairable(cursor, chunk, file_bytes) => {
+                    return Ok(None);
+                }
                 _ => break,
             }
         }
         self.compare(cursor, file_bytes).map_or(Ok(None), |reason| {
             Err(store.io.corrupt_batch(cursor, reason))
         })
+    }
+
+    /// Whether `chunk`, which starts with an invalid header at `cursor`, still belongs to this segment.
+    fn is_repairable(&self, cursor: Cursor, chunk: &Chunk, file_bytes: u64) -> bool {
+        let end = Cursor::new(self.base, self.end, self.end_position.unwrap_or(file_bytes));
+        !is_blank(&chunk.bytes)
+            && (starts_with(chunk, cursor.offset)
+                || find_intact(chunk, cursor, end).is_some_and(|intact| intact != end))
     }
 
     /// Describes the loss, if there is one, in a segment whose batches end at `found`.
@@ -179,4 +191,10 @@ impl SegmentCheck {
 
 fn is_blank(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
+}
+
+/// Whether the chunk starts with the header of a batch at `offset`, which may be corrupt otherwise.
+fn starts_with(chunk: &Chunk, offset: Offset) -> bool {
+    let header = &chunk.bytes[..chunk.bytes.len().min(HEADER_BYTES)];
+    header.starts_with(&offset.get().to_be_bytes()) && !is_blank(header)
 }

@@ -21,14 +21,16 @@ enum Damage {
     Zeroed,
     Truncated,
     Foreign,
+    Garbage,
 }
 
-const DAMAGES: [Damage; 5] = [
+const DAMAGES: [Damage; 6] = [
     Damage::Removed,
     Damage::Emptied,
     Damage::Zeroed,
     Damage::Truncated,
     Damage::Foreign,
+    Damage::Garbage,
 ];
 
 fn small_segments() -> LogSettings {
@@ -66,6 +68,7 @@ fn damage(harness: &mut Harness, file: LogFile, damage: Damage) {
     let replacement = match damage {
         Damage::Removed => return,
         Damage::Emptied => Vec::new(),
+        Damage::Garbage => std::vec![0xa5; bytes.len()],
         Damage::Zeroed => std::vec![0; bytes.len()],
         Damage::Truncated => bytes[..bytes.len().min(3_000) / 2].to_vec(),
         Damage::Foreign => filled(950, true).disk.file_mut(file).bytes.clone(),
@@ -229,4 +232,16 @@ fn interrupted_salvage_can_be_repeated() {
             return;
         }
     }
+}
+
+#[test]
+fn segment_with_other_offsets_is_a_loss_but_a_corrupt_header_is_not() {
+    let (first, second) = (LogFile::Segment(Offset(0)), LogFile::Segment(Offset(4)));
+    let mut harness = filled(1_000, true);
+    harness.disk.file_mut(second).bytes[7] ^= 1;
+    let mut harness = harness.reopen_and_run();
+    assert_eq!(harness.log.phase(), LogPhase::Ready);
+    let copy = harness.disk.file_mut(first).clone();
+    files(&mut harness).insert(second, copy);
+    assert!(harness.reopen_and_run().is_corrupt());
 }
