@@ -36,7 +36,7 @@ use crate::authentication::{
     sweep_sessions,
 };
 use crate::counters::{AdmissionRejection, Counter};
-use crate::data_directory::{DataDirectory, Peers};
+use crate::data_directory::DataDirectory;
 use crate::disk::Disk;
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
@@ -665,16 +665,13 @@ fn open_directory(
         }
         _ => None,
     };
-    let peers = match &options.cluster {
-        None => Peers::None,
-        Some(cluster) if cluster.seed_brokers.is_empty() => Peers::InMetadata,
-        Some(_) => Peers::Seeded,
-    };
+    let cluster = options.cluster.as_ref();
+    let has_seeds = cluster.is_some_and(|cluster| !cluster.seed_brokers.is_empty());
     let directory = DataDirectory::open(
         &options.data_dir,
         broker,
         joined_cluster,
-        peers,
+        has_seeds,
         clock::wall(),
     );
     directory.map_err(|error| {

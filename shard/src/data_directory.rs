@@ -14,7 +14,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_engine::broker::DeletionRecovery;
-use corelog_engine::corruption::Corruption;
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::DecodeError;
@@ -22,7 +21,7 @@ use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
 
 use crate::randomness::random_id;
-pub use journal::{discard_journals, has_journal_records};
+pub use journal::{JournalLoss, discard_journals, has_journal_records};
 use loss::{LossList, remedy};
 pub use metadata_store::update_identity;
 
@@ -44,22 +43,11 @@ const REMOVED_NAME: &str = "removed";
 /// Maximum size of the identity file, in bytes.
 const IDENTITY_BYTES_MAX: u64 = 4096;
 
-/// Where a broker could get lost data from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peers {
-    /// The broker is standalone.
-    None,
-    /// The broker knows other brokers only from its metadata store.
-    InMetadata,
-    /// The broker has `seed_brokers`.
-    Seeded,
-}
-
 /// The losses that the metadata must record before any log opens.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
-    /// The defect of each journal that could not be replayed.
-    pub journals: Vec<Corruption>,
+    /// The journals that could not be replayed.
+    pub journals: Vec<JournalLoss>,
     /// The result of `corelog log accept-loss`.
     pub accepted: LossList,
 }
@@ -98,13 +86,13 @@ impl DataDirectory {
     ///
     /// # Errors
     /// If the directory is locked by another process, belongs to another broker or format version,
-    /// has lost a file that its `peers` cannot restore, or the file system fails. An unreadable
+    /// has lost its identity file or, unless it `has_seeds`, its metadata store, or the file system fails. An unreadable
     /// directory is never reinitialized.
     pub fn open(
         path: &Path,
         broker: BrokerId,
         joined_cluster: Option<ClusterId>,
-        peers: Peers,
+        has_seeds: bool,
         now: Wall,
     ) -> io::Result<Self> {
         create_all(path)?;
@@ -122,15 +110,8 @@ impl DataDirectory {
                 ),
             ));
         }
-        metadata_store::check(path, &identity, peers == Peers::Seeded)?;
+        metadata_store::check(path, &identity, has_seeds)?;
         let journals = journal::replay_intact(path)?;
-        if let Some(loss) = journals.first().filter(|_| peers == Peers::None) {
-            let message = format!(
-                "{loss}. The journal may have held acknowledged records. {}",
-                remedy(path)
-            );
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
         Ok(Self {
             path: path.to_path_buf(),
             identity,

@@ -11,23 +11,62 @@ use corelog_engine::corruption::Corruption;
 use corelog_engine::disk::{
     CONTROL_NAME, FileId, JOURNAL_MARKER_EXTENSION, JOURNALS_NAME, LogFile, journal_directory,
 };
-use corelog_engine::ids::{CoreIndex, Position};
+use corelog_engine::ids::{CoreIndex, PartitionId, Position};
 use corelog_engine::log::Replay;
 
 use super::list_names;
 
-/// Replays and removes the intact journals, and returns the defect of each other one. Those stay
-/// in place, so that every start finds the loss until it is repaired or accepted. No core may be running.
-pub(super) fn replay_intact(root: &Path) -> io::Result<Vec<Corruption>> {
+/// A journal that cannot be replayed in full.
+#[derive(Clone, Debug)]
+pub struct JournalLoss {
+    /// The first file that is missing or damaged.
+    pub cause: Corruption,
+    /// The partitions that lack a segment for their records, or `None` if the journal itself is damaged.
+    pub partitions: Option<BTreeSet<PartitionId>>,
+}
+
+impl JournalLoss {
+    /// Whether the partition may lack acknowledged records.
+    pub fn affects(&self, id: PartitionId) -> bool {
+        let partitions = self.partitions.as_ref();
+        partitions.is_none_or(|partitions| partitions.contains(&id))
+    }
+}
+
+/// Replays and removes the journals that can be replayed in full. The others stay in place until the loss is repaired or
+/// accepted, so that restoring the lost file loses nothing. No core may be running.
+pub(super) fn replay_intact(root: &Path) -> io::Result<Vec<JournalLoss>> {
     let mut losses = Vec::new();
     for core in cores(root)? {
         let replay = read(root, core)?;
-        match replay.loss {
+        match find_loss(root, &replay)? {
             Some(loss) => losses.push(loss),
             None => apply(root, core, &replay)?,
         }
     }
     Ok(losses)
+}
+
+fn find_loss(root: &Path, replay: &Replay) -> io::Result<Option<JournalLoss>> {
+    if let Some(cause) = replay.loss.clone() {
+        let partitions = None;
+        return Ok(Some(JournalLoss { cause, partitions }));
+    }
+    // The records of a segment are canceled before it is removed.
+    let mut missing = Vec::new();
+    for file in replay.writes.keys() {
+        if !root.join(file.path()).try_exists()? {
+            missing.push(*file);
+        }
+    }
+    Ok(missing.first().map(|&file| JournalLoss {
+        cause: Corruption {
+            file,
+            position: Position(0),
+            reason: String::from("segment is missing, but the journal has records for it"),
+        },
+        partitions: Some(missing.iter().map(|file| file.partition).collect()),
+    }))
 }
 
 /// Replays what remains of the damaged journals and removes them. `preserve` is first called with each of their files.
@@ -108,7 +147,7 @@ fn read(root: &Path, core: CoreIndex) -> io::Result<Replay> {
 fn apply(root: &Path, core: CoreIndex, replay: &Replay) -> io::Result<()> {
     for (file, writes) in &replay.writes {
         match write_segment(&root.join(file.path()), writes) {
-            // The recovery of that log reports a segment that should exist.
+            // `find_loss` has reported it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result.map_err(|error| failed("write", *file, error))?,
         }

@@ -249,17 +249,28 @@ impl Acceptance<'_> {
             reject_shared_store("is an older copy", Some(identity))?;
             self.report_rollback(image)?;
         }
-        for loss in journal::replay_intact(root)? {
-            list.has_lost_journal = true;
-            let consequence = "any partition may lack its newest records";
-            self.report.files.push(format!("{loss}: {consequence}"));
-        }
         let write_list =
             |list: &LossList| write_durably(root, PENDING_NAME, &serde_json::to_vec(list)?);
         let logs = self.select_logs(image, identity.broker)?;
-        if list.has_lost_journal {
-            list.partitions
-                .extend(logs.iter().map(|(id, ..)| list_entry(*id)));
+        let selected = BTreeSet::from_iter(logs.iter().map(|(id, ..)| *id));
+        let journals = journal::replay_intact(root)?;
+        for loss in &journals {
+            let replicas = image.replicas_on(identity.broker);
+            for (id, ..) in
+                replicas.filter(|(id, _, replica)| replica.initialized && loss.affects(*id))
+            {
+                if selected.contains(&id) {
+                    list.partitions.insert(list_entry(id));
+                } else {
+                    list.has_lost_journal = true;
+                }
+            }
+            let consequence = "the partitions below may lack their newest records";
+            self.report
+                .files
+                .push(format!("{}: {consequence}", loss.cause));
+        }
+        if !journals.is_empty() && !list.is_empty() {
             write_list(&list)?;
             journal::replay_damaged(root, |file| self.preserve(file))?;
         }

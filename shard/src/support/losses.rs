@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use corelog_control::{AppliedIndex, Control, ControlError};
 use corelog_engine::controller::{last_replicas, mark_replicas_lost};
-use corelog_engine::metadata::Image;
 use corelog_engine::metadata::identity_file::StoreIdentity;
+use corelog_engine::metadata::{Image, MetadataRecord};
 use tokio::sync::{oneshot, watch};
 
 use super::{SupportOptions, decide_with_retry};
@@ -26,31 +26,34 @@ pub(super) async fn discard_stale_replicas(
     options: &SupportOptions,
 ) -> Result<(), ControlError> {
     let (broker, root) = (options.start.broker, &options.data_dir);
-    let (journal_loss, accepted) = (options.losses.journals.first(), &options.losses.accepted);
-    let cause = match journal_loss {
-        Some(loss) => Some(loss.to_string()),
+    let (journals, accepted) = (&options.losses.journals, &options.losses.accepted);
+    let cause = match journals.first() {
+        Some(loss) => Some(loss.cause.to_string()),
         None if accepted.has_lost_journal => Some(String::from("a journal was lost")),
         None => control
             .has_stale_replicas()
             .then(|| String::from("the data directory was rolled back")),
     };
     if let Some(cause) = cause {
-        let needs_acceptance = journal_loss.is_some();
+        let is_all_stale = accepted.has_lost_journal || control.has_stale_replicas();
+        let journals = journals.clone();
         let mark = move |image: &Image| {
-            let last = last_replicas(image, broker).count();
-            if needs_acceptance && last > 0 {
-                return Ok((Vec::new(), Err(last)));
+            let loss_of = |id| journals.iter().find(|loss| loss.affects(id));
+            if let Some(loss) = last_replicas(image, broker).find_map(|(id, ..)| loss_of(id)) {
+                return Ok((Vec::new(), Err(loss.cause.clone())));
             }
-            let records = mark_replicas_lost(image, broker);
+            let mut records = mark_replicas_lost(image, broker);
+            records.retain(|record| {
+                is_all_stale
+                    || matches!(record, MetadataRecord::LogMarkedLost { partition, .. } if loss_of(*partition).is_some())
+            });
             let count = records.len();
             Ok((records, Ok(count)))
         };
         let (_, marked) = decide_with_retry(control, None, mark).await?;
-        let replicas = marked.map_err(|last| {
-            ControlError::DataLost(format!(
-                "{cause}. The journal may have held acknowledged records of {last} partitions that have no other replica. {}",
-                remedy(root)
-            ))
+        let replicas = marked.map_err(|cause| {
+            let remedy = remedy(root);
+            ControlError::DataLost(format!("acknowledged data may be lost: {cause}. {remedy}"))
         })?;
         if replicas > 0 {
             tracing::warn!(
@@ -62,8 +65,8 @@ pub(super) async fn discard_stale_replicas(
         control.clear_stale_replicas().await?;
     }
     let storage = |error: std::io::Error| ControlError::Storage(error.to_string());
-    if journal_loss.is_some() {
-        let count = options.losses.journals.len() as u64;
+    if !journals.is_empty() {
+        let count = journals.len() as u64;
         options
             .control_faults
             .lost_journals

@@ -536,7 +536,8 @@ fn replica_repairs_itself() {
     for (index, (Kind(_, _, damages), path)) in small.iter().zip(paths).enumerate() {
         // The segments of a peer are identical, and there is no older copy.
         let damages = Vec::from_iter(damages.iter().filter(|damage| UNREADABLE.contains(damage)));
-        if let Some(damage) = damages.iter().cycle().nth(index) {
+        // A broker creates `audit` with its first entry.
+        if let Some(damage) = damages.iter().cycle().nth(index).filter(|_| path.exists()) {
             inflict(**damage, &path, || unreachable!());
         }
     }
@@ -683,4 +684,30 @@ fn metadata_store_of_another_cluster_is_rebuilt() {
     founder.set_argument("--seed-brokers", &seed);
     founder.restart().unwrap();
     fixture.get("/v1/topics/events");
+}
+
+#[test]
+fn restoring_the_file_after_a_refused_start_loses_no_journaled_record() {
+    let mut fixture = standalone(Broker::start(options(None)).unwrap());
+    create_topics(&fixture);
+    let mut end = 0;
+    let journaled = || {
+        fixture
+            .broker()
+            .counter("corelog_journal_appends_total")
+            .unwrap()
+    };
+    wait::until("a record is in the journal", || {
+        let before = journaled();
+        end = produce(&fixture, "orders", 0, 10) + 1;
+        journaled() > before
+    });
+    let broker = &mut fixture.cluster.brokers[0];
+    broker.kill9().unwrap();
+    let [topics, moved] = ["topics", "moved"].map(|name| broker.data_directory().join(name));
+    fs::rename(&topics, &moved).unwrap();
+    assert_startup_fails(broker, REMEDY);
+    fs::rename(&moved, &topics).unwrap();
+    broker.restart().unwrap();
+    assert_eq!(produce(&fixture, "orders", 0, 10), end);
 }
