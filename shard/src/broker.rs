@@ -37,6 +37,7 @@ use crate::authentication::{
 };
 use crate::counters::{AdmissionRejection, Counter};
 use crate::data_directory::DataDirectory;
+use crate::data_directory::loss::remedy;
 use crate::disk::Disk;
 use crate::http::ConsoleFiles;
 use crate::io_limits::IoLimits;
@@ -343,6 +344,18 @@ impl Broker {
         api_settings.authentication = authentication;
         if api_settings.requires_authentication && !image.registry().has_operator() {
             notices.push(String::from("authentication is required, but the cluster has no operator; set initial_operator_password_file"));
+        }
+        if options.cluster.is_none()
+            && options.object_store.url.is_empty()
+            && let Some(missing) =
+                object_store::missing_directory(&options.data_dir, &image, directory.cluster())
+        {
+            let cause = format!(
+                "{} is missing. {}",
+                missing.display(),
+                remedy(&options.data_dir)
+            );
+            return Err(BrokerError::new("failed to open the object store", cause));
         }
         let prefix = object_store::prefix(&image, directory.cluster());
         api_settings.store = object_store::open(

@@ -1,6 +1,6 @@
 //! Selects and opens the broker's object store.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use corelog_engine::ids::ClusterId;
 use corelog_engine::metadata::Image;
@@ -47,6 +47,24 @@ pub fn prefix(image: &Image, cluster: ClusterId) -> String {
         .to_string()
 }
 
+/// The directory of the default store, if it is missing although the metadata refers to objects.
+pub(crate) fn missing_directory(
+    data_dir: &Path,
+    image: &Image,
+    cluster: ClusterId,
+) -> Option<PathBuf> {
+    let directory = data_dir
+        .join(DEFAULT_DIRECTORY)
+        .join(prefix(image, cluster));
+    let is_missing = directory.try_exists().is_ok_and(|exists| !exists);
+    (is_missing && is_in_use(image)).then_some(directory)
+}
+
+fn is_in_use(image: &Image) -> bool {
+    let mut partitions = image.partitions();
+    image.objects_topic().is_some() || partitions.any(|(_, partition)| partition.remote.is_some())
+}
+
 /// Opens the store without contacting it, and adds a notice if existing objects are out of reach.
 pub(crate) fn open(
     options: Option<StoreOptions>,
@@ -64,7 +82,7 @@ pub(crate) fn open(
         }
         return Ok(None);
     };
-    let is_in_use = is_tiered || image.objects_topic().is_some();
+    let is_in_use = is_in_use(image);
     let store = Store::open(StoreOptions {
         prefix: prefix.clone(),
         is_in_use,

@@ -34,7 +34,7 @@ use super::{
     write_durably,
 };
 use crate::disk::Disk;
-use crate::object_store::DEFAULT_DIRECTORY;
+use crate::object_store::{DEFAULT_DIRECTORY, missing_directory};
 use crate::randomness::random_id;
 
 /// The [`LossList`] while the command runs.
@@ -242,6 +242,7 @@ impl Acceptance<'_> {
             Some(_) if !has_logs => return self.start_over("belongs to another cluster", identity),
             _ => self.recreate_identity(image)?,
         };
+        self.recreate_object_store(image, identity.cluster)?;
         let pending = LossList::read(&root.join(PENDING_NAME))?;
         let mut list = pending.map_or_else(|| LossList::read_accepted(root), Ok)?;
         list.is_rolled_back |= metadata_store::is_rolled_back(stored, &identity);
@@ -365,6 +366,18 @@ impl Acceptance<'_> {
         let finding = format!("{IDENTITY_NAME} is missing or was replaced: {consequence}");
         self.report.files.push(finding);
         Ok(identity)
+    }
+
+    fn recreate_object_store(&mut self, image: &Image, cluster: ClusterId) -> io::Result<()> {
+        let missing = missing_directory(self.root, image, cluster);
+        if let Some(directory) = missing.filter(|_| image.brokers().count() == 1) {
+            create_all(&directory)?;
+            self.report.files.push(format!(
+                "{} is missing: without `object_store_url`, all tiered segments and large payloads are lost",
+                directory.display()
+            ));
+        }
+        Ok(())
     }
 
     fn report_rollback(&mut self, image: &Image) -> io::Result<()> {

@@ -50,7 +50,6 @@ enum Role {
     Journal,
     Metadata,
     Identity,
-    /// Its loss shows when it is read.
     Object,
     Rebuildable,
 }
@@ -385,7 +384,7 @@ fn assert_only_reported_records_are_lost(fixture: &Fixture, report: &Value) {
 fn check_single_broker(directory: &Directory, damaged: &Path, role: Role, damage: Damage) {
     let mut broker = Broker::new(options(Some(&directory.root))).unwrap();
     let mut report = Value::Null;
-    if !matches!(role, Rebuildable | Object) {
+    if role != Rebuildable {
         let relative = damaged.strip_prefix(&directory.root).unwrap();
         // An older state file shows in its segment.
         let named = if damage == Older {
@@ -546,7 +545,11 @@ fn replica_repairs_itself() {
 
     for &Kind(pattern, role, _) in large.into_iter().filter(|kind| kind.1 != Object) {
         eprintln!("{pattern}");
-        kill_with_journal(&mut fixture, VICTIM);
+        if role == Journal {
+            kill_with_journal(&mut fixture, VICTIM);
+        } else {
+            assert!(fixture.cluster.brokers[VICTIM].stop().unwrap().success());
+        }
         let path = directory.resolve(pattern);
         let damage = if role == Identity || pattern.ends_with("1.journal") {
             Foreign
