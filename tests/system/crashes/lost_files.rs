@@ -13,7 +13,7 @@ use corelog_tests::broker::{Broker, Options, binary};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
 use corelog_tests::zones::{BrokerSpec, TestCluster};
-use corelog_wire::ErrorCode;
+use corelog_wire::{ErrorCode, FetchPartition, FetchRequest, FetchTopic};
 use serde_json::{Value, json};
 
 use super::damaged_disks::assert_startup_fails;
@@ -22,6 +22,7 @@ use crate::kafka::transactions::Producer;
 use Damage::{Emptied, Foreign, Older, Removed, Truncated, Zeroed};
 use Role::{Data, Identity, Journal, Metadata, Object, Rebuildable};
 
+const ZONES: [&str; 3] = ["a", "b", "c"];
 const REMEDY: &str = "corelog log accept-loss --data-dir";
 const ARGUMENTS: [&str; 2] = [
     "--journal-partitions-min=1",
@@ -253,17 +254,38 @@ fn produce(fixture: &Fixture, topic: &str, partition: usize, value_bytes: usize)
     })
 }
 
-/// The offsets of the records that `broker` serves in a partition of `events`, once it serves up to `end`.
-fn stored_offsets(broker: &Broker, partition: usize, end: i64) -> Vec<i64> {
+/// The offsets of the records that a broker itself serves in a partition of `events`, once it serves up to `end`.
+fn stored_offsets(fixture: &Fixture, broker: usize, partition: usize, end: i64) -> Vec<i64> {
     let (mut offsets, mut next) = (Vec::new(), 0);
     while next < end {
+        let partitions = vec![FetchPartition {
+            partition: partition as i32,
+            fetch_offset: next,
+            partition_max_bytes: 1 << 20,
+            ..FetchPartition::default()
+        }];
+        let request = FetchRequest {
+            max_bytes: 1 << 20,
+            // A follower serves only its own zone.
+            rack_id: ZONES[broker].into(),
+            topics: vec![FetchTopic {
+                topic: "events".into(),
+                partitions,
+                ..FetchTopic::default()
+            }],
+            ..FetchRequest::default()
+        };
         let records = wait::for_value("the broker serves the partition", || {
-            let fetched = broker
-                .kafka()
-                .ok()?
-                .fetch("events", partition as i32, next)
-                .ok()?;
-            Some(fetched.records.to_bytes()).filter(|records| !records.is_empty())
+            let mut kafka = fixture.cluster.brokers[broker].kafka().ok()?;
+            let response = kafka.request(&request, 11).ok()?;
+            let records = response
+                .responses
+                .first()?
+                .partitions
+                .first()?
+                .records
+                .to_bytes();
+            (!records.is_empty()).then_some(records)
         });
         for (header, batch) in corelog_batch::batches(records).flatten() {
             if header.record_count > 0 {
@@ -374,10 +396,7 @@ fn assert_only_reported_records_are_lost(fixture: &Fixture, report: &Value) {
         let end = loss["end_offset"].as_i64().unwrap();
         let expected = Vec::from_iter((0..=end).filter(|offset| !is_lost(offset)));
         assert_eq!(produce(fixture, "events", partition, VALUE_BYTES), end);
-        assert_eq!(
-            stored_offsets(fixture.broker(), partition, end + 1),
-            expected
-        );
+        assert_eq!(stored_offsets(fixture, 0, partition, end + 1), expected);
     }
 }
 
@@ -490,7 +509,7 @@ fn start_zones(store: &Scratch) -> Fixture {
             .collect(),
         ..BrokerSpec::in_zone(zone)
     };
-    let cluster = TestCluster::start_brokers(["a", "b", "c"].map(spec).into()).unwrap();
+    let cluster = TestCluster::start_brokers(ZONES.map(spec).into()).unwrap();
     let fixture = Fixture { cluster };
     create_topics(&fixture);
     fixture.cluster.wait_fully_replicated().unwrap();
@@ -507,7 +526,7 @@ fn assert_repairs_itself(fixture: &mut Fixture, counter: &str, count: usize) {
     );
     for partition in 0..PARTITIONS {
         assert_eq!(
-            stored_offsets(victim, partition, END_OFFSET),
+            stored_offsets(fixture, VICTIM, partition, END_OFFSET),
             Vec::from_iter(0..END_OFFSET)
         );
     }
@@ -665,8 +684,8 @@ fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
     });
     assert_eq!(report["partitions"][0]["lost_offsets"], json!([[3, 6]]));
     let expected = [0, 1, 2, 6, 7, 8, 9, 10];
-    for broker in &fixture.cluster.brokers {
-        assert_eq!(stored_offsets(broker, 0, END_OFFSET), expected);
+    for broker in 0..ZONES.len() {
+        assert_eq!(stored_offsets(&fixture, broker, 0, END_OFFSET), expected);
     }
     assert_eq!(produce(&fixture, "events", 0, VALUE_BYTES), END_OFFSET);
 }

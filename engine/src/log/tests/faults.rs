@@ -93,7 +93,9 @@ fn zeros_are_never_written_over_data() {
 #[test]
 fn recovery_truncates_after_last_contiguous_batch() {
     let mut harness = Harness::new(settings());
-    let appended = harness.append(&[batch(900, 1), batch(900, 2), batch(900, 3)]);
+    let appended = harness.append(&[batch(900, 1)]);
+    harness.run();
+    harness.append(&[batch(900, 2), batch(900, 3)]);
     harness.run();
     let batch_bytes = appended.batches[0].len();
     // Simulate a crash that persisted the third batch but not the second.
@@ -359,9 +361,11 @@ fn log_is_usable_after_crash_during_first_append() {
 fn recovery_rejects_batch_with_wrong_offset_or_epoch() {
     // The CRC does not cover offset and epoch. They are checked by continuity and against the
     // history.
-    for (at, flipped) in [(7, 1_u8), (15, 4)] {
+    for (at, flipped) in [(7, 1_u8), (15, 1)] {
         let mut harness = Harness::new(settings());
-        let appended = harness.append(&[batch(100, 1), batch(100, 2), batch(100, 3)]);
+        let appended = harness.append(&[batch(100, 1)]);
+        harness.run();
+        harness.append(&[batch(100, 2), batch(100, 3)]);
         harness.run();
         let second = appended.batches[0].len();
         harness.disk.file_mut(FIRST).bytes[second + at] ^= flipped;
