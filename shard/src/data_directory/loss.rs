@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_control::StoredState;
@@ -43,6 +43,9 @@ const PENDING_NAME: &str = "loss.pending";
 const ACCEPTED_NAME: &str = "loss.accepted";
 /// The directory of the files that the command has replaced, with a subdirectory for each run.
 pub const LOST_NAME: &str = "lost";
+
+/// In such a subdirectory: a [`PartitionLoss`] for each rebuilt log, as JSON lines.
+const REPORT_NAME: &str = "report.jsonl";
 
 const OPEN_FILES_MAX: usize = 16;
 
@@ -306,7 +309,7 @@ impl Acceptance<'_> {
                     },
                     Err(_) => self.rebuild(id, replica, epoch_max, &disk)?,
                 };
-                self.report_partition(image, id, outcome.err(), &salvaged);
+                self.report_partition(image, id, outcome.err(), &salvaged)?;
             }
         }
         if let Some(store) = identity.store.as_mut().filter(|_| list.is_rolled_back) {
@@ -397,16 +400,26 @@ impl Acceptance<'_> {
         id: PartitionId,
         cause: Option<String>,
         salvaged: &Salvaged,
-    ) {
+    ) -> io::Result<()> {
         let name = image.topic(id.topic).map(qualified_name);
         let bounds = |range: &std::ops::Range<Offset>| (range.start.get(), range.end.get());
-        self.report.partitions.push(PartitionLoss {
+        let loss = PartitionLoss {
             topic: name.unwrap_or_default().into_owned(),
             partition: id.partition.get(),
             cause,
             lost_offsets: salvaged.lost.iter().map(bounds).collect(),
             end_offset: salvaged.end.get(),
-        });
+        };
+        // If this run is interrupted, the next one finds the log intact.
+        if loss.cause.is_some() {
+            create_all(&self.lost)?;
+            let path = self.lost.join(REPORT_NAME);
+            let mut file = File::options().create(true).append(true).open(path)?;
+            writeln!(file, "{}", serde_json::to_string(&loss)?)?;
+            file.sync_data()?;
+        }
+        self.report.partitions.push(loss);
+        Ok(())
     }
 
     fn rebuild(

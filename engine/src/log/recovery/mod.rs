@@ -17,6 +17,7 @@ mod producer_rebuild;
 mod scan;
 mod verify;
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -46,6 +47,9 @@ use producer_rebuild::ProducerRebuild;
 use scan::TailScan;
 use verify::SegmentCheck;
 
+/// The number of segments that a log checks at once, which hides the latency of the disk.
+const CHECKS_MAX: usize = 16;
+
 /// The purpose of a recovery request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecoveryTask {
@@ -61,8 +65,8 @@ pub(super) enum RecoveryTask {
     ReadStagedSeal(Offset),
     /// Perform one step of an interrupted swap.
     Swap,
-    /// Probe a segment below the checkpoint.
-    Verify,
+    /// Probe the segment with this base offset.
+    Verify(Offset),
     ReadSnapshot,
     /// Read batches below the checkpoint to rebuild the producer table.
     Rebuild,
@@ -86,7 +90,10 @@ pub(super) struct Recovery {
     listing: Listing,
     /// The remaining requests of an interrupted swap, in reverse order.
     swap: Vec<DiskRequest>,
-    check: Option<SegmentCheck>,
+    /// The checks in progress, by base offset.
+    checks: BTreeMap<Offset, SegmentCheck>,
+    /// The next segment to check.
+    unchecked: Option<Offset>,
     snapshot: Option<Bytes>,
     /// Set if the producer table must be rebuilt from the log.
     rebuild: Option<ProducerRebuild>,
@@ -129,7 +136,10 @@ impl Recovery {
             (RecoveryTask::ReadState, Err(error)) if error.is_missing_file() => {
                 return corrupt_state("state file is missing", store);
             }
-            (RecoveryTask::Verify, Err(_)) => return self.verify_next(store, queue),
+            (RecoveryTask::Verify(base), Err(_)) => {
+                self.checks.remove(&base);
+                return self.verify_next(store, queue);
+            }
             (_, result) => result?,
         };
         match task {
@@ -149,9 +159,10 @@ impl Recovery {
                 self.finish_swap(store, queue)
             }
             RecoveryTask::Swap => self.finish_swap(store, queue),
-            RecoveryTask::Verify => {
-                let check = self.check.as_mut().expect("no check in progress");
+            RecoveryTask::Verify(base) => {
+                let check = self.checks.get_mut(&base).expect("no check in progress");
                 if !check.on_chunk(&reply.into_chunk(), store)? {
+                    self.checks.remove(&base);
                     return self.verify_next(store, queue);
                 }
                 check.read(store, queue);
@@ -313,18 +324,22 @@ impl Recovery {
         listing::check_segments(self.initialized, store)?;
         let obsolete = self.listing.take_unreferenced(state, &segments);
         store.obsolete.extend(obsolete);
+        self.unchecked = store.segments.first_base();
         self.verify_next(store, queue)
     }
 
-    /// Starts the check of the next segment. After the last one, reads the producer snapshot.
+    /// Starts the checks of the next segments. After the last one, reads the producer snapshot.
     fn verify_next(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) -> Outcome {
-        let base = match &self.check {
-            Some(previous) => store.segments.after(previous.base()),
-            None => store.segments.first_base(),
-        };
-        self.check = base.and_then(|base| SegmentCheck::new(base, &self.listing, store));
-        if let Some(check) = &self.check {
-            check.read(store, queue);
+        while self.checks.len() < CHECKS_MAX
+            && let Some(base) = self.unchecked
+        {
+            self.unchecked = store.segments.after(base);
+            if let Some(check) = SegmentCheck::new(base, &self.listing, store) {
+                check.read(store, queue);
+                self.checks.insert(base, check);
+            }
+        }
+        if !self.checks.is_empty() {
             return Ok(None);
         }
         let Some(file) = store.state.latest().checkpoint.snapshot_file() else {

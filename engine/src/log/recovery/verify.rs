@@ -74,10 +74,6 @@ impl SegmentCheck {
         })
     }
 
-    pub fn base(&self) -> Offset {
-        self.base
-    }
-
     pub fn read(&self, store: &mut Store, queue: &mut DiskQueue<'_>) {
         let segment = LogFile::Segment(self.base);
         let (file, position, length) = match self.step {
@@ -90,7 +86,7 @@ impl SegmentCheck {
             Step::FirstHeader => (segment, 0, HEADER_BYTES),
             Step::Batches(cursor) => (segment, cursor.position, SCAN_READ_BYTES),
         };
-        let task = Task::Recovery(RecoveryTask::Verify);
+        let task = Task::Recovery(RecoveryTask::Verify(self.base));
         store.io.read(queue, task, file, position, length);
     }
 
