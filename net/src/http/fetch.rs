@@ -47,6 +47,9 @@ impl Default for IsolationName {
     }
 }
 
+/// The approximate size of an entry of `next_offsets` without its topic, in bytes.
+const POSITION_JSON_BYTES: usize = 160;
+
 /// The body of a fetch.
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FetchRequest))]
@@ -502,14 +505,17 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
             })
         })
         .collect();
-    HttpResponse::json(
-        200,
-        &FetchResponse {
-            messages,
-            next_offsets,
-            errors,
-        },
-    )
+    let message_bytes: usize = messages.iter().map(Message::capacity_bytes).sum();
+    let position_bytes: usize = partitions
+        .iter()
+        .map(|fetched| POSITION_JSON_BYTES + fetched.topic.len())
+        .sum();
+    let body = FetchResponse {
+        messages,
+        next_offsets,
+        errors,
+    };
+    HttpResponse::json_with_capacity(200, &body, message_bytes + position_bytes)
 }
 
 pub(super) fn retained_ranges(partitions: &[FetchedPartition]) -> Vec<RetainedRange> {

@@ -74,6 +74,12 @@ impl Message {
         PayloadRef::from_headers(self.headers.refs())
     }
 
+    /// The capacity for the message in a response buffer. It is enough unless there are many escapes or headers.
+    pub(super) fn capacity_bytes(&self) -> usize {
+        let content = self.key.iter().chain(&self.payload).map(Bytes::len);
+        MESSAGE_JSON_BYTES + self.topic.len() + content.sum::<usize>().div_ceil(3) * 4
+    }
+
     /// The headers that the JSON has no fields for.
     fn listed_headers(&self) -> impl Iterator<Item = HeaderRef<'_>> + Clone {
         let has_id = headers::message_id(self.headers.refs()).is_some();

@@ -28,8 +28,14 @@ pub struct HttpResponse {
 impl HttpResponse {
     /// Creates a response with a JSON body.
     pub fn json(status: u16, body: &impl Serialize) -> Self {
+        Self::json_with_capacity(status, body, 128)
+    }
+
+    /// Like [`Self::json`], for a body of about `capacity_bytes`. A buffer that grows can take twice the memory.
+    pub fn json_with_capacity(status: u16, body: &impl Serialize, capacity_bytes: usize) -> Self {
+        let mut bytes = Vec::with_capacity(capacity_bytes);
         // All body types have string keys, and writing to memory cannot fail.
-        let Ok(bytes) = serde_json::to_vec(body) else {
+        let Ok(()) = serde_json::to_writer(&mut bytes, body) else {
             unreachable!("response body must be serializable as JSON")
         };
         Self {

@@ -102,7 +102,9 @@ pub fn message_response(
 
 fn encode_message(message: &Message, format: MessageFormat) -> HttpResponse {
     match (format, &message.payload) {
-        (MessageFormat::Json, _) => HttpResponse::json(200, message),
+        (MessageFormat::Json, _) => {
+            HttpResponse::json_with_capacity(200, message, message.capacity_bytes())
+        }
         (MessageFormat::Payload(_), None) => HttpResponse::no_content(),
         (MessageFormat::Payload(media_type), Some(payload)) => HttpResponse {
             status: 200,

@@ -25,6 +25,8 @@ pub(super) struct BatchDecoder<'a> {
     service: &'a Service,
     reader: MessageReader,
     reservation: Reservation,
+    /// The part of the reservation with which the fetch was admitted.
+    fetched_bytes: usize,
     /// The part of the reservation that is for JSON.
     json_bytes: usize,
 }
@@ -49,6 +51,7 @@ impl<'a> BatchDecoder<'a> {
         Self {
             service,
             reader,
+            fetched_bytes: reservation.bytes(),
             reservation,
             json_bytes: 0,
         }
@@ -59,8 +62,7 @@ impl<'a> BatchDecoder<'a> {
         &mut self.reader
     }
 
-    /// Returns the decoded messages. The JSON of the first is charged even if the budget is exhausted,
-    /// because a message that can be decompressed must be readable.
+    /// Returns the decoded messages.
     pub(super) fn finish(mut self) -> Decoded {
         let json_bytes = self.reader.json_bytes();
         self.reservation.charge(json_bytes - self.json_bytes);
@@ -106,11 +108,12 @@ impl<'a> BatchDecoder<'a> {
                 let decoded = self.read_records(topic, partition, batch, body).await;
                 *next = decoded.map_err(to_error)?;
                 if !self.reserve_json() {
-                    *next = self
-                        .reader
-                        .close_at(earlier_messages.max(1))
-                        .unwrap_or(*next);
-                    return Ok(());
+                    let dropped = self.reader.close_at(earlier_messages.max(1));
+                    *next = dropped.unwrap_or(*next);
+                    if earlier_messages == 0 && !self.reserve_json() && !self.overdraw() {
+                        *next = self.reader.close_at(0).unwrap_or(*next);
+                    }
+                    return self.stop_for_memory();
                 }
             }
         }
@@ -151,6 +154,18 @@ impl<'a> BatchDecoder<'a> {
             self.json_bytes += additional_bytes;
         }
         has_grown
+    }
+
+    /// Charges the JSON so far beyond the budget, so that every message that can be decompressed can be
+    /// read. JSON that is far larger than the fetched batches fails while the budget is already overdrawn.
+    fn overdraw(&mut self) -> bool {
+        let json_bytes = self.reader.json_bytes();
+        let has_room = json_bytes <= 3 * self.fetched_bytes || self.reservation.try_grow(1);
+        if has_room {
+            self.reservation.charge(json_bytes - self.json_bytes);
+            self.json_bytes = json_bytes;
+        }
+        has_room
     }
 
     /// Returns the decompressed body of a batch, or `None` if the memory budget is exhausted.

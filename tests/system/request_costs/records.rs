@@ -2,7 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use corelog_batch::headers::{APPLICATION_HEADERS_MAX, DELIVER_AT, MESSAGE_ID, OBJECT};
@@ -274,6 +274,32 @@ fn many_small_batches_yield_whether_or_not_they_are_valid() {
             "{cost:?}"
         );
     }
+}
+
+#[test]
+fn concurrent_readers_of_a_large_record_share_the_budget() {
+    let fixture = Fixture::start();
+    let secured = &fixture.secured;
+    let large = batch(Codec::Zstd, 1, 30 << 20, &[]);
+    let outcomes = produce(&mut secured.kafka(0, &fixture.admin()), TOPIC, &large, 1);
+    assert!(outcomes[0].code.is_none(), "{outcomes:?}");
+    let path = format!("/v1/topics/{TOPIC}/partitions/0/messages/0");
+    let connections = Vec::from_iter((0..12).map(|_| secured.http(0, &fixture.admin())));
+    let (statuses, cost) = fixture.measure(|| {
+        let readers = connections.into_iter().map(|mut connection| {
+            let path = path.clone();
+            std::thread::spawn(move || {
+                connection
+                    .set_read_timeout(Duration::from_secs(120))
+                    .unwrap();
+                connection.request("GET", &path, b"").unwrap().status
+            })
+        });
+        let readers = Vec::from_iter(readers);
+        Vec::from_iter(readers.into_iter().map(|reader| reader.join().unwrap()))
+    });
+    assert!(statuses.contains(&200), "{statuses:?}");
+    assert!(cost.peak_bytes < BUDGET_BYTES / 2 * 3, "{cost:?}");
 }
 
 fn stored_bytes(fixture: &Fixture) -> u64 {
