@@ -21,6 +21,10 @@ use crate::{blocking_pool, ring};
 pub use crate::blocking_pool::blocking;
 pub use crate::tasks::yield_now;
 
+/// The stack of a core. An unoptimized build copies a handler's future at each level of calls, which
+/// comes close to the default of 2 MiB. Untouched pages use no memory.
+const STACK_BYTES: usize = 16 << 20;
+
 /// The polling interval of [`CoreHandle::wait_for_reply`].
 const REPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
@@ -109,7 +113,9 @@ where
     T: Send + 'static,
 {
     let (started_tx, started_rx) = std::sync::mpsc::sync_channel::<io::Result<()>>(1);
-    let builder = thread::Builder::new().name(options.name.clone());
+    let builder = thread::Builder::new()
+        .name(options.name.clone())
+        .stack_size(STACK_BYTES);
     let thread = builder.spawn(move || {
         let reactor = match Reactor::start(&options) {
             Ok(reactor) => reactor,
