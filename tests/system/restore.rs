@@ -546,6 +546,45 @@ fn restore_reports_a_lost_manifest_and_omits_topics_that_were_being_removed() {
 }
 
 #[test]
+fn corrupt_or_missing_state_is_a_finding() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let source = start(arguments.clone(), &[]);
+    let settings = json!({ "remote.storage.enable": "true", "segment.bytes": "65536" });
+    source.create_topic("events", 1, settings);
+    publish_segments(&source, 2);
+    wait_for_topic_state(directory, |state| state.logs[0].manifest.is_some());
+    let state = files_named(directory, ".state").pop().unwrap();
+    // The leader may still be reading the state back, and then writes another.
+    wait::until("the check reports the state", || {
+        for path in files_named(directory, ".state") {
+            drop(fs::write(path, "corrupt"));
+        }
+        let found = findings(directory, &store(&source, "check events").0);
+        found
+            .iter()
+            .any(|(kind, path)| kind == "corrupt" && path.parent() == state.parent())
+    });
+    drop(source);
+
+    let target = start(arguments, &[]);
+    let states = files_named(directory, ".state");
+    for kind in ["corrupt", "missing"] {
+        for path in &states {
+            fs::write(path, "corrupt").unwrap();
+            if kind == "missing" {
+                fs::remove_file(path).unwrap();
+            }
+        }
+        let (lines, error) = store(&target, "restore events");
+        assert!(error.unwrap().contains("--accept-loss"));
+        assert_eq!(lines[0]["kind"], kind);
+    }
+    succeed(&target, "restore events --accept-loss");
+    assert_eq!(partition(&target, 0)["high_watermark"], 10);
+}
+
+#[test]
 fn check_reports_missing_corrupt_and_orphaned_objects() {
     let scratch = Scratch::new("corelog-restore").unwrap();
     let directory = scratch.path();

@@ -22,7 +22,7 @@ use minicbor::{Decode, Encode};
 
 use crate::fairness::Share;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
-use crate::metadata::{DecodeError, Format, Image, RemoteLog, Topic, TopicSettings};
+use crate::metadata::{DecodeError, FeatureLevel, Format, Image, RemoteLog, Topic, TopicSettings};
 
 /// Largest manifest, page, index or topic state, in bytes.
 pub const METADATA_BYTES_MAX: u64 = 16 << 20;
@@ -180,12 +180,14 @@ pub struct TopicDescription {
     #[n(5)]
     pub has_slot_map: Option<bool>,
     /// See [`Topic::revision`]. Of two descriptions of a topic, the one with the higher revision is newer.
+    /// It is `None` if the cluster was below the feature level at which it writes states.
     #[n(6)]
     pub revision: Option<u64>,
 }
 
 impl TopicDescription {
     pub(super) fn new(image: &Image, topic: &Topic) -> Self {
+        let has_revisions = image.feature_level() >= FeatureLevel::HARDENING;
         Self {
             tenant: topic.tenant.clone(),
             tenant_id: Share::of_topic(image, topic.id).tenant,
@@ -193,7 +195,7 @@ impl TopicDescription {
             partitions: topic.partition_count(),
             settings: topic.settings.clone(),
             has_slot_map: topic.slot_map.as_ref().map(|_| true),
-            revision: topic.revision,
+            revision: has_revisions.then(|| topic.revision.unwrap_or(0)),
         }
     }
 }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::cache::{Cache, INCONSISTENT, Miss};
+use super::cache::{Cache, Miss};
 use super::format::{Extent, Kind, METADATA_BYTES_MAX, ObjectName, encode};
 use super::manifest::{Retention, plan};
 use super::reads::Reader;
@@ -47,8 +47,10 @@ pub(super) enum Outcome {
     Propose(RemoteLog),
     /// The sweep is finished, except for these listings.
     Swept(Sweeps),
-    /// This state of the topic is verified.
-    StateStored(ObjectName),
+    /// The state of the topic is written, and nothing remains to be done.
+    StateWritten,
+    /// The sweep did not find the current state of the topic.
+    StateMissing,
     Failed,
 }
 
@@ -72,6 +74,8 @@ pub(super) struct Job {
     /// Whether the first write is stored and must be read back.
     is_written: bool,
     write_failures: u32,
+    /// A state of the topic that is verified, until the scheduler takes it.
+    pub stored_state: Option<ObjectName>,
     wait: Option<Wait>,
 }
 
@@ -90,6 +94,7 @@ impl Job {
             writes: VecDeque::new(),
             is_written: false,
             write_failures: 0,
+            stored_state: None,
             wait: None,
         }
     }
@@ -115,7 +120,23 @@ impl Job {
 
     /// Whether the job can continue once the rate limit permits.
     pub fn is_paced(&self) -> bool {
-        self.wait.is_none() && matches!(self.stage, Stage::Upload(_))
+        self.wait.is_none() && self.is_upload()
+    }
+
+    pub fn is_upload(&self) -> bool {
+        matches!(self.stage, Stage::Upload(_))
+    }
+
+    /// Writes the state of the topic after the pending writes. The job must not be waiting for any other store request.
+    pub fn write_state(&mut self, cx: &Context) {
+        let image = &cx.env.image;
+        // A second one could have the same name and another content.
+        let is_writing = self.writes.iter().any(|(name, _)| name.kind == Kind::State);
+        if let Some(topic) = image.topic(self.id.topic).filter(|_| !is_writing) {
+            let name = state_name(topic, self.epoch, self.attempt);
+            let state = encode(&TopicState::new(image, topic));
+            self.writes.push_back((name, vec![state]));
+        }
     }
 
     /// Continues until the job must wait. Returns its outcome once it has ended.
@@ -210,12 +231,11 @@ impl Job {
                 cache.insert_manifest(id, manifest, cx.now);
             }
             Stage::State => {
-                let image = &cx.env.image;
-                let topic = image.topic(id.topic).ok_or(INCONSISTENT)?;
-                let name = state_name(topic, self.epoch, self.attempt);
-                let state = encode(&TopicState::new(image, topic));
-                self.writes.push_back((name, vec![state]));
-                self.stage = Stage::Done(Outcome::StateStored(name));
+                self.write_state(cx);
+                self.stage = Stage::Done(Outcome::StateWritten);
+            }
+            Stage::Sweep(sweeps, Some(listed)) if sweeps.lacks_state(listed) => {
+                self.stage = Stage::Done(Outcome::StateMissing);
             }
             Stage::Sweep(sweeps, None) => {
                 let request = sweeps.request(id);
@@ -292,6 +312,9 @@ impl Job {
                 let bytes = u64::from(name.kind == Kind::Part) * total_bytes(parts) as u64;
                 cx.counters.store.bytes_uploaded += bytes;
                 cx.counters.store.segments_uploaded += u64::from(name.kind == Kind::Index);
+                if name.kind == Kind::State {
+                    self.stored_state = Some(*name);
+                }
                 self.writes.pop_front();
                 (self.is_written, self.write_failures) = (false, 0);
             } else if !self.is_written && result.is_ok() {

@@ -105,7 +105,16 @@ impl Tier {
         let mut changed_topics = Vec::new();
         for (id, state) in &mut self.led {
             state.maintain(*id, partitions, cx);
-            changed_topics.extend(state.topic_state.is_due().then_some(*id));
+            if !state.topic_state.is_due() {
+                continue;
+            }
+            match self.jobs.get_mut(id) {
+                Some(job) if job.is_upload() && job.epoch == state.epoch => {
+                    state.topic_state.on_started(cx.now);
+                    job.write_state(cx);
+                }
+                _ => changed_topics.push(*id),
+            }
         }
         for id in changed_topics {
             if self.jobs.len() < JOBS_MAX + STATE_JOBS_MAX {
@@ -160,6 +169,13 @@ impl Tier {
         let Some(job) = self.jobs.get_mut(&id).filter(|it| !it.is_waiting()) else {
             return;
         };
+        if let Some(name) = job.stored_state.take()
+            && let Some(state) = self.led.get_mut(&id)
+            && state.epoch == job.epoch
+        {
+            state.topic_state.on_stored(name);
+            state.sweeps.keep_state(Some(name));
+        }
         let leader = leader(id, job.epoch, partitions, cx).filter(|it| it.1.version == job.version);
         let outcome = match leader {
             Some((replica, _)) => {
@@ -396,10 +412,8 @@ impl Leadership {
                 self.failures = 0;
                 self.propose(id, job.version, next, cx);
             }
-            Some(Outcome::StateStored(name)) => {
-                self.topic_state.on_stored(name);
-                self.sweeps.keep_state(Some(name));
-            }
+            Some(Outcome::StateWritten) => {}
+            Some(Outcome::StateMissing) => self.topic_state.on_missing(),
             Some(Outcome::Swept(remainder)) => {
                 self.sweeps.merge(remainder);
 

@@ -1,6 +1,7 @@
 //! Keeps the store's copy of a topic's metadata current, so that a restore does not depend on the last upload.
 //!
-//! The leader of partition 0 writes a [`TopicState`] when its epoch begins and after every change.
+//! The leader of partition 0 writes a [`TopicState`] when its epoch begins and after every change. An upload can take
+//! minutes, so it writes a state that becomes due between two of its parts.
 //!
 //! Invariants:
 //! 1. The name of a state starts with two numbers that never decrease in the metadata log, so the last name in a listing is
@@ -120,6 +121,10 @@ impl StateSchedule {
 
     pub fn on_stored(&mut self, name: ObjectName) {
         self.stored = Some(name);
+    }
+
+    pub fn on_missing(&mut self) {
+        self.stored = None;
     }
 
     pub fn stored(&self) -> Option<ObjectName> {

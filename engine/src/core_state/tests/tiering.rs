@@ -135,6 +135,44 @@ fn change_of_an_idle_topic_reaches_the_store_after_an_outage_and_a_restart() {
 }
 
 #[test]
+fn state_does_not_wait_for_a_slow_upload() {
+    let mut broker = Broker::with(|settings| {
+        (
+            settings.store.block_bytes,
+            settings.store.upload_bytes_per_s,
+        ) = (1, 100);
+    });
+    broker.configure(
+        ORDERS,
+        &[
+            ("remote.storage.enable", "true"),
+            ("segment.bytes", "65536"),
+        ],
+    );
+    append(&mut broker, 4);
+    broker.advance_ms(4_000);
+    broker.configure(ORDERS, &[("retention.ms", "-1")]);
+    broker.advance_ms(2_000);
+    assert_eq!(
+        stored_state(&broker).description.settings.retention_ms,
+        None
+    );
+    assert_eq!(remote(&broker).manifest, None);
+}
+
+#[test]
+fn missing_state_is_written_again() {
+    let mut broker = Broker::with(|settings| {
+        (settings.store.grace_ms, settings.store.sweep_interval_ms) = (4_000, 5_000);
+    });
+    broker.configure(ORDERS, &[("remote.storage.enable", "true")]);
+    broker.advance_ms(4_000);
+    broker.objects.clear();
+    broker.advance_ms(15_000);
+    assert_eq!(paths(&broker, ".state").len(), 1);
+}
+
+#[test]
 fn state_after_a_recovery_is_newer_than_the_lost_changes() {
     let mut broker = tiered();
     broker.advance_ms(2_000);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Image, RemoteLog, Topic};
+use corelog_engine::metadata::{FeatureLevel, Image, RemoteLog, Topic};
 use corelog_engine::objects::{
     CATALOG_PARTITIONS, ListObjects, ObjectId, ObjectInfo, ObjectState, catalog_for, payload_path,
     payload_prefix,
@@ -152,6 +152,9 @@ impl Check<'_> {
             u128::from_be_bytes(id.topic.0),
             if id == from { offset } else { 0 },
         );
+        if id.partition == PartitionIndex::ZERO && offset == 0 && log.manifest.is_some() {
+            self.topic_state(id.topic).await?;
+        }
         let (mut window, mut manifest) = (Window::default(), Manifest::default());
         if let Some(name) = ObjectName::manifest_of(&log) {
             match self
@@ -248,6 +251,26 @@ impl Check<'_> {
             Some(end) => Cursor::Segments(topic, id.partition.0, end),
             None => Cursor::Segments(topic, id.partition.0 + 1, 0),
         })
+    }
+
+    /// Checks the newest state of a topic. Its leader may replace it during the first read.
+    async fn topic_state(&mut self, topic: TopicId) -> Result<()> {
+        let level = self.service.shard.image(|image| image.feature_level());
+        if level < FeatureLevel::HARDENING
+            || matches!(self.objects.newest_state(topic).await, Ok(Ok(_)))
+        {
+            return Ok(());
+        }
+        let newest = self.objects.newest_state(topic).await?;
+        if let Err(finding) = newest
+            && self
+                .service
+                .shard
+                .image(|image| image.topic(topic).is_some())
+        {
+            self.report(topic, finding);
+        }
+        Ok(())
     }
 
     /// Lists the data whose first offset is in a range. The result may be incomplete.

@@ -42,6 +42,8 @@ pub(super) struct StoredLogs {
     /// One per partition. It is empty if the partition has no manifest.
     pub logs: Vec<RemoteLog>,
     pub updated_at_ms: i64,
+    /// Set if the state is missing or corrupt, so that the description may be outdated.
+    pub state_finding: Option<StoreFinding>,
 }
 
 /// The newest manifest of each partition.
@@ -235,7 +237,7 @@ impl Namespace<'_> {
         &self,
         prefix: &str,
         read: impl AsyncFnOnce(&str) -> Checked<T>,
-    ) -> Result<Option<(T, i64)>> {
+    ) -> Checked<Option<(T, i64)>> {
         let mut newest: Option<ObjectInfo> = None;
         loop {
             let after = newest.as_ref().map(|object| object.path.as_str());
@@ -247,7 +249,7 @@ impl Namespace<'_> {
             }
         }
         let Some(newest) = newest else {
-            return Ok(None);
+            return Ok(Ok(None));
         };
         match read(&newest.path).await? {
             // Its cluster is running and has just replaced it.
@@ -255,7 +257,7 @@ impl Namespace<'_> {
                 rejection: Rejection::ObjectStoreUnavailable,
                 ..lost(finding)
             }),
-            value => Ok(Some((value.map_err(lost)?, newest.modified_ms))),
+            read => Ok(read.map(|value| Some((value, newest.modified_ms)))),
         }
     }
 
@@ -263,7 +265,19 @@ impl Namespace<'_> {
     /// records are, and its objects were verified before it was written.
     pub async fn newest_manifest(&self, id: PartitionId) -> Result<Option<(Manifest, i64)>> {
         let read = async |path: &str| self.manifest(path).await;
-        self.read_newest(&Kind::Manifest.prefix(id), read).await
+        let newest = self.read_newest(&Kind::Manifest.prefix(id), read).await?;
+        newest.map_err(lost)
+    }
+
+    /// The newest state of a topic, and the time at which it was written.
+    pub async fn newest_state(&self, topic: TopicId) -> Checked<(TopicState, i64)> {
+        let partition = PartitionIndex::ZERO;
+        let prefix = Kind::State.prefix(PartitionId { topic, partition });
+        let read = async |path: &str| self.state(path).await;
+        let newest = self.read_newest(&prefix, read).await?;
+        let detail = "the state of the topic does not exist, so a restore has only the settings of the last upload";
+        let missing = || finding(FindingKind::Missing, &self.path(&prefix), detail);
+        Ok(newest.and_then(|state| state.ok_or_else(missing)))
     }
 
     pub async fn manifests(&self, topic: TopicId) -> Result<Manifests> {
@@ -296,11 +310,19 @@ impl Namespace<'_> {
             return Ok(None);
         }
         // A running cluster writes a manifest before the state that names it, so the state must be read first.
-        let partition = PartitionIndex::ZERO;
-        let states = Kind::State.prefix(PartitionId { topic, partition });
-        let read = async |path: &str| self.state(path).await;
-        let (mut state, state_ms) = self.read_newest(&states, read).await?.unwrap_or_default();
+        let newest = self.newest_state(topic).await?;
         let manifests = self.manifests(topic).await?;
+        let (mut state, state_ms, state_finding) = match newest {
+            Ok((state, time_ms)) => (state, time_ms, None),
+            Err(finding) if finding.kind == FindingKind::Corrupt && manifests.logs.is_empty() => {
+                return Err(lost(finding));
+            }
+            Err(finding) => {
+                let was_written = finding.kind == FindingKind::Corrupt
+                    || manifests.description.revision.is_some();
+                (TopicState::default(), 0, was_written.then_some(finding))
+            }
+        };
         let age = |topic: &TopicDescription| (topic.revision, topic.partitions);
         if age(&manifests.description) > age(&state.description) {
             state.description.clone_from(&manifests.description);
@@ -310,6 +332,7 @@ impl Namespace<'_> {
             logs: manifests.logs(state.description.partitions),
             updated_at_ms: manifests.updated_at_ms.max(state_ms),
             state,
+            state_finding,
         }))
     }
 

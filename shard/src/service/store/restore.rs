@@ -184,9 +184,10 @@ impl Restore<'_> {
     }
 
     async fn prepare(&self, progress: &mut StoreProgress) -> Result<Cursor> {
-        let (original, id) = (self.original().await?, self.choose_id().await?);
+        let (mut original, id) = (self.original().await?, self.choose_id().await?);
         let partitions = original.state.description.partitions;
         progress.total_bytes = Some(original.bytes());
+        progress.findings.extend(original.state_finding.take());
         for (index, log) in original.logs.iter().enumerate() {
             if original.state.lacks_manifest(index, log) {
                 let directory = Kind::Manifest.prefix(PartitionId {
