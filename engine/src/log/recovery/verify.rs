@@ -153,7 +153,7 @@ impl SegmentCheck {
                 _ => break,
             }
         }
-        self.compare(cursor, file_bytes).map_or(Ok(None), |reason| {
+        self.compare(cursor, store).map_or(Ok(None), |reason| {
             Err(store.io.corrupt_batch(cursor, reason))
         })
     }
@@ -167,12 +167,13 @@ impl SegmentCheck {
     }
 
     /// Describes the loss, if there is one, in a segment whose batches end at `found`.
-    fn compare(&self, found: Cursor, file_bytes: u64) -> Option<String> {
+    fn compare(&self, found: Cursor, store: &Store) -> Option<String> {
+        let file_bytes = store.segments[self.base].bytes();
         let (offset, end) = (found.offset, self.end);
         if offset < end {
             return Some(format!(
                 "offsets {offset} up to {end} are missing: this file is incomplete, or {} is missing",
-                LogFile::Segment(offset).name()
+                store.io.file(LogFile::Segment(offset))
             ));
         }
         let is_misplaced = self.end_position.is_some_and(|end| end != found.position);
