@@ -61,6 +61,11 @@ impl MemoryPool {
         }
     }
 
+    /// The size of the pool, in bytes.
+    pub const fn limit(&self) -> usize {
+        self.limit
+    }
+
     /// Issues the ticket of a new reservation.
     pub fn ticket(&mut self, tenant: TenantId) -> Ticket {
         self.last_ticket += 1;

@@ -36,7 +36,7 @@ pub(crate) const DESCRIPTION_DIVISOR: usize = 8;
 const TRANSFER_DIVISOR: usize = 4;
 
 /// [`Pool::Expansions`] holds the budget divided by this number.
-pub(crate) const EXPANSION_DIVISOR: usize = 4;
+const EXPANSION_DIVISOR: usize = 4;
 
 /// The part of the budget that a reservation uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,14 +51,13 @@ pub enum Pool {
     Entries,
     /// The same for Kafka fetches. Separate, so that long polls do not block other requests.
     FetchEntries,
-    /// Large Kafka responses other than records, from the time they are built until they are sent.
+    /// Large responses other than records, from the time they are built until they are sent.
     Descriptions,
     /// Incremental fetch sessions.
     FetchSessions,
     /// Large payloads that are streamed to or from the object store.
     Transfers,
-    /// The stored state that an HTTP request lists, and the partitions that it reads. Separate, so
-    /// that long polls do not block publishes.
+    /// The partitions of HTTP fetches. Separate, so that long polls do not block other requests.
     Expansions,
     /// Never waits, so its users bound themselves: for example, one admin request or peer frame per connection.
     Unqueued,
@@ -122,6 +121,11 @@ impl Pools {
             previous if previous < bytes => state.charge(bytes - previous),
             previous => state.budget().release(previous - bytes),
         }
+    }
+
+    /// The size of a pool, in bytes.
+    pub fn limit(&self, pool: Pool) -> usize {
+        self.get(pool).limit()
     }
 
     /// The size of [`Pool::Transfers`].

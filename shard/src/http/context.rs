@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::body::{BodyLimits, RESERVE_TIMEOUT, ResponseBody, read_body};
 use crate::quotas::RequestPermit;
-use crate::reservation::{EXPANSION_DIVISOR, Pool, Reservation};
+use crate::reservation::{Pool, Reservation};
 use crate::service::Service;
 use crate::shard::Shard;
 
@@ -34,7 +34,13 @@ const UNRESERVED_BYTES: usize = 128 * ENTRY_BYTES;
 /// A response up to this size is sent without a reservation.
 const UNRESERVED_RESPONSE_BYTES: usize = 16 << 10;
 
-/// How many listings fill [`Pool::Expansions`].
+/// The service asks the cores about up to this many partitions at a time.
+const FAN_OUT_MAX: usize = 1_000;
+
+/// The memory of one such pending request, in bytes.
+const FAN_OUT_BYTES: usize = 2 << 10;
+
+/// How many listings fill their pool.
 const CONCURRENT_LISTINGS: usize = 8;
 
 /// The body of a rejected request is drained up to this size. A larger body closes the connection.
@@ -75,6 +81,8 @@ pub(super) struct RequestContext {
     pub(super) closes_connection: bool,
     /// Memory reserved for the request body.
     pub(super) body_reservation: Option<Reservation>,
+    /// The pool of `expansion_reservation`.
+    pub(super) expansion_pool: Pool,
     /// Memory reserved for the stored state that the request expands into.
     pub(super) expansion_reservation: Cell<Option<Reservation>>,
     /// Memory reserved for the response until it is sent.
@@ -135,18 +143,37 @@ impl RequestContext {
         .await
     }
 
-    /// Waits until memory for `count` entries of stored state, such as partitions, is reserved in
-    /// total. More than the pool holds reserves all of it, so that such state stays readable.
+    /// Waits until memory for `count` entries of stored state, such as partitions, and for their
+    /// requests to the cores is reserved in total.
     pub(super) async fn reserve_entries(&self, count: usize) -> Result<(), Rejection> {
-        let bytes = count
-            .saturating_mul(ENTRY_BYTES)
-            .min(self.expansion_bytes_max());
+        let bytes = count.saturating_mul(ENTRY_BYTES);
         if bytes <= UNRESERVED_BYTES {
             return Ok(());
         }
+        let fan_out_bytes = count.min(FAN_OUT_MAX) * FAN_OUT_BYTES;
+        self.reserve(bytes.saturating_add(fan_out_bytes)).await
+    }
+
+    /// Like [`Self::reserve_entries`], for committing offsets. Each is stored with the group's id.
+    pub(super) async fn reserve_offsets(&self, group: &str, count: usize) -> Result<(), Rejection> {
+        self.reserve_entries(count + 2 * count * group.len() / ENTRY_BYTES)
+            .await
+    }
+
+    /// Releases all but the memory of `count` entries.
+    pub(super) fn retain_entries(&self, count: usize) {
+        if let Some(mut reservation) = self.expansion_reservation.take() {
+            reservation.resize(reservation.bytes().min(count * ENTRY_BYTES));
+            self.expansion_reservation.set(Some(reservation));
+        }
+    }
+
+    /// More than the pool holds reserves all of it, so that large state stays readable.
+    async fn reserve(&self, bytes: usize) -> Result<(), Rejection> {
+        let bytes = bytes.min(self.shard.pools.limit(self.expansion_pool));
         let held = self.expansion_reservation.take();
         let mut reservation =
-            held.unwrap_or_else(|| Reservation::new(&self.shard, Pool::Expansions));
+            held.unwrap_or_else(|| Reservation::new(&self.shard, self.expansion_pool));
         let grown = grow(&mut reservation, bytes).await;
         self.expansion_reservation.set(Some(reservation));
         grown
@@ -154,12 +181,8 @@ impl RequestContext {
 
     /// Reserves a fixed part of the pool for state whose size is unknown until it has been read.
     pub(super) async fn reserve_listing(&self) -> Result<(), Rejection> {
-        let bytes = self.expansion_bytes_max() / CONCURRENT_LISTINGS;
-        self.reserve_entries(bytes / ENTRY_BYTES).await
-    }
-
-    fn expansion_bytes_max(&self) -> usize {
-        self.shard.settings().resources.memory_bytes / EXPANSION_DIVISOR
+        let pool_bytes = self.shard.pools.limit(self.expansion_pool);
+        self.reserve(pool_bytes / CONCURRENT_LISTINGS).await
     }
 
     /// Returns the reservation to hold until a response of `bytes` is sent. It is in the pool that
@@ -173,7 +196,7 @@ impl RequestContext {
         let mut reservation = records
             .or_else(|| self.expansion_reservation.take())
             .or_else(|| self.body_reservation.take())
-            .unwrap_or_else(|| Reservation::new(&self.shard, Pool::Expansions));
+            .unwrap_or_else(|| Reservation::new(&self.shard, self.expansion_pool));
         reservation.resize(bytes);
         Some(reservation)
     }

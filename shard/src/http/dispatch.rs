@@ -29,7 +29,7 @@ use super::{
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::randomness::random_id;
-use crate::reservation::Reservation;
+use crate::reservation::{Pool, Reservation};
 use crate::service::Service;
 use crate::shard::Shard;
 
@@ -174,6 +174,10 @@ fn parse_head(
         body: (bytes_max > 0).then_some((body, rules)),
         closes_connection: false,
         body_reservation: None,
+        expansion_pool: match route {
+            Route::Fetch { .. } | Route::ReadMessages { .. } => Pool::Expansions,
+            _ => Pool::Descriptions,
+        },
         expansion_reservation: Cell::new(None),
         response_reservation: None,
         response_stream: None,

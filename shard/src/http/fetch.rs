@@ -108,6 +108,7 @@ pub(super) async fn fetch(
     let mut starts = Vec::new();
     let mut read = loop {
         starts.extend(resolve_starts(context, &planned[starts.len()..], request.isolation).await);
+        context.retain_entries(readable.len().max(request.topics.len()));
         let read_future = async {
             if planned.is_empty() {
                 sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
@@ -172,6 +173,7 @@ pub(super) async fn read_positions(
     let rotation = next_request_number() as usize;
     let planned = plan_fetch(&request, &readable, &BTreeMap::new(), rotation)?;
     let mut starts = resolve_starts(context, &planned, request.isolation).await;
+    context.retain_entries(planned.len());
     let mut read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
     payloads::link(context, &mut read.messages).await;
     Ok(respond(context, read).await)

@@ -29,6 +29,9 @@ pub(super) async fn commit(
 ) -> Result<HttpResponse, Problem> {
     context.service.require_group(GroupAccess::Read, group)?;
     let request = context.parse(CommitBody::validate).await?;
+    context
+        .reserve_offsets(group, request.offsets.len())
+        .await?;
     let service = &context.service;
     let mut commit = Commit {
         fence: request.fence.clone(),
@@ -49,7 +52,7 @@ pub(super) async fn commit(
                 metadata: entry.metadata.clone(),
             }));
     }
-    // A broker to which the commit is forwarded then authorizes each topic once.
+    // A broker to which the commit is forwarded then checks each topic once.
     commit.offsets.sort_by_key(|entry| entry.partition);
     let results = BTreeMap::from_iter(service.commit_within_log(group, commit).await?);
     let result = |id| *results.get(&id).ok_or(Rejection::CoordinatorUnavailable)?;
@@ -66,7 +69,7 @@ pub(super) async fn reset(
 ) -> Result<HttpResponse, Problem> {
     let request = context.parse(ResetBody::validate).await?;
     let partitions = partitions_to_reset(context, &request).await?;
-    context.reserve_entries(2 * partitions.len()).await?;
+    context.reserve_offsets(group, partitions.len()).await?;
     let described = context.service.call_group(group, DescribeGroup).await?;
     if !described.members.is_empty() {
         return Err(Rejection::NonEmptyGroup.into());

@@ -74,6 +74,7 @@ pub(super) async fn fetch(
         topic: retry_topics[&**name],
         partition: *partition,
     }));
+    context.retain_entries(logs.len());
     let parameters = ShareFetchParameters {
         lease: LeaseRequest {
             messages_max: request.messages_max as u32,

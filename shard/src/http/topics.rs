@@ -30,7 +30,7 @@ use super::context::{RequestContext, entry_work, offload_if_large};
 const PAGE_SETTINGS_BYTES: usize = 1 << 20;
 
 /// A partition with its replicas and hot keys counts as this many entries.
-const PARTITION_ENTRIES: usize = 4;
+const PARTITION_ENTRIES: usize = 6;
 
 /// `POST /v1/topics`.
 pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {

@@ -116,6 +116,9 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let plan = offload_if_large(service, work, plan).await?;
     let commit = match &request.commit {
         Some((group, offsets)) => {
+            context
+                .reserve_offsets(group, offsets.offsets.len())
+                .await?;
             Some((group.clone(), check_commit(service, group, offsets).await?))
         }
         None => None,
@@ -156,7 +159,7 @@ async fn check_commit(
             metadata: entry.metadata.clone(),
         });
     }
-    // A broker to which the commit is forwarded then authorizes each topic once.
+    // A broker to which the commit is forwarded then checks each topic once.
     commit.offsets.sort_by_key(|entry| entry.partition);
     service.require_within_log(&commit).await?;
     // The coordinator accepts such a commit in a transaction, because older Kafka clients name no member.

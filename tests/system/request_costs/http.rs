@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use corelog_net::http::limits::{BODY_BYTES_MAX, ENTRY_BYTES, NAME_BYTES_MAX, PATH_BYTES_MAX};
+use corelog_net::http::limits::{ENTRY_BYTES, NAME_BYTES_MAX, PATH_BYTES_MAX};
 use corelog_net::http::{JsonBody, ROUTES, RouteSpec, openapi_response};
 use corelog_tests::http::{Connection, Response};
 use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
@@ -388,7 +388,6 @@ fn send_oversized_fields(operation: Operation<'_>, clients: &mut [Client<'_>]) {
                 body["group"] = json!("group");
             }
             let body = body.to_string();
-            assert!(body.len() <= BODY_BYTES_MAX, "{plan:?}");
             for client in clients.iter_mut() {
                 let response = client.send(route, &path, JSON, &body);
                 check_names_limit(
@@ -438,7 +437,6 @@ fn oversized_requests_name_the_limit_and_change_nothing() {
     let target = Target::start();
     let before = target.snapshot();
     let mut clients = [NOBODY, ADMIN].map(|user| Client::new(&target, user));
-    let mut operator = [Client::new(&target, OPERATOR)];
     target.each_route(
         |_| true,
         |operation| {
@@ -448,7 +446,7 @@ fn oversized_requests_name_the_limit_and_change_nothing() {
                 .iter()
                 .any(|prefix| operation.route.path.starts_with(prefix))
             {
-                send_oversized_fields(operation, &mut operator);
+                send_oversized_fields(operation, &mut [Client::new(&target, OPERATOR)]);
             }
         },
     );
@@ -521,4 +519,34 @@ fn stored_assignment_is_not_multiplied_by_its_topic_name() {
         cost.check_charged(body.len(), reserved_bytes).unwrap();
     }
     fixture.read_back();
+}
+
+#[test]
+fn requests_for_many_partitions_stay_within_the_documented_reservation() {
+    const WIDE: usize = 500;
+    let fixture = Fixture::start();
+    fixture.secured.create_topic(ADMIN, "wide", WIDE);
+    let group = format!("/v1/groups/{}", "g".repeat(NAME_BYTES_MAX));
+    let offsets = (0..WIDE).map(|partition| json!({ "partition": partition, "offset": 0 }));
+    let commit = json!({ "topic": "wide", "offsets": Vec::from_iter(offsets) });
+    let reset = json!({ "topic": "wide", "to": "earliest" });
+    let fetch = json!({ "topic": "wide" });
+    for (method, path, body, partition_kib) in [
+        ("GET", "/v1/topics/wide".to_owned(), Value::Null, 8),
+        ("POST", format!("{group}/messages:fetch"), fetch, 3),
+        ("POST", format!("{group}/offsets:commit"), commit, 8),
+        ("POST", format!("{group}/offsets:reset"), reset, 7),
+        ("GET", group.clone(), Value::Null, 6),
+    ] {
+        // The first request also grows the broker's tables.
+        let send = || fixture.secured.call(ADMIN, method, &path, &body);
+        send();
+        let (_, cost) = fixture.measure(send);
+        let allowed_kib = partition_kib * WIDE as u64 + 512;
+        assert!(
+            cost.peak_bytes <= allowed_kib << 10,
+            "{method} {}: {cost:?}",
+            &path[path.len() - 10..]
+        );
+    }
 }
