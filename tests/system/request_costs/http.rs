@@ -374,20 +374,18 @@ fn send_oversized_fields(operation: Operation<'_>, clients: &mut [Client<'_>]) {
             .iter()
             .filter(|field| field.is_list && field.path.len() == 1);
         let longest = lists.max_by_key(|list| list.limit);
+        // The offsets of a transaction are validated only with a group.
+        let has_group = form["properties"].get("group").is_some();
+        let owner = if has_group { "group" } else { "topic" };
         for field in fields.iter().filter(|field| field.limit.is_some()) {
             let is_top_text = field.path.len() == 1 && !field.is_list;
             let plan = Plan {
                 focus: longest.filter(|_| is_top_text).unwrap_or(field),
-                shared: Some(if is_top_text { field.path[0] } else { "topic" }),
+                shared: Some(if is_top_text { field.path[0] } else { owner }),
                 names: Names::Existing,
                 oversized: Some(&field.path),
             };
-            let mut body = operation.schemas.build(form, &plan, &[], 0);
-            // The offsets of a transaction are validated only with a group.
-            if form["properties"].get("group").is_some() && body["group"].is_null() {
-                body["group"] = json!("group");
-            }
-            let body = body.to_string();
+            let body = operation.schemas.build(form, &plan, &[], 0).to_string();
             for client in clients.iter_mut() {
                 let response = client.send(route, &path, JSON, &body);
                 check_names_limit(
@@ -549,4 +547,31 @@ fn requests_for_many_partitions_stay_within_the_documented_reservation() {
             &path[path.len() - 10..]
         );
     }
+}
+
+#[test]
+fn long_polls_that_fill_their_pool_block_neither_listings_nor_publishes() {
+    let setup = Setup::standalone().cores(1);
+    let secured = setup.flag("--memory-bytes-per-core", 16 << 20).start();
+    secured.create_topic(OPERATOR, "wide", 300);
+    let (sender, statuses) = std::sync::mpsc::channel();
+    // The pool has 4 MiB, and each poll holds 300 KiB.
+    for _ in 0..20 {
+        let mut http = secured.http(0, &secured.user(OPERATOR));
+        let sender = sender.clone();
+        std::thread::spawn(move || {
+            let body = br#"{"topic": "wide", "max_wait_ms": 50000}"#;
+            let response = http.request("POST", "/v1/groups/idle/messages:fetch", body);
+            let _ = sender.send(response.map(|response| response.status).ok());
+        });
+    }
+    assert_eq!(statuses.recv().unwrap(), Some(429));
+    secured.get(OPERATOR, "/v1/topics");
+    let messages = json!({ "messages": vec![json!({ "payload": "x" }); 200] });
+    secured.call(
+        OPERATOR,
+        "POST",
+        "/v1/topics/wide/messages:publish",
+        &messages,
+    );
 }
