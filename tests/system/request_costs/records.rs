@@ -33,6 +33,11 @@ const EMPTY_HEADER: HeaderRef<'static> = HeaderRef {
     value: None,
 };
 
+/// Whether to use the sizes that take an unoptimized broker a long time.
+fn is_long() -> bool {
+    std::env::var_os("CORELOG_LONG").is_some()
+}
+
 fn header<'a>(name: &'a str, value: &'a str) -> HeaderRef<'a> {
     HeaderRef {
         key: name.as_bytes(),
@@ -220,7 +225,8 @@ fn headers_are_bounded_with_every_codec() {
     let writer = Writer::start();
     for codec in CODECS.into_iter().chain([Codec::None]) {
         let most = vec![EMPTY_HEADER; APPLICATION_HEADERS_MAX];
-        writer.check(&batch(codec, 300, 0, &most), None);
+        let records = if is_long() { 300 } else { 30 };
+        writer.check(&batch(codec, records, 0, &most), None);
         let excessive = vec![EMPTY_HEADER; APPLICATION_HEADERS_MAX + 1];
         writer.check(&batch(codec, 1, 0, &excessive), Some("limit of 4096"));
     }
@@ -243,15 +249,14 @@ fn record_count_is_bounded() {
 /// Without `CORELOG_LONG=1`, this uses only the fastest codec, and reads nothing back.
 #[test]
 fn decompressed_size_is_bounded() {
-    let is_long = std::env::var_os("CORELOG_LONG").is_some();
-    let codecs: &[Codec] = if is_long { &CODECS } else { &[Codec::Zstd] };
+    let codecs: &[Codec] = if is_long() { &CODECS } else { &[Codec::Zstd] };
     let writer = Writer::start();
     for &codec in codecs {
         writer.check(&batch(codec, 1, DECOMPRESSED_BYTES_MAX - 64, &[]), None);
         let excessive = batch(codec, 1, DECOMPRESSED_BYTES_MAX, &[]);
         writer.check(&excessive, Some("limit of 67108864"));
     }
-    if is_long {
+    if is_long() {
         writer.0.read_back();
     }
 }
@@ -459,10 +464,10 @@ fn plant(secured: &mut Secured, user: &str, topic: &str, batch: &Bytes) {
 }
 
 #[test]
-fn record_of_an_earlier_version_with_millions_of_headers_is_read_within_the_budget() {
-    const HEADERS: usize = 2_000_000;
+fn record_of_an_earlier_version_with_too_many_headers_is_read_within_the_budget() {
+    let headers: usize = if is_long() { 2_000_000 } else { 300_000 };
     let mut fixture = Fixture::start();
-    let legacy = batch(Codec::Gzip, 1, 1, &vec![EMPTY_HEADER; HEADERS]);
+    let legacy = batch(Codec::Gzip, 1, 1, &vec![EMPTY_HEADER; headers]);
     plant(&mut fixture.secured, ADMIN, TOPIC, &legacy);
     fixture.restart();
     fixture.secured.leader(ADMIN, TOPIC, 0);
@@ -487,7 +492,7 @@ fn record_of_an_earlier_version_with_millions_of_headers_is_read_within_the_budg
         });
         [listed, secured.get(ADMIN, &message)].map(|message| message["headers_omitted"].clone())
     });
-    assert_eq!(omitted, [HEADERS - 65_536; 2].map(Value::from));
+    assert_eq!(omitted, [headers - 65_536; 2].map(Value::from));
     assert!(cost.peak_bytes < BUDGET_BYTES / 4, "{cost:?}");
     fixture.read_back();
 }
