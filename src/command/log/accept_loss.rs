@@ -37,6 +37,11 @@ fn format_report(report: &LossReport) -> String {
     if let Some(directory) = &report.kept_in {
         lines.push(format!("the replaced files are in {}", directory.display()));
     }
+    if !report.partitions.is_empty() {
+        lines.push(String::from(
+            "before producers resume, reset each group that is past the offset at which its partition continues",
+        ));
+    }
     lines.push(String::from("the loss is accepted; start the broker"));
     lines.join("\n")
 }
