@@ -28,6 +28,8 @@ pub enum Counter {
     HttpResponse(&'static str, u8),
     /// An HTTP error response, by problem type.
     HttpError(&'static str),
+    /// A Kafka response with an error, by the names of its API and of its first error code.
+    KafkaError(&'static str, &'static str),
     /// An error for one partition of a Produce response, by the name of its code.
     ProduceError(&'static str),
     /// A successful authentication, by mechanism.

@@ -15,7 +15,7 @@ use corelog_wire::{ApiKey, DecodeError, EncodedBytes, Limit, Value};
 
 use super::response_memory::ResponseMemory;
 use super::throttle::Throttle;
-use crate::counters::CloseReason;
+use crate::counters::{CloseReason, Counter};
 use crate::reservation::{DESCRIPTION_DIVISOR, Reservation};
 use crate::service::Service;
 use crate::shard::Shard;
@@ -265,7 +265,13 @@ impl Call {
             response,
             throttle_time_ms,
         ) {
-            Ok(encoded) => ResponseAction::Send(encoded, reservation),
+            Ok(encoded) => {
+                if let Some(code) = encoded.first_error_code() {
+                    let counter = Counter::KafkaError(R::API.name(), code.name());
+                    self.shard.counters.increment(counter);
+                }
+                ResponseAction::Send(encoded, reservation)
+            }
             Err(error) => {
                 tracing::warn!(%error, version = self.version, "failed to encode response");
                 ResponseAction::Close(Disconnect::Encode(error))

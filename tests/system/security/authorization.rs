@@ -702,4 +702,6 @@ fn monitor_scrapes_what_an_operator_does_and_changes_nothing() {
     let produced = secured.kafka(0, &monitor).produce("orders", 0, batch(1, 1));
     let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
     assert_eq!(produced.unwrap().error_code, denied);
+    let counted = r#"api="Produce",code="TOPIC_AUTHORIZATION_FAILED"} 1"#;
+    assert!(secured.metrics(0).contains(counted));
 }

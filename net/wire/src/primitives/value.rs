@@ -87,6 +87,9 @@ impl Value for ErrorCode {
     }
 
     fn write(&self, writer: &mut Writer, _: Encoding, _: bool) {
+        if !self.is_none() {
+            writer.first_error_code.get_or_insert(*self);
+        }
         writer.write_i16(self.0);
     }
 }

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 
 use crate::error::EncodeError;
+use crate::error_code::ErrorCode;
 use crate::primitives::{Records, Uuid};
 
 /// Encodes one frame or body. The first error is deferred to [`Writer::finish`], so individual
@@ -22,6 +23,8 @@ pub struct Writer {
     error: Option<EncodeError>,
     /// If set, replaces the `throttle_time_ms` field of the message.
     pub(crate) throttle_time_ms: Option<i32>,
+    /// See [`EncodedBytes::first_error_code`].
+    pub(crate) first_error_code: Option<ErrorCode>,
 }
 
 /// Size of a frame's length prefix in bytes.
@@ -73,6 +76,7 @@ impl Writer {
             return Ok(EncodedBytes {
                 chunks: vec![buffer],
                 bytes_len,
+                first_error_code: self.first_error_code,
             });
         }
         let mut chunks = Vec::with_capacity(self.splices.len() * 2 + 1);
@@ -87,7 +91,11 @@ impl Writer {
         if written < buffer.len() {
             chunks.push(buffer.slice(written..));
         }
-        Ok(EncodedBytes { chunks, bytes_len })
+        Ok(EncodedBytes {
+            chunks,
+            bytes_len,
+            first_error_code: self.first_error_code,
+        })
     }
 
     /// Writes a one-byte boolean.
@@ -252,9 +260,15 @@ fn uvarint_bytes(value: u32) -> ([u8; 5], usize) {
 pub struct EncodedBytes {
     chunks: Vec<Bytes>,
     bytes_len: usize,
+    first_error_code: Option<ErrorCode>,
 }
 
 impl EncodedBytes {
+    /// The first error code of the message that is not `NONE`, at any level.
+    pub fn first_error_code(&self) -> Option<ErrorCode> {
+        self.first_error_code
+    }
+
     /// Returns the chunks. A chunk is empty only if the entire message is empty.
     pub fn chunks(&self) -> &[Bytes] {
         &self.chunks

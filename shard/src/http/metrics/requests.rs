@@ -138,6 +138,16 @@ impl Snapshot {
             }),
         )?;
         out.counters(
+            "corelog_kafka_errors",
+            "Kafka responses that have an error, by API and first error code",
+            self.counter_samples(|counter| match counter {
+                Counter::KafkaError(api, code) => {
+                    Some(vec![label("api", api), label("code", code)])
+                }
+                _ => None,
+            }),
+        )?;
+        out.counters(
             "corelog_produce_errors",
             "Partitions of Produce responses that have an error, by error code",
             self.counter_samples(|counter| match counter {

@@ -45,6 +45,7 @@ fn snapshot() -> Snapshot {
             (Counter::KafkaUnsupported(Some(24)), 1),
             (Counter::KafkaRequest("Fetch"), 5),
             (Counter::HttpError("stale_receipt"), 1),
+            (Counter::KafkaError("JoinGroup", "INVALID_REQUEST"), 1),
             (Counter::ProduceError("NOT_LEADER_OR_FOLLOWER"), 1),
             (Counter::Rejected(AdmissionRejection::ExceedsBudget), 1),
             (Counter::Authentication("PLAIN"), 1),
