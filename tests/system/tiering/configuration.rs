@@ -143,11 +143,17 @@ fn minio_fails_the_probe_if_it_accepts_forged_signatures() {
 
 #[test]
 fn missing_store_directory_is_unavailable_and_not_empty() {
-    let mut fixture = start(Vec::new(), None);
+    // Without its default store, which is part of the data directory, a broker does not start.
+    let mount = corelog_tests::scratch::Scratch::new("corelog-store").unwrap();
+    let store = mount.path().join("objects");
+    fs::create_dir(&store).unwrap();
+    let mut fixture = start(
+        corelog_tests::object_store::directory_arguments(&store),
+        None,
+    );
     let mut partition = Partition::create(&fixture, "a");
     partition.append(&fixture, 300);
     partition.wait_until_tiered(&fixture);
-    let store = fixture.broker().data_directory().join("objects");
     let moved = store.with_extension("moved");
     let broker = &mut fixture.cluster.brokers[0];
     broker.kill9().unwrap();

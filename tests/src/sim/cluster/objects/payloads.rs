@@ -209,7 +209,10 @@ impl World {
                 ));
                 added.push((SUMMARY_HEADER, summary.collect()));
                 // The retry log holds this message until after the grace period of its source.
-                if self.rng.one_in(self.plan.delivery.delayed_one_in) {
+                let mut existing = record.headers.clone();
+                let is_delayed =
+                    existing.any(|header| header.key == headers::DELIVER_AT.as_bytes());
+                if !is_delayed && self.rng.one_in(self.plan.delivery.delayed_one_in) {
                     let due_ms = timestamp_ms as u64 + self.rng.below(20_000);
                     added.push((headers::DELIVER_AT, due_ms.to_string().into_bytes()));
                 }
