@@ -155,7 +155,8 @@ pub struct PartitionLoss {
 
 /// Makes the data directory at `root` start with the data that remains, and reports what is lost.
 /// Logs that have another replica are left to the broker, which copies them. The partitions that are `named` as
-/// `TOPIC-PARTITION` are rebuilt in any case, which also drops their corrupt batches.
+/// `TOPIC-PARTITION` are rebuilt if they are damaged. Without another replica they are rebuilt in any case, which also
+/// drops their corrupt batches.
 ///
 /// # Errors
 /// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or the disk fails.
@@ -274,16 +275,21 @@ impl Acceptance<'_> {
                 .files
                 .push(format!("{}: {consequence}", loss.cause));
         }
-        if !journals.is_empty() && !list.is_empty() {
-            write_list(&list)?;
+        if !journals.is_empty() {
+            if !list.is_empty() {
+                write_list(&list)?;
+            }
             journal::replay_damaged(root, |file| self.preserve(file))?;
         }
         let disk = BlockingDisk::start(root)?;
         let mut outcomes = Vec::new();
-        for (id, _, replica) in &logs {
+        for (id, partition, replica) in &logs {
+            // An intact replica may lag, so it must not replace the other voters.
+            let drops_corrupt_batches = self.named.contains(&partition_name(image, *id))
+                && !partition.has_voter_besides(identity.broker);
             let mut perform = |request| disk.perform(request);
             outcomes.push(match offline_log(*id, replica, &mut perform).recover() {
-                Ok(_) if self.named.contains(&partition_name(image, *id)) => {
+                Ok(_) if drops_corrupt_batches => {
                     list.partitions.insert(list_entry(*id));
                     Err(String::from("named with --partition"))
                 }

@@ -457,7 +457,7 @@ fn single_broker_stops_until_the_loss_is_accepted() {
     let (foreign, _) = populate(&scratch.path().join("foreign"), VALUE_BYTES - 1_000);
     original.assert_kinds_are_known();
     assert_eq!(original.internal_partitions().len(), 4);
-    let is_long = std::env::var_os("CORELOG_LONG").is_some();
+    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1");
     let mut failures = Vec::new();
     for (index, &Kind(pattern, role, damages)) in KINDS.iter().enumerate() {
         let one = [damages[index % damages.len()]];
@@ -688,6 +688,23 @@ fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
         assert_eq!(stored_offsets(&fixture, broker, 0, END_OFFSET), expected);
     }
     assert_eq!(produce(&fixture, "events", 0, VALUE_BYTES), END_OFFSET);
+}
+
+#[test]
+fn naming_an_intact_replica_keeps_the_records_of_the_others() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    append_events(&fixture, END_OFFSET, VALUE_BYTES);
+    fixture.cluster.wait_converged("events").unwrap();
+    let directory = Directory::of(&fixture, VICTIM);
+    assert!(fixture.cluster.brokers[VICTIM].stop().unwrap().success());
+    assert_eq!(produce(&fixture, "events", 0, VALUE_BYTES), END_OFFSET);
+
+    let report = accept_loss_with(&directory.root, &["--partition", "events-0"]);
+    assert_eq!(report["partitions"], json!([]));
+    fixture.cluster.start_stopped().unwrap();
+    let offsets = stored_offsets(&fixture, VICTIM, 0, END_OFFSET + 1);
+    assert_eq!(offsets, Vec::from_iter(0..=END_OFFSET));
 }
 
 #[test]
