@@ -202,7 +202,7 @@ async fn read_request(
         (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
         (true, _) => return Err(Disconnect::TooLarge(bytes)),
     };
-    let started = start_request(connection, frame, is_oversized, throttle).await?;
+    let started = start_request(connection, queue, frame, is_oversized, throttle).await?;
     queue.push(InFlightRequest {
         share: tenants::current(),
         pending: started.pending,
@@ -226,6 +226,7 @@ struct Started {
 /// Decodes and starts a request. On return, its batches are queued in order on the owning cores.
 async fn start_request(
     connection: &Connection,
+    queue: &ResponseQueue,
     frame: Bytes,
     is_oversized: bool,
     throttle: Throttle,
@@ -268,7 +269,7 @@ async fn start_request(
         .increment(Counter::KafkaRequest(name));
     let api = header.api;
     let size = request_limits::check(&call, api, &body)?;
-    let entry_reservation = request_limits::reserve_entries(&mut call, api, size).await;
+    let entry_reservation = request_limits::reserve_entries(&mut call, api, size, queue).await;
     let pending = match size.exceeded {
         Some(limit) => Pending::Ready(request_limits::respond(&call, api, body, limit)),
         None => dispatch::handle_request(connection, call, api, header.client_id, body).await?,

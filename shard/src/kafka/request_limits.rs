@@ -10,6 +10,7 @@ use corelog_wire::schema::{Measurement, measure};
 use corelog_wire::{ApiKey, DecodeError, Limit, NAME_BYTES_MAX};
 
 use super::call::{Call, Disconnect, ResponseAction};
+use super::response_queue::ResponseQueue;
 use crate::counters::AdmissionRejection;
 use crate::reservation::{Pool, Reservation};
 use crate::service::IN_FLIGHT_REQUESTS_MAX;
@@ -29,6 +30,10 @@ const GROUP_ID_COPIES_BYTES_MAX: usize = 64 << 20;
 /// A request whose entries take at most this many bytes never waits for their memory.
 const UNRESERVED_BYTES_MAX: usize = 128 << 10;
 
+/// A request whose entries take more than the budget divided by this number waits for the earlier responses of
+/// its connection.
+const PIPELINED_DIVISOR: usize = 64;
+
 /// Counts the entries of a request, and finds a limit that it exceeds.
 pub(super) fn check(call: &Call, api: ApiKey, body: &Bytes) -> Result<Measurement, DecodeError> {
     let budget_bytes = call.shard.settings().resources.memory_bytes;
@@ -40,6 +45,7 @@ pub(super) async fn reserve_entries(
     call: &mut Call,
     api: ApiKey,
     size: Measurement,
+    queue: &ResponseQueue,
 ) -> Option<Reservation> {
     let mut bytes = size.entries * ENTRY_BYTES;
     if fans_out(api) {
@@ -56,6 +62,10 @@ pub(super) async fn reserve_entries(
         ApiKey::Fetch | ApiKey::ShareFetch => Pool::FetchEntries,
         _ => Pool::Entries,
     };
+    // Behind a response that the client does not read, the memory would stay reserved until the write times out.
+    if bytes > call.shard.settings().resources.memory_bytes / PIPELINED_DIVISOR {
+        queue.drained().await;
+    }
     call.covered_bytes += bytes;
     Some(call.shard.reserve(pool, bytes).await)
 }
