@@ -35,7 +35,7 @@ const EMPTY_HEADER: HeaderRef<'static> = HeaderRef {
 
 /// Whether to use the sizes that take an unoptimized broker a long time.
 fn is_long() -> bool {
-    std::env::var_os("CORELOG_LONG").is_some()
+    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
 }
 
 fn header<'a>(name: &'a str, value: &'a str) -> HeaderRef<'a> {

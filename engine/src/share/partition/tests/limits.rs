@@ -198,7 +198,7 @@ fn idle_partition_releases_its_settlements_when_memory_is_short() {
 /// A million delayed messages and 100,000 paused keys, or a tenth of them without `CORELOG_LONG`.
 #[test]
 fn delayed_messages_and_paused_keys_take_little_memory() {
-    let delayed: u64 = if std::env::var_os("CORELOG_LONG").is_some() {
+    let delayed: u64 = if std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1") {
         1_000_000
     } else {
         100_000

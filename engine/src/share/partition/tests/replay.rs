@@ -276,7 +276,7 @@ impl Workload {
 }
 
 fn seeds(count: u64) -> impl Iterator<Item = u64> {
-    let factor = if std::env::var_os("CORELOG_LONG").is_some() {
+    let factor = if std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1") {
         20
     } else {
         1
