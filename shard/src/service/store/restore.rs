@@ -20,7 +20,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId};
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_engine::metadata::{DetailedRejection, Image, Setting};
+use corelog_engine::metadata::{DetailedRejection, FeatureLevel, Image, Setting};
 use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
 use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
@@ -48,6 +48,7 @@ const PAYLOAD_STEP_BYTES: u64 = 512 << 20;
 const LEADER_WAIT_STEP: Duration = Duration::from_secs(10);
 const LEADER_WAIT_STEPS_MAX: u32 = 30;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const STATE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The next step.
 #[derive(Default, Deserialize, Serialize)]
@@ -263,7 +264,8 @@ impl Restore<'_> {
             .await
     }
 
-    /// Returns whether every partition of the new topic serves requests. A leader first moves its log to the restored offsets.
+    /// Returns whether every partition of the new topic serves requests, and the store has its state. A leader first moves
+    /// its log to the restored offsets.
     async fn wait_for_leaders(&self, topic: TopicId, cursor: &mut Cursor) -> Result<bool> {
         let service = &self.service.with_routing(Routing::Cluster);
         let wait = |index| async move {
@@ -274,16 +276,28 @@ impl Restore<'_> {
             }
             Ok(())
         };
-        let waits = concurrently(REQUESTS_MAX, (0..cursor.partitions).map(wait));
-        if timeout(LEADER_WAIT_STEP, waits).await.is_some() {
-            return Ok(true);
+        let waits = async {
+            concurrently(REQUESTS_MAX, (0..cursor.partitions).map(wait)).await?;
+            self.wait_for_state(topic).await
+        };
+        if let Some(result) = timeout(LEADER_WAIT_STEP, waits).await {
+            return result.map(|()| true);
         }
         cursor.leader_waits = cursor.leader_waits.saturating_add(1);
         if cursor.leader_waits < LEADER_WAIT_STEPS_MAX {
             return Ok(false);
         }
-        let detail = "the topic was restored, but some partitions have no leader yet; `corelog topic describe` shows them";
+        let detail = "the topic was restored, but some partitions have no leader yet, or its state is not in the object store yet; run `corelog topic describe` and `corelog store check`";
         Err(DetailedRejection::new(Rejection::RequestTimedOut, detail))
+    }
+
+    /// Waits until the leader of partition 0 has written the state of the new topic. A check would report it as missing.
+    async fn wait_for_state(&self, topic: TopicId) -> Result<()> {
+        let level = self.service.shard.image(|image| image.feature_level());
+        while level >= FeatureLevel::HARDENING && self.target.newest_state(topic).await?.is_err() {
+            sleep(STATE_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Copies the next objects of the cursor's partition, and advances the cursor.
