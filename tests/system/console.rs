@@ -6,6 +6,7 @@ use std::process::Command;
 
 use corelog_tests::broker::{Broker, Options, free_ports};
 use corelog_tests::scratch::Scratch;
+use corelog_tests::zones::network::Isolation;
 use corelog_tests::zones::{TestCluster, get_json};
 use serde_json::{Value, json};
 
@@ -39,6 +40,7 @@ fn url(broker: &Broker) -> String {
 }
 
 fn run_on_new_broker(scenario: &str) {
+    let _isolation = Isolation::enter().unwrap();
     let broker = Broker::start(Options::default()).unwrap();
     run_scenario(scenario, &json!({ "url": url(&broker) }));
 }
@@ -183,6 +185,7 @@ fn console_handles_ten_thousand_partitions() {
 #[test]
 #[ignore = "requires Chromium"]
 fn console_reports_dead_brokers() {
+    let _isolation = Isolation::enter().unwrap();
     let cluster = TestCluster::start().unwrap();
     cluster.create_topic("orders", 6).unwrap();
     let pids: Vec<_> = cluster.brokers.iter().map(Broker::process_id).collect();
@@ -193,6 +196,7 @@ fn console_reports_dead_brokers() {
 #[test]
 #[ignore = "requires Chromium"]
 fn console_shows_the_secure_demo_within_the_rights_of_each_user() {
+    let _isolation = Isolation::enter().unwrap();
     let scratch = Scratch::new("console").unwrap();
     let [port] = free_ports().unwrap();
     let flags = format!("--demo --kafka-port 0 --http-port {port}");

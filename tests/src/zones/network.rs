@@ -12,6 +12,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -176,6 +177,39 @@ impl Drop for Network {
             remove_namespace(&host.namespace);
         }
         let _ = ip(&format!("link del {}", self.bridge));
+    }
+}
+
+/// Keeps the current thread, and the threads and processes that it starts, in a network namespace that has only a loopback
+/// interface. Chromium aborts its requests when an interface appears, as it does whenever another test creates a [`Network`].
+#[derive(Debug)]
+pub struct Isolation {
+    original: fs::File,
+}
+
+impl Isolation {
+    /// Returns `None` without the privileges for a namespace. No test can create a [`Network`] then.
+    ///
+    /// # Errors
+    /// Fails if the loopback interface cannot be started.
+    #[allow(unsafe_code)]
+    pub fn enter() -> io::Result<Option<Self>> {
+        let original = fs::File::open("/proc/thread-self/ns/net")?;
+        // SAFETY: the call takes no pointers, and affects only this thread.
+        if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
+            return Ok(None);
+        }
+        let isolation = Self { original };
+        ip("link set lo up")?;
+        Ok(Some(isolation))
+    }
+}
+
+impl Drop for Isolation {
+    #[allow(unsafe_code)]
+    fn drop(&mut self) {
+        // SAFETY: the descriptor is open, and the call affects only this thread.
+        unsafe { libc::setns(self.original.as_raw_fd(), libc::CLONE_NEWNET) };
     }
 }
 

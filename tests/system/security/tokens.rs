@@ -10,6 +10,7 @@ use corelog_tests::certificates::Authority;
 use corelog_tests::issuer::{AUDIENCE, ISSUER, IssuerKey, claims};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
+use corelog_tests::zones::network::Isolation;
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -150,6 +151,7 @@ fn keys_from_a_url_survive_an_outage_and_rotate() {
 #[test]
 #[ignore = "requires Chromium"]
 fn console_accepts_a_token() {
+    let _isolation = Isolation::enter().unwrap();
     let shop = Shop::start(Setup::standalone());
     shop.secured.create_topic("alice", "orders", 1);
     let url = format!("https://{}", shop.secured.broker(0).http_address());
