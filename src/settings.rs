@@ -22,8 +22,8 @@ use serde::Deserialize;
 
 use corelog_shard::{
     AuthenticationMode, Capacity, ClientAuth, ClusterOptions, CompactionSettings, IoBackend,
-    IoLimits, PeerTlsMode, ProducerLimits, ResourceOptions, Secret, StoreSettings,
-    TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,
+    IoLimits, METADATA_BYTES_MAX, PeerTlsMode, ProducerLimits, ResourceOptions, Secret,
+    StoreSettings, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
 
@@ -236,6 +236,9 @@ settings! {
     partitions_per_topic_max: u32 = 10_000, "CORELOG_PARTITIONS_PER_TOPIC_MAX", "start";
     /// Maximum partition replicas on one broker, including 16 for group offsets. Use the same value on every broker.
     partitions_per_broker_max: u32 = 100_000, "CORELOG_PARTITIONS_PER_BROKER_MAX", "start";
+    /// Size of the cluster's metadata above which no topics, partitions or subscriptions are added, in bytes, from 64 KiB to 256 MiB.
+    /// Use the same value on every broker.
+    metadata_bytes_max: usize = METADATA_BYTES_MAX, "CORELOG_METADATA_BYTES_MAX", "start";
     /// Maximum consumer groups that one core coordinates.
     groups_per_core_max: usize = 100_000, "CORELOG_GROUPS_PER_CORE_MAX", "start";
     /// Maximum members of one consumer group.
@@ -399,6 +402,7 @@ impl Settings {
                 topics_max: self.topics_max,
                 partitions_per_topic_max: self.partitions_per_topic_max,
                 partitions_per_broker_max: self.partitions_per_broker_max,
+                metadata_bytes_max: self.metadata_bytes_max,
             },
             groups_per_core: self.groups_per_core_max,
             members_per_group: self.members_per_group_max,
@@ -482,6 +486,11 @@ impl Settings {
                 "partitions_per_topic_max",
                 self.partitions_per_topic_max as usize,
                 1..=TOPIC_PARTITIONS_MAX as usize,
+            ),
+            (
+                "metadata_bytes_max",
+                self.metadata_bytes_max,
+                64 << 10..=METADATA_BYTES_MAX,
             ),
             (
                 "compaction_map_bytes_per_core",

@@ -61,6 +61,8 @@ pub struct ControlOptions {
     /// The bytes of records after which a snapshot is taken. The log holds about twice as much at most,
     /// regardless of `retained_entries`.
     pub snapshot_bytes: u64,
+    /// The encoded size of the image above which requests cannot enlarge it, in bytes.
+    pub metadata_bytes_max: usize,
     /// Entries that a member of a cluster keeps before its snapshot.
     pub retained_entries: u64,
     /// Receives the counts of faults.
@@ -83,6 +85,7 @@ impl ControlOptions {
             broker,
             snapshot_entries: 5_000,
             snapshot_bytes: 128 << 20,
+            metadata_bytes_max: corelog_engine::limits::METADATA_BYTES_MAX,
             retained_entries: RETAINED_ENTRIES,
             counters: Arc::default(),
             pending_proposals_max: 16_384,
@@ -238,7 +241,13 @@ impl Control {
             }
         };
         let (proposals, proposal_rx) = mpsc::channel(options.pending_proposals_max);
-        let proposer = Proposer::new(raft.clone(), network.clone(), shared.clone(), proposal_rx);
+        let proposer = Proposer::new(
+            raft.clone(),
+            network.clone(),
+            shared.clone(),
+            proposal_rx,
+            options.metadata_bytes_max,
+        );
         tasks.push(tokio::spawn(proposer.run()));
         tasks.push(tokio::spawn(log_size::run(
             raft.clone(),

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, SizeLimit};
 use corelog_engine::rejection::Rejection;
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
@@ -67,6 +67,8 @@ pub(crate) struct Proposer {
     /// The applied image plus the changes of the current batch, and the applied index that it is
     /// based on. `None` until a decision needs it.
     speculative: Option<(Image, AppliedIndex)>,
+    /// Tracks the size of the speculative image.
+    size_limit: SizeLimit,
 }
 
 /// The index of a locally applied entry, and its rejected records.
@@ -96,6 +98,7 @@ impl Proposer {
         network: Network,
         shared: Shared,
         proposals: mpsc::Receiver<PendingProposal>,
+        metadata_bytes_max: usize,
     ) -> Self {
         Self {
             raft,
@@ -103,6 +106,7 @@ impl Proposer {
             shared,
             proposals,
             speculative: None,
+            size_limit: SizeLimit::new(metadata_bytes_max),
         }
     }
 
@@ -132,16 +136,21 @@ impl Proposer {
             (Change::Record(record), None) => self
                 .shared
                 .read(|image| batch.add_unapplied(*record, image)),
-            (Change::Record(record), Some((image, _))) => batch.add_records(&[*record], image),
+            (Change::Record(record), Some((image, _))) => {
+                batch.add_records(&[*record], image, &mut self.size_limit)
+            }
             (Change::Decision(decision), speculative) => {
-                let (image, _) = speculative.get_or_insert_with(|| self.shared.clone_image());
+                let (image, _) = speculative.get_or_insert_with(|| {
+                    self.size_limit.invalidate();
+                    self.shared.clone_image()
+                });
                 // The state machine reports the records that it rejects.
                 batch
                     .unapplied
                     .drain(..)
                     .for_each(|it| drop(image.apply(&it)));
                 let records = decision(image).map_err(ControlError::Rejected);
-                records.and_then(|records| batch.add_records(&records, image))
+                records.and_then(|records| batch.add_records(&records, image, &mut self.size_limit))
             }
         };
         batch.waiters.push(Waiter {
@@ -280,8 +289,13 @@ impl Batch {
         &mut self,
         records: &[MetadataRecord],
         speculative: &mut Image,
+        size_limit: &mut SizeLimit,
     ) -> Result<(), ControlError> {
-        for (record, encoded) in records.iter().zip(encode(records, speculative)?) {
+        let encoded = encode(records, speculative)?;
+        size_limit
+            .admit(speculative, records, encoded.iter().map(Vec::len).sum())
+            .map_err(ControlError::Rejected)?;
+        for (record, encoded) in records.iter().zip(encoded) {
             speculative
                 .apply(record)
                 .map_err(ControlError::NotApplied)?;

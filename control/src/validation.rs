@@ -33,6 +33,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// Largest snapshot that is received, in bytes.
 const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
+const _: () = assert!(SNAPSHOT_BYTES_MAX >= 4 * corelog_engine::limits::METADATA_BYTES_MAX);
 
 /// The reason for rejecting a message.
 pub(crate) type Invalid = String;

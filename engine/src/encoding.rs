@@ -21,20 +21,22 @@ use minicbor::{Decode, Decoder, Encode};
 /// Encodes `value` after `header_bytes` zero bytes, which the caller fills in. The buffer is sized
 /// first, so that record batches are copied only once.
 pub fn encode(value: &impl Encode<()>, header_bytes: usize) -> Vec<u8> {
-    let mut size = Sink::Count(header_bytes);
-    size.encode(value);
-    let mut bytes = Vec::new();
-    if let Sink::Count(size) = size {
-        bytes.reserve_exact(size);
-    }
+    let mut bytes = Vec::with_capacity(header_bytes + encoded_bytes(value));
     bytes.resize(header_bytes, 0);
     Sink::Append(&mut bytes).encode(value);
     bytes
 }
 
+/// The size of the encoding of `value`, in bytes.
+pub(crate) fn encoded_bytes(value: &impl Encode<()>) -> usize {
+    let mut size = 0;
+    Sink::Count(&mut size).encode(value);
+    size
+}
+
 /// One writer type for both passes of [`encode`], so that each encoder is compiled once.
 enum Sink<'a> {
-    Count(usize),
+    Count(&'a mut usize),
     Append(&'a mut Vec<u8>),
 }
 
@@ -50,7 +52,7 @@ impl Write for Sink<'_> {
 
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         match self {
-            Self::Count(size) => *size += bytes.len(),
+            Self::Count(size) => **size += bytes.len(),
             Self::Append(buffer) => buffer.extend_from_slice(bytes),
         }
         Ok(())

@@ -35,6 +35,10 @@ pub const TOPICS_MAX: u32 = 100_000;
 /// Default of the setting `partitions_per_broker_max`.
 pub const BROKER_PARTITIONS_MAX: u32 = 100_000;
 
+/// Default and maximum of the setting `metadata_bytes_max`. It is a quarter of the largest snapshot that a broker receives,
+/// because changes that cannot be rejected, such as new replicas and remote logs, enlarge the metadata further.
+pub const METADATA_BYTES_MAX: usize = 256 << 20;
+
 /// Number of key slots per partition when a topic is created.
 pub const SLOTS_PER_PARTITION: u32 = 64;
 

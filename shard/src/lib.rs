@@ -37,7 +37,7 @@ pub use authentication::{AuthenticationMode, AuthenticationOptions, OauthOptions
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
 pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;
-pub use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
+pub use corelog_engine::limits::{METADATA_BYTES_MAX, TOPIC_PARTITIONS_MAX};
 pub use corelog_engine::partition::compaction::CompactionSettings;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_engine::store::StoreSettings;

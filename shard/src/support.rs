@@ -225,6 +225,7 @@ async fn open(options: &SupportOptions) -> Result<Opened, ControlError> {
         .map_err(|error| ControlError::Storage(error.to_string()))?;
     let (inbound, inbound_receiver) = mpsc::channel(INBOUND_MAX);
     let mut control_options = ControlOptions::new(directory, options.start.broker);
+    control_options.metadata_bytes_max = options.defaults.limits.metadata_bytes_max;
     control_options.counters = Arc::clone(&options.control_faults);
     control_options.peers = options.peers.as_ref().map(|peers| PeerOptions {
         listen: peers.listen,

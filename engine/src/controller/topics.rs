@@ -11,8 +11,8 @@ use super::pools::{Pool, PoolFit};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, TenantId, TopicId};
 use crate::limits::{
-    BROKER_PARTITIONS_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
-    TOPICS_MAX,
+    BROKER_PARTITIONS_MAX, METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION,
+    TOPIC_PARTITIONS_MAX, TOPICS_MAX,
 };
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
@@ -50,6 +50,8 @@ pub struct TopicLimits {
     pub partitions_per_topic_max: u32,
     /// Maximum partition replicas on one broker, including those of internal topics.
     pub partitions_per_broker_max: u32,
+    /// Maximum encoded size of the metadata in bytes, up to [`METADATA_BYTES_MAX`]. See [`crate::metadata::SizeLimit`].
+    pub metadata_bytes_max: usize,
 }
 
 impl Default for TopicLimits {
@@ -58,6 +60,7 @@ impl Default for TopicLimits {
             topics_max: TOPICS_MAX,
             partitions_per_topic_max: TOPIC_PARTITIONS_MAX,
             partitions_per_broker_max: BROKER_PARTITIONS_MAX,
+            metadata_bytes_max: METADATA_BYTES_MAX,
         }
     }
 }

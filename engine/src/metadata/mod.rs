@@ -32,6 +32,7 @@ mod redrives;
 mod rejection;
 mod remote_log;
 pub mod settings;
+mod size_limit;
 pub mod slots;
 pub mod snapshot;
 pub mod subscriptions;
@@ -58,6 +59,7 @@ pub use settings::{
     GroupConfig, GroupSetting, KeyOrder, ListEdit, Partitioner, Setting, SettingDescription,
     SettingKind, TimestampType, TopicSettings,
 };
+pub use size_limit::SizeLimit;
 
 pub use votes::{Leadership, VoterSet, Votes, commit_quorum, fence_quorum};
 
