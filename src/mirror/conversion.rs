@@ -6,17 +6,17 @@
 //! 3. A record without a message id gets the one that the source derives from its topic id, partition and offset,
 //!    unless its batch has a record that an id could take above a limit of the target.
 //! 4. A record with a large payload refers to the copy in the target.
-//! 5. No reserved header is repeated, even if an earlier version of the source accepted that.
+//! 5. Every record passes [`headers::check`], even if an earlier version of the source accepted other headers.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_batch::compaction::{empty_batch, placeholder, without_producer};
-use corelog_batch::headers::{self, MESSAGE_ID, OBJECT, derived_message_id};
+use corelog_batch::headers::{self, MESSAGE_ID, OBJECT, Packed, derived_message_id};
 use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::transaction::Visibility;
 use corelog_batch::{
-    BATCH_DECOMPRESSED_BYTES_MAX, BatchBuilder, BatchHeader, BatchOptions, COPY_BYTES_MAX,
+    BATCH_DECOMPRESSED_BYTES_MAX, BatchBuilder, BatchHeader, BatchOptions, COPY_BYTES_MAX, Codec,
     HEADER_BYTES, HeaderRef, NO_LEADER_EPOCH, NO_TIMESTAMP, RecordRef, record_refs,
 };
 use corelog_client::wire::FetchPartitionData;
@@ -62,6 +62,23 @@ impl Fetched {
             }
         }
         Ok(fetched)
+    }
+
+    /// The base offset of the batch that contains `offset`, if its records from there might not fit once they are
+    /// compressed again.
+    ///
+    /// # Errors
+    /// If that batch cannot be decoded.
+    pub fn indivisible_batch_at(&self, offset: i64) -> Result<Option<i64>, Failure> {
+        for (header, batch) in &self.visible {
+            if (header.base_offset + 1..header.next_offset()).contains(&offset)
+                && header.codec() != Ok(Codec::None)
+                && has_large_record(&decompress(batch)?)
+            {
+                return Ok(Some(header.base_offset));
+            }
+        }
+        Ok(None)
     }
 
     /// Calls `visit` for the records from `offset`, until it returns false.
@@ -119,8 +136,6 @@ pub struct Converter {
     pub batches: Vec<Bytes>,
     pub records: u64,
     pub bytes: usize,
-    /// Why no broker would accept the record at [`Self::end`].
-    pub obstacle: Option<Failure>,
 }
 
 impl Converter {
@@ -133,7 +148,6 @@ impl Converter {
             batches: Vec::new(),
             records: 0,
             bytes: 0,
-            obstacle: None,
         }
     }
 
@@ -162,7 +176,7 @@ impl Converter {
     }
 
     /// Converts the part of a batch that follows the earlier ones. Stops before the first record whose payload is not
-    /// in `copies` or that is an [obstacle](Self::obstacle), and returns whether the batch is complete.
+    /// in `copies`, and returns whether the batch is complete.
     ///
     /// # Errors
     /// If the batch cannot be decoded or encoded.
@@ -176,9 +190,7 @@ impl Converter {
             return Ok(true);
         }
         let body = decompress(batch)?;
-        // Only the original encoding of such a record is certain to fit.
-        let adds_ids =
-            corelog_batch::record_lengths(&body).all(|bytes| bytes <= EXTENDED_BYTES_MAX);
+        let adds_ids = !has_large_record(&body);
         let needs_id = |record: &RecordRef<'_>| adds_ids && !has_id(record);
         let mut is_portable = header.base_offset >= self.end;
         for record in record_refs(header, &body) {
@@ -230,14 +242,8 @@ impl Converter {
             let value = copy.as_ref().map(|it| it.0.as_bytes()).or(record.value);
             let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
             let headers = headers::without_repeats(headers.chain(id));
-            if let Err(cause) = headers::check(headers.clone()) {
-                self.obstacle = Some(Failure::new(format!(
-                    "the record at offset {offset} cannot be copied ({cause}); to continue, delete the source's \
-                     records before offset {}",
-                    offset + 1
-                )));
-                return self.finish(header, open).map(|()| false);
-            }
+            let packed = Packed::new(headers.clone());
+            let headers = packed.replace(headers);
             let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
             let appended = builder.append_with(timestamp_ms, record.key, value, headers);
             appended.map_err(invalid)?;
@@ -270,6 +276,11 @@ fn decompress(batch: &Bytes) -> Result<Bytes, Failure> {
     corelog_batch::decompress(batch, BATCH_DECOMPRESSED_BYTES_MAX).map_err(invalid)
 }
 
+/// Whether a decompressed batch has a record that is certain to fit only in its original encoding.
+fn has_large_record(body: &Bytes) -> bool {
+    corelog_batch::record_lengths(body).any(|bytes| bytes > EXTENDED_BYTES_MAX)
+}
+
 fn has_id(record: &RecordRef<'_>) -> bool {
     headers::message_id(record.headers.clone()).is_some()
 }
@@ -281,8 +292,6 @@ fn invalid(error: impl std::fmt::Display) -> Failure {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-
-    use corelog_batch::Codec;
 
     use super::*;
 
@@ -322,6 +331,7 @@ mod tests {
             let body = corelog_batch::decompress(batch, 1 << 20).unwrap();
             found.extend(record_refs(&header, &body).map(Result::unwrap).map(|it| {
                 let id = corelog_batch::headers::last(it.headers.clone(), MESSAGE_ID).unwrap();
+                assert_eq!(headers::check(it.headers.clone()), Ok(()));
                 let object = PayloadRef::from_headers(it.headers.clone()).map(|it| it.id);
                 (
                     it.offset(&header),
@@ -353,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_earlier_versions_are_normalized_or_reported() {
+    fn records_of_earlier_versions_are_normalized() {
         let header = |name: &'static str, value: &'static str| HeaderRef {
             key: name.as_bytes(),
             value: Some(value.as_bytes()),
@@ -366,10 +376,13 @@ mod tests {
         let batch = builder.build().unwrap().freeze();
         let mut converter = Converter::new([1; 16], 0, 0);
         let pushed = converter.push(&BatchHeader::parse(&batch).unwrap(), &batch, &Copies::new());
-        assert!(!pushed.unwrap());
-        assert_eq!(decode(&converter, 0), [(0, "last".into(), None)]);
+        assert!(pushed.unwrap());
+        let derived = derived_message_id(&[1; 16], 0, 1);
+        assert_eq!(
+            decode(&converter, 0),
+            [(0, "last".into(), None), (1, derived, None)]
+        );
         assert!(!converter.batches[0].windows(5).any(|text| text == b"first"));
-        assert!(converter.obstacle.unwrap().message.contains("offset 1 "));
     }
 
     #[test]

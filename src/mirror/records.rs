@@ -451,12 +451,17 @@ impl Copier {
         }
         progress.unconfirmed = None;
         let mut converter = Converter::new(read.topic_id.0, read.key.1, progress.position);
-        if !is_estimate {
-            converter.skip_to(read.offset);
+        // Without the batch at the log start offset, it is unknown whether the copy can start there.
+        let lacks_batch = fetched.start.is_none() && read.offset < data.high_watermark;
+        if !is_estimate && !lacks_batch && progress.position < read.offset {
+            // Such a batch is copied whole. The mirror then deletes its start, as it does after any deletion in the source.
+            let whole = fetched.indivisible_batch_at(read.offset)?;
+            let whole = whole.filter(|base| *base >= progress.position);
+            converter.skip_to(whole.unwrap_or(read.offset));
         }
         // A new mirror also skips to the log start offset of its source, which is not a loss.
         if progress.position > 0 && progress.position < converter.end {
-            let (from, to) = (progress.position, read.offset);
+            let (from, to) = (progress.position, converter.end);
             self.mirror.metrics.count_skipped(&read.key.0, to - from);
             self.mirror.output.note(&format!(
                 "{}: the source deleted the offsets from {from} to {to} before they were copied",
@@ -470,12 +475,6 @@ impl Copier {
         {
             if converter.push(header, batch, &copies)? {
                 batches.next();
-            } else if let Some(obstacle) = converter.obstacle.take() {
-                // The records before it are appended first.
-                if converter.batches.is_empty() {
-                    return Err(obstacle);
-                }
-                break;
             } else if let Some(payloads) = payloads.take() {
                 copies = copy_payloads(payloads, &read.key.0, &fetched, converter.end).await?;
                 self.mirror.metrics.count_payloads(&read.key.0, &copies);

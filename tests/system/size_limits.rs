@@ -1,26 +1,48 @@
 //! Whatever a broker accepts can also be replicated, tiered, restored and mirrored.
 
 use bytes::Bytes;
+use corelog_batch::headers::{APPLICATION_HEADERS_MAX, PACKED_HEADERS};
+use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_batch::{
-    BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, BatchBuilder, BatchOptions, Codec, HEADER_BYTES,
-    batches, decompress, record_refs,
+    BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, BatchBuilder, BatchHeader, BatchOptions, Codec,
+    Compression, HEADER_BYTES, HeaderRef, batches, decompress, recompress, record_refs,
 };
-use corelog_engine::limits::{SETTING_VALUE_BYTES_MAX, TOPIC_NAME_BYTES_MAX};
+use corelog_engine::limits::{SETTING_VALUE_BYTES_MAX, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
+use corelog_tests::broker::{Broker, Options};
 use corelog_tests::kafka::Connection;
 use corelog_tests::object_store::directory_arguments;
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
-use corelog_tests::zones::leader;
+use corelog_tests::zones::{TestCluster, leader};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
+use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
+use crate::request_costs::records::plant_in;
 use crate::{mirror, restore};
 
 const THROTTLED_REPLICAS: [&str; 2] = [
     "leader.replication.throttled.replicas",
     "follower.replication.throttled.replicas",
 ];
+
+fn is_long() -> bool {
+    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
+}
+
+/// Starts one broker whose upload sessions have the default lifetime.
+fn start_broker(arguments: Vec<String>) -> Fixture {
+    let options = Options {
+        cores: 1,
+        is_cluster_member: true,
+        arguments,
+        ..Options::default()
+    };
+    Fixture {
+        cluster: TestCluster::standalone(Broker::start(options).unwrap()),
+    }
+}
 
 /// A batch of one record that has exactly `bytes` before compression.
 fn batch_of_size(bytes: usize, codec: Codec) -> Bytes {
@@ -164,7 +186,7 @@ fn largest_batches_of_the_smallest_memory_budget_pass_through_all_paths() {
 #[test]
 fn largest_batches_of_the_format_pass_through_all_paths() {
     let mut published = vec![batch_of_size(BATCH_BYTES_MAX, Codec::None)];
-    if std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1") {
+    if is_long() {
         published.extend([
             batch_of_size(HEADER_BYTES + BATCH_DECOMPRESSED_BYTES_MAX, Codec::Zstd),
             batch_of_count(corelog_batch::BatchLimits::default().records_max as usize),
@@ -172,4 +194,226 @@ fn largest_batches_of_the_format_pass_through_all_paths() {
         ]);
     }
     pass_through_all_paths("128MiB", &published);
+}
+
+/// Waits until `is_done` holds for the states of `count` partitions. Only a lack of progress counts as a hang.
+#[track_caller]
+fn wait_for_partitions(fixture: &Fixture, topic: &str, count: usize, is_done: fn(&Value) -> bool) {
+    let mut done = 0;
+    while done < count {
+        done = wait::for_value("more partitions are done", || {
+            // A description of many partitions is expensive.
+            std::thread::sleep(std::time::Duration::from_micros(200 * count as u64));
+            let (_, topic) = fixture.request("GET", &format!("/v1/topics/{topic}"), &Value::Null);
+            let states = topic["partition_states"].as_array()?.iter();
+            Some(states.filter(|state| is_done(state)).count()).filter(|now| *now > done)
+        });
+    }
+}
+
+/// Moves the only record of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
+/// for a mirror, each in a cluster of its own.
+fn restore_and_mirror(
+    source: &Fixture,
+    arguments: &[String],
+    topic: &str,
+    partitions: usize,
+    verify: impl Fn(&Fixture),
+) {
+    let change = json!({ "settings": { "local.retention.ms": "1" } });
+    source.call("PATCH", &format!("/v1/topics/{topic}"), &change);
+    wait_for_partitions(source, topic, partitions, |state| {
+        state["remote"]["local_start_offset"] == 1
+    });
+    let has_record = |state: &Value| state["high_watermark"] == 1;
+
+    let restored = start_broker(arguments.to_vec());
+    restore::succeed(&restored, &format!("restore {topic}"));
+    wait_for_partitions(&restored, topic, partitions, has_record);
+    verify(&restored);
+    drop(restored);
+
+    let target = start_broker(arguments.to_vec());
+    let _mirror = mirror::start(source, &target);
+    wait_for_partitions(&target, topic, partitions, has_record);
+    verify(&target);
+}
+
+/// Without `CORELOG_LONG=1`, the payload is small.
+#[test]
+fn largest_payload_is_restored_and_mirrored() {
+    let size = if is_long() {
+        PAYLOAD_BYTES_MAX as usize
+    } else {
+        LARGE_BYTES
+    };
+    let store = Scratch::new("corelog-size-limits").unwrap();
+    let arguments = directory_arguments(store.path());
+    let source = start_broker(arguments.clone());
+    source.create_topic("videos", 1, json!({ "remote.storage.enable": "true" }));
+    let body = sample(size, 1);
+    let upload = json!({ "size": size, "sha256": sha256(&body) });
+    let session = source.post("/v1/topics/videos/uploads", upload);
+    success(&put(&session, &body));
+    source.publish_json("videos", json!([{ "upload_id": session["upload_id"] }]));
+
+    restore_and_mirror(&source, &arguments, "videos", 1, |copy| {
+        assert_refers_to(
+            &copy.get("/v1/topics/videos/partitions/0/messages/0"),
+            &body,
+        );
+    });
+}
+
+/// Without `CORELOG_LONG=1`, the topic has few partitions.
+#[test]
+fn topic_with_the_most_partitions_is_restored_and_mirrored() {
+    let partitions = if is_long() {
+        TOPIC_PARTITIONS_MAX as usize
+    } else {
+        20
+    };
+    let store = Scratch::new("corelog-size-limits").unwrap();
+    let arguments = directory_arguments(store.path());
+    let source = start_broker(arguments.clone());
+    let settings = json!({ "remote.storage.enable": "true", "corelog.partitioner": "routed" });
+    let topic = json!({ "name": "wide", "partitions": partitions - 1, "settings": settings });
+    source.post("/v1/topics", topic);
+    // The last partition takes every other slot, which gives the topic the largest slot table.
+    let slots = Vec::from_iter((0..corelog_batch::ROUTED_SLOTS).step_by(2));
+    source.call("PATCH", "/v1/topics/wide", &json!({ "move_slots": slots }));
+    wait_for_partitions(&source, "wide", partitions, |state| {
+        state["high_watermark"] == 0
+    });
+    wait::until("the cutover is complete", || {
+        let topic = source.get("/v1/topics/wide");
+        let mut cutovers = topic["slots"]["cutovers"].as_array().unwrap().iter();
+        cutovers.all(|cutover| cutover["offset"].is_u64())
+    });
+    let message = |index: usize| json!({ "partition": index, "payload": index.to_string() });
+    for messages in Vec::from_iter((0..partitions).map(message)).chunks(100) {
+        source.publish_json("wide", json!(messages));
+    }
+
+    let ranges = |fixture: &Fixture| fixture.get("/v1/topics/wide")["slots"]["ranges"].take();
+    restore_and_mirror(&source, &arguments, "wide", partitions, |copy| {
+        assert!(ranges(copy) == ranges(&source));
+        for index in 0..partitions {
+            let message = copy.get(&format!("/v1/topics/wide/partitions/{index}/messages/0"));
+            assert_eq!(message["payload"], index.to_string());
+        }
+    });
+}
+
+#[test]
+fn rest_of_a_batch_that_fits_only_in_its_original_compression_is_mirrored() {
+    // The repetitions are further apart than the window of zstd's default level.
+    let mut state = 1_u64;
+    let noise = std::iter::repeat_with(|| {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (state >> 56) as u8
+    });
+    let value = Vec::from_iter(noise.take(2_200_000)).repeat(16);
+    let mut builder = BatchBuilder::new(BatchOptions {
+        batch_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
+        ..BatchOptions::default()
+    });
+    builder.append(1, None, Some(b"deleted"), &[]).unwrap();
+    builder.append(1, None, Some(&value), &[]).unwrap();
+    let plain = builder.build().unwrap();
+    let compress = |level| {
+        let (header, codec) = (BatchHeader::parse(&plain).unwrap(), Codec::Zstd);
+        recompress(header, &plain[HEADER_BYTES..], Compression { codec, level }).unwrap()
+    };
+    assert!(compress(None).len() > BATCH_BYTES_MAX);
+
+    let start = || start_broker(vec!["--memory-bytes-per-core=128MiB".into()]);
+    let (source, target) = (start(), start());
+    source.create_topic(
+        "large",
+        1,
+        json!({ "max.message.bytes": BATCH_BYTES_MAX.to_string() }),
+    );
+    let mut kafka = source.broker().kafka().unwrap();
+    let response = kafka
+        .produce("large", 0, compress(Some(17)).freeze())
+        .unwrap();
+    assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
+    let deletion = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
+    source.post("/v1/topics/large/messages:delete", deletion);
+
+    let _mirror = mirror::start(&source, &target);
+    wait_for_partitions(&target, "large", 1, |state| {
+        state["log_start_offset"] == 1 && state["high_watermark"] == 2
+    });
+    let fetched = target
+        .broker()
+        .kafka()
+        .unwrap()
+        .fetch("large", 0, 1)
+        .unwrap();
+    assert!(values(fetched.records.to_bytes()).pop() == Some(value.into()));
+}
+
+#[test]
+fn record_of_an_earlier_version_with_too_many_headers_is_mirrored() {
+    let (mut source, target) = (Fixture::standalone(), Fixture::standalone());
+    source.create_topic("legacy", 1, json!({}));
+    let header = HeaderRef {
+        key: b"a",
+        value: Some(b"b"),
+    };
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let headers = vec![header; APPLICATION_HEADERS_MAX + 2];
+    builder.append(1, None, Some(b"old"), &headers).unwrap();
+    let kafka = source.broker().kafka().unwrap();
+    let broker = &mut source.cluster.brokers[0];
+    plant_in(broker, kafka, "legacy", &builder.build().unwrap().freeze());
+    broker.restart().unwrap();
+    source.publish("legacy", &[("key", "new")]);
+
+    let _mirror = mirror::start(&source, &target);
+    assert_values(&target, "legacy", &["old", "new"].map(Bytes::from));
+    let message = target.get("/v1/topics/legacy/partitions/0/messages/0");
+    let copied = message["headers"].as_array().unwrap();
+    assert_eq!(copied[0]["name"], PACKED_HEADERS);
+    assert_eq!(copied[0]["value"], "\x02a\x02b".repeat(3));
+    let kept = copied.iter().filter(|header| header["name"] == "a");
+    assert_eq!(kept.count(), headers.len() - 3);
+}
+
+#[test]
+fn metadata_stops_growing_at_its_limit() {
+    let fixture = restore::start(vec!["--metadata-bytes-max=64KiB".into()], &["a", "b", "c"]);
+    let assert_rejected = |(_, problem): (u16, Value)| {
+        assert_eq!(problem["type"], "policy_violation", "{problem}");
+        assert!(problem.to_string().contains("metadata_bytes_max (65536)"));
+    };
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    for name in names {
+        fixture.create_topic(name, 1, json!({ "corelog.partitioner": "routed" }));
+    }
+    let alter = |name: &str, change: Value| {
+        fixture.request("PATCH", &format!("/v1/topics/{name}"), &change)
+    };
+    // Each of these slot tables has about 12 KB.
+    let scatter = json!({ "move_slots": Vec::from_iter((0..2_400).step_by(2)) });
+    let is_accepted = |name: &&str| alter(name, scatter.clone()).0 < 300;
+    let accepted = names.into_iter().take_while(is_accepted).count();
+    assert!((3..6).contains(&accepted), "{accepted}");
+
+    assert_rejected(alter("h", scatter.clone()));
+    assert_rejected(alter("h", json!({ "partitions": 100 })));
+    let wide = json!({ "name": "wide", "partitions": 100 });
+    assert_rejected(fixture.request("POST", "/v1/topics", &wide));
+    assert_eq!(fixture.get("/v1/topics/h")["partitions"], 1);
+
+    assert_eq!(
+        alter("h", json!({ "settings": { "retention.ms": "1000" } })).0,
+        200
+    );
+    fixture.call("DELETE", "/v1/topics/a", &Value::Null);
+    assert_eq!(alter("h", scatter).0, 200);
 }

@@ -7,7 +7,7 @@ mod http;
 mod http_bodies;
 mod kafka;
 mod readers;
-mod records;
+pub mod records;
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};

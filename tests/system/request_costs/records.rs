@@ -8,6 +8,7 @@ use bytes::Bytes;
 use corelog_batch::headers::{APPLICATION_HEADERS_MAX, DELIVER_AT, MESSAGE_ID, OBJECT};
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec, HeaderRef};
 use corelog_tests::access::Access;
+use corelog_tests::broker::Broker;
 use corelog_tests::{kafka, wait};
 use corelog_wire::*;
 use serde_json::{Value, json};
@@ -432,17 +433,21 @@ fn record_with_the_most_headers_can_be_retried_dead_lettered_mirrored_and_redriv
     fixture.read_back();
 }
 
+fn plant(secured: &mut Secured, user: &str, topic: &str, batch: &Bytes) {
+    let kafka = secured.kafka(0, &secured.user(user));
+    plant_in(&mut secured.cluster.brokers[0], kafka, topic, batch);
+}
+
 /// Stores a batch that only earlier versions accept, by overwriting a valid one of the same size in an empty topic.
 /// Leaves the broker stopped.
-fn plant(secured: &mut Secured, user: &str, topic: &str, batch: &Bytes) {
+pub fn plant_in(broker: &mut Broker, mut kafka: kafka::Connection, topic: &str, batch: &Bytes) {
     let timestamp_ms = BatchHeader::parse(batch).unwrap().max_timestamp_ms;
     let mut candidates = (0..=batch.len())
         .rev()
         .map(|bytes| batch_at(timestamp_ms, Codec::None, 1, bytes, &[]));
     let valid = candidates.find(|valid| valid.len() == batch.len()).unwrap();
-    let outcomes = produce(&mut secured.kafka(0, &secured.user(user)), topic, &valid, 1);
+    let outcomes = produce(&mut kafka, topic, &valid, 1);
     assert!(outcomes[0].code.is_none(), "{outcomes:?}");
-    let broker = &mut secured.cluster.brokers[0];
     broker.stop().unwrap();
     // The base offset, the length and the leader epoch stay.
     let kept_bytes = 16;
