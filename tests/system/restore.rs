@@ -585,6 +585,28 @@ fn corrupt_or_missing_state_is_a_finding() {
 }
 
 #[test]
+fn corrupt_state_is_reported_without_an_upload_of_partition_0_and_is_replaced() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, mut arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    arguments.push("--object-sweep-interval-ms=2s".into());
+    let source = start(arguments, &[]);
+    let settings = json!({ "remote.storage.enable": "true", "local.retention.ms": "1" });
+    source.create_topic("events", 2, settings);
+    source.publish_json("events", json!([{ "partition": 1, "payload": "only" }]));
+    wait_for_topic_state(directory, |state| state.logs[1].manifest.is_some());
+    wait::until("the check reports the state", || {
+        for path in files_named(directory, ".state") {
+            drop(fs::write(path, "corrupt"));
+        }
+        let found = findings(directory, &store(&source, "check events").0);
+        found.iter().any(|(kind, _)| kind == "corrupt")
+    });
+    wait::until("the state is replaced", || {
+        store(&source, "check events").1.is_none()
+    });
+}
+
+#[test]
 fn check_reports_missing_corrupt_and_orphaned_objects() {
     let scratch = Scratch::new("corelog-restore").unwrap();
     let directory = scratch.path();

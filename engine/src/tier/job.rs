@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::cache::{Cache, Miss};
-use super::format::{Extent, Kind, METADATA_BYTES_MAX, ObjectName, encode};
+use super::format::{Extent, Kind, METADATA_BYTES_MAX, ObjectName, decode, encode};
 use super::manifest::{Retention, plan};
 use super::reads::Reader;
 use super::state::{TopicState, state_name};
@@ -22,7 +22,7 @@ use crate::metadata::RemoteLog;
 use crate::pacer::Pacer;
 use crate::partition::Replica;
 use crate::partition::protocol::mutations::{Rule, holds};
-use crate::store::{PATHS_MAX, StoreId, StoreRequest, StoreResponse, StoreResult};
+use crate::store::{PATHS_MAX, StoreError, StoreId, StoreRequest, StoreResponse, StoreResult};
 
 /// A job is abandoned after this many consecutive failures of a write.
 const WRITE_ATTEMPTS_MAX: u32 = 3;
@@ -35,6 +35,8 @@ pub(super) enum Stage {
     Commit(Option<(Extent, Option<LeaderEpoch>)>),
     /// Write the state of the topic.
     State,
+    /// Read this state of the topic again.
+    CheckState(ObjectName),
     Sweep(Sweeps, Option<Vec<String>>),
     /// Find the newest manifest after a recovery of the cluster. Has the last listed path, and whether that is final.
     Resync(Option<String>, bool),
@@ -47,10 +49,10 @@ pub(super) enum Outcome {
     Propose(RemoteLog),
     /// The sweep is finished, except for these listings.
     Swept(Sweeps),
-    /// The state of the topic is written, and nothing remains to be done.
-    StateWritten,
-    /// The sweep did not find the current state of the topic.
-    StateMissing,
+    /// The store has the state of the topic, and nothing remains to be done.
+    StateStored,
+    /// The current state of the topic is missing or corrupt.
+    StateLost,
     Failed,
 }
 
@@ -232,10 +234,11 @@ impl Job {
             }
             Stage::State => {
                 self.write_state(cx);
-                self.stage = Stage::Done(Outcome::StateWritten);
+                self.stage = Stage::Done(Outcome::StateStored);
             }
-            Stage::Sweep(sweeps, Some(listed)) if sweeps.lacks_state(listed) => {
-                self.stage = Stage::Done(Outcome::StateMissing);
+            Stage::CheckState(name) => {
+                let (path, range) = (name.path(id), 0..METADATA_BYTES_MAX);
+                self.request(StoreRequest::Get { path, range }, cx);
             }
             Stage::Sweep(sweeps, None) => {
                 let request = sweeps.request(id);
@@ -332,6 +335,15 @@ impl Job {
             (Stage::Resync(newest, is_final), Ok(StoreResponse::Listed(mut paths))) => {
                 *is_final = paths.len() < PATHS_MAX;
                 *newest = paths.pop().or(newest.take());
+            }
+            (Stage::CheckState(name), Ok(StoreResponse::Data(bytes)))
+                if decode::<TopicState>(&bytes).is_ok() =>
+            {
+                self.stored_state = Some(*name);
+                self.stage = Stage::Done(Outcome::StateStored);
+            }
+            (Stage::CheckState(_), Ok(_) | Err(StoreError::NotFound)) => {
+                self.stage = Stage::Done(Outcome::StateLost);
             }
             (Stage::Done(_), Ok(_)) => {}
             _ => self.stage = Stage::Done(Outcome::Failed),

@@ -314,7 +314,7 @@ impl Leadership {
         if cx.now >= self.next_search && remote.is_some() {
             self.next_search = cx.now.plus_ms(cx.env.settings.store.sweep_interval_ms);
             self.sweeps.search_from(id, Offset::ZERO);
-            self.sweeps.keep_state(self.topic_state.stored());
+            self.topic_state.schedule_check();
         }
         let replica = partitions.get_mut(id).filter(|it| it.is_ready_leader());
         let Some(replica) = replica.filter(|it| it.log().phase() == LogPhase::Ready) else {
@@ -355,6 +355,9 @@ impl Leadership {
         if self.topic_state.is_due() {
             self.topic_state.on_started(cx.now);
             return Some(Stage::State);
+        }
+        if let Some(name) = self.topic_state.take_check() {
+            return Some(Stage::CheckState(name));
         }
         // Sweeps and other jobs alternate, so that neither a long sweep nor its failures stop the uploads.
         let sweeps = self.sweeps.is_due() && cx.now >= self.next_sweep;
@@ -412,8 +415,11 @@ impl Leadership {
                 self.failures = 0;
                 self.propose(id, job.version, next, cx);
             }
-            Some(Outcome::StateWritten) => {}
-            Some(Outcome::StateMissing) => self.topic_state.on_missing(),
+            Some(Outcome::StateStored) => {}
+            Some(Outcome::StateLost) => {
+                self.topic_state.on_lost();
+                self.sweeps.keep_state(None);
+            }
             Some(Outcome::Swept(remainder)) => {
                 self.sweeps.merge(remainder);
 

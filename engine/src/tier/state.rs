@@ -1,7 +1,8 @@
 //! Keeps the store's copy of a topic's metadata current, so that a restore does not depend on the last upload.
 //!
 //! The leader of partition 0 writes a [`TopicState`] when its epoch begins and after every change. An upload can take
-//! minutes, so it writes a state that becomes due between two of its parts.
+//! minutes, so it writes a state that becomes due between two of its parts. With each search for orphans it reads the state
+//! again, and replaces it if it is missing or corrupt.
 //!
 //! Invariants:
 //! 1. The name of a state starts with two numbers that never decrease in the metadata log, so the last name in a listing is
@@ -85,6 +86,8 @@ pub(super) struct StateSchedule {
     /// The last state that was verified in this leader epoch.
     stored: Option<ObjectName>,
     is_due: bool,
+    /// Whether `stored` is to be read again.
+    needs_check: bool,
     /// The revision of the last attempt, and the earliest time of another attempt with that revision.
     revision: u64,
     next_attempt: Monotonic,
@@ -121,13 +124,20 @@ impl StateSchedule {
 
     pub fn on_stored(&mut self, name: ObjectName) {
         self.stored = Some(name);
+        self.needs_check = false;
     }
 
-    pub fn on_missing(&mut self) {
+    pub fn on_lost(&mut self) {
         self.stored = None;
     }
 
-    pub fn stored(&self) -> Option<ObjectName> {
+    pub fn schedule_check(&mut self) {
+        self.needs_check = true;
+    }
+
+    /// The state to read again, if that is due.
+    pub fn take_check(&mut self) -> Option<ObjectName> {
         self.stored
+            .filter(|_| core::mem::take(&mut self.needs_check))
     }
 }

@@ -80,12 +80,6 @@ impl Sweeps {
         }
     }
 
-    /// Whether this is a complete listing of the states that does not have the current one.
-    pub fn lacks_state(&self, listed: &[String]) -> bool {
-        let is_current = |path: &String| ObjectName::parse(path) == self.state;
-        self.state.is_some() && listed.len() < PATHS_MAX && !listed.iter().any(is_current)
-    }
-
     /// The listing that continues this one.
     pub fn remainder(&self, listed: &[String], has_garbage: bool) -> Self {
         match listed.get(PATHS_MAX - 1) {

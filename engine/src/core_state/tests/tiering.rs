@@ -161,7 +161,7 @@ fn state_does_not_wait_for_a_slow_upload() {
 }
 
 #[test]
-fn missing_state_is_written_again() {
+fn missing_or_corrupt_state_is_written_again() {
     let mut broker = Broker::with(|settings| {
         (settings.store.grace_ms, settings.store.sweep_interval_ms) = (4_000, 5_000);
     });
@@ -169,7 +169,15 @@ fn missing_state_is_written_again() {
     broker.advance_ms(4_000);
     broker.objects.clear();
     broker.advance_ms(15_000);
+    let written = paths(&broker, ".state");
+    assert_eq!(written.len(), 1);
+    broker.advance_ms(15_000);
+    assert_eq!(paths(&broker, ".state"), written);
+
+    broker.objects.insert(written[0].clone(), "corrupt".into());
+    broker.advance_ms(15_000);
     assert_eq!(paths(&broker, ".state").len(), 1);
+    assert!(stored_state(&broker).description.settings.is_tiered());
 }
 
 #[test]

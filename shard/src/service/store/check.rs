@@ -152,7 +152,7 @@ impl Check<'_> {
             u128::from_be_bytes(id.topic.0),
             if id == from { offset } else { 0 },
         );
-        if id.partition == PartitionIndex::ZERO && offset == 0 && log.manifest.is_some() {
+        if offset == 0 && shard.image(|image| first_uploaded(image, id.topic)) == Some(id) {
             self.topic_state(id.topic).await?;
         }
         let (mut window, mut manifest) = (Window::default(), Manifest::default());
@@ -445,6 +445,12 @@ impl Check<'_> {
         let last = topics.get(LISTINGS_MAX - 1);
         Ok(last.map(|it| Cursor::OrphanedTopics(Some(u128::from_be_bytes(it.0)))))
     }
+}
+
+/// The first partition of a topic that has a manifest. Without one, there is nothing to restore.
+fn first_uploaded(image: &Image, topic: TopicId) -> Option<PartitionId> {
+    let mut partitions = image.topic(topic)?.iter();
+    partitions.find_map(|(id, partition)| partition.remote.as_ref()?.manifest.map(|_| id))
 }
 
 fn number(id: ObjectId) -> u128 {
