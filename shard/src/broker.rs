@@ -385,6 +385,7 @@ impl Broker {
                         horizon_ms: options.producer_horizon_ms,
                         memory_bytes: resources.producer_state_bytes,
                     },
+                    floors: directory.floors().of_core(&image, broker, core),
                     replication,
                     store: options.store_settings,
                     compaction: options.compaction,
@@ -753,6 +754,7 @@ fn support_options(
         data_dir: options.data_dir.clone(),
         identity: directory.identity(),
         losses: directory.losses().clone(),
+        floors: directory.floors().clone(),
         start: BrokerStart {
             broker,
             incarnation,
@@ -828,6 +830,7 @@ async fn run(setup: CoreSetup) {
     }
     spawn_local(sweep_sessions(Rc::clone(&shard))).detach();
     spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
+    spawn_local(report_floors(Rc::clone(&shard))).detach();
     let tenant_inboxes = TenantInboxes::default();
     while let Ok(message) = setup.inbox.recv().await {
         if matches!(message, ToCore::Finish) {
@@ -840,6 +843,13 @@ async fn run(setup: CoreSetup) {
         }
     }
     shard.finish(SHUTDOWN_TIMEOUT).await;
+}
+
+async fn report_floors(shard: Rc<Shard>) {
+    while !shard.is_stopping() {
+        shard.report_floors();
+        corelog_runtime::sleep(support::FLOORS_INTERVAL).await;
+    }
 }
 
 async fn log_recovery_progress(shard: Rc<Shard>) {

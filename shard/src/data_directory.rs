@@ -4,26 +4,32 @@
 //!
 //! [`corelog_engine::broker`] decides when markers and directories are removed.
 
+mod floors;
 mod journal;
 pub mod loss;
 mod metadata_store;
 pub mod recovery;
+mod trial;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_engine::broker::DeletionRecovery;
+use corelog_engine::controller::last_replicas;
 use corelog_engine::disk::CONTROL_NAME;
 use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
 
 use crate::randomness::random_id;
+pub use floors::write_floors;
 pub use journal::{JournalLoss, discard_journals, has_journal_records};
 use loss::{LossList, remedy};
 pub use metadata_store::update_identity;
+use trial::ExpectedLog;
 
 /// Name of the identity file.
 const IDENTITY_NAME: &str = "corelog.identity";
@@ -58,6 +64,7 @@ pub struct DataDirectory {
     path: PathBuf,
     identity: DataDirectoryIdentity,
     losses: Losses,
+    floors: LogFloors,
     _lock: File,
 }
 
@@ -110,12 +117,19 @@ impl DataDirectory {
                 ),
             ));
         }
-        metadata_store::check(path, &identity, has_seeds)?;
-        let journals = journal::replay_intact(path)?;
+        let stored = metadata_store::check(path, &identity, has_seeds)?;
+        let floors = floors::read(path)?;
+        // Any other log that fails to recover is copied from its leader, and then needs no journal.
+        let logs = stored
+            .iter()
+            .flat_map(|stored| last_replicas(&stored.image, broker));
+        let logs = Vec::from_iter(logs.map(|log| ExpectedLog::new(log, &floors)));
+        let journals = journal::replay_intact(path, &logs)?;
         Ok(Self {
             path: path.to_path_buf(),
             identity,
             losses: Losses { journals, accepted },
+            floors,
             _lock: lock,
         })
     }
@@ -140,12 +154,17 @@ impl DataDirectory {
         &self.losses
     }
 
+    /// The floors of the logs when the directory was opened.
+    pub fn floors(&self) -> &LogFloors {
+        &self.floors
+    }
+
     /// Removes the journals after the cores have exited, so that the next start does not need them.
     ///
     /// # Errors
     /// File system errors. The next start replays the journals.
     pub fn close(self) -> io::Result<()> {
-        journal::replay_intact(&self.path).map(drop)
+        journal::replay_intact(&self.path, &[]).map(drop)
     }
 }
 

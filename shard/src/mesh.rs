@@ -17,6 +17,7 @@ use corelog_engine::ids::{
 };
 use corelog_engine::lag::LagSeries;
 use corelog_engine::load::{BrokerLoad, Traffic};
+use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::UsageTable;
@@ -213,6 +214,8 @@ impl fmt::Debug for Proposal {
 pub enum ToSupport {
     /// Stops a standalone broker that has lost acknowledged data, with this message.
     DataLost(String),
+    /// The current floors of one core's logs.
+    Floors(LogFloors),
     /// Records the first append to a log. There is no reply: the core receives the metadata record.
     InitializeLog {
         /// The partition.

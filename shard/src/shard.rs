@@ -569,6 +569,13 @@ impl Shard {
             .is_ok()
     }
 
+    /// Passes the floors of this core's logs to the support thread, which stores them.
+    pub(crate) fn report_floors(&self) {
+        let floors = self.state.borrow().floors();
+        // If the inbox is full, the previous floors remain valid.
+        let _ = self.support.try_send(ToSupport::Floors(floors));
+    }
+
     /// Reserves `bytes` in `pool`, waiting behind earlier reservations of that pool.
     pub async fn reserve(self: &Rc<Self>, pool: Pool, bytes: usize) -> Reservation {
         let mut reservation = Reservation::new(self, pool);
@@ -652,6 +659,7 @@ impl Shard {
         while !self.state.borrow().is_stopped() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
+        self.report_floors();
         // Connections close on their own. The wait is bounded in case a client does not read its
         // response.
         let deadline = deadline.min(self.now().monotonic.plus_ms(DRAIN_TIMEOUT_MS));

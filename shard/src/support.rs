@@ -38,6 +38,7 @@ use corelog_engine::disk::{CONTROL_NAME, DiskLevel};
 use corelog_engine::ids::{
     BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, TenantId,
 };
+use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
@@ -52,6 +53,8 @@ use self::controller::{run_controller, run_heartbeats, send_to_controller};
 use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
 pub use self::initial_operator::InitialOperator;
+pub(crate) use self::losses::FLOORS_INTERVAL;
+use self::losses::FloorWriter;
 use self::quotas::QuotaDriver;
 use crate::data_directory::{DeletionScan, Losses};
 use crate::links::PeerIdentity;
@@ -81,6 +84,8 @@ pub struct SupportOptions {
     pub identity: DataDirectoryIdentity,
     /// The losses that were found in it.
     pub losses: Losses,
+    /// The floors of its logs at startup.
+    pub floors: LogFloors,
     /// The registration of this broker incarnation.
     pub start: BrokerStart,
     /// The first operator, if one is configured.
@@ -365,13 +370,15 @@ struct Records {
 async fn run(
     control: Control,
     records: Records,
-    options: SupportOptions,
+    mut options: SupportOptions,
     scan: DeletionScan,
     inbox: Receiver<ToSupport>,
     cores: CoreSenders,
     health: HealthMonitor,
 ) -> Result<(), ControlError> {
     let quotas = health.quotas.clone();
+    let floors = std::mem::take(&mut options.floors);
+    let floors = FloorWriter::spawn(floors, control.clone(), &options);
     let (progress, distributed) = watch::channel(records.after);
     let (stop_tracking, stopped) = oneshot::channel();
     let tracking = losses::track_store(
@@ -438,9 +445,11 @@ async fn run(
                     .await
                     .and(Err(ControlError::DataLost(message)));
             }
+            Ok(ToSupport::Floors(newer)) => floors.update(newer),
             Ok(message) => drop(tokio::spawn(Arc::clone(&support).serve(message))),
         }
     }
+    floors.finish().await;
     drop(stop_tracking);
     let _ = tracking.await;
     control.shutdown().await
@@ -555,7 +564,7 @@ impl Support {
                 );
             }
             ToSupport::Quota(core, request) => self.quotas.serve(core, request, &self.cores).await,
-            ToSupport::Stop | ToSupport::DataLost(_) => {}
+            ToSupport::Stop | ToSupport::DataLost(_) | ToSupport::Floors(_) => {}
         }
     }
 

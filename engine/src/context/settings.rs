@@ -3,7 +3,7 @@
 use crate::group;
 use crate::ids::{BrokerId, CoreIndex, IncarnationId};
 use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
-use crate::log::{JournalSettings, LogSettings, PreallocationSettings};
+use crate::log::{JournalSettings, LogFloors, LogSettings, PreallocationSettings};
 use crate::partition::protocol::ReplicationSettings;
 use crate::producer::ProducerLimits;
 use crate::share::ShareSettings;
@@ -29,6 +29,8 @@ pub struct CoreSettings {
     pub log: LogSettings,
     /// The journal that combines small writes of many logs.
     pub journal: JournalSettings,
+    /// The offsets that this core's logs had reached before the broker started.
+    pub floors: LogFloors,
     /// Group coordinator settings.
     pub group: group::Settings,
     /// The limits of share groups.
@@ -58,6 +60,7 @@ impl CoreSettings {
             fetches_waiting_max: FETCHES_WAITING_PER_CORE_MAX,
             log: LogSettings::default(),
             journal: JournalSettings::default(),
+            floors: LogFloors::default(),
             group: group::Settings::default(),
             share: ShareSettings::default(),
             store: Default::default(),

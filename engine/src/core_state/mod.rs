@@ -51,6 +51,7 @@ use crate::effect::{Effects, Event};
 use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TopicId};
 use crate::load::{BrokerLoad, FollowerLoad, Traffic};
+use crate::log::LogFloors;
 use crate::metadata::Image;
 use crate::partition::Replica;
 use crate::quota::UsageTable;
@@ -192,6 +193,13 @@ impl CoreState {
             has_stalled_core: false,
             degraded: degraded.collect(),
         }
+    }
+
+    /// The offsets that the logs of this core must reach after any crash.
+    pub fn floors(&self) -> LogFloors {
+        self.replicas()
+            .filter_map(|replica| Some((replica.partition(), replica.store.floor()?)))
+            .collect()
     }
 
     /// The write load of this core.

@@ -77,6 +77,7 @@ mod task;
 // File formats.
 mod batch_check;
 mod cursor;
+mod floors;
 mod frame;
 mod index;
 mod seal;
@@ -86,6 +87,7 @@ mod state;
 pub(crate) mod tests;
 
 pub use facade::Log;
+pub use floors::{FLOORS_NAME, LogFloor, LogFloors};
 pub use journal::{JournalCounters, JournalSettings, Replay};
 pub use operations::{DiskQueue, OperationIds};
 pub use preallocation::{PreallocationBudget, PreallocationSettings};

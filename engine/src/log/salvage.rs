@@ -40,6 +40,8 @@ pub struct OfflineLog<'a> {
     pub log_id: LogId,
     /// The creator in the metadata.
     pub creator: IncarnationId,
+    /// The offset that the log had reached, according to its [`super::LogFloor`].
+    pub floor: Offset,
     /// A batch of a later epoch cannot belong to this log.
     pub epoch_max: LeaderEpoch,
     /// The current time.
@@ -76,7 +78,8 @@ impl OfflineLog<'_> {
             effects: &mut effects,
         };
         let settings = LogSettings::default();
-        let mut log = Log::open(self.partition, self.log_id, true, settings, queue);
+        let log = Log::open(self.partition, self.log_id, true, settings, queue);
+        let mut log = log.with_floor(self.floor);
         loop {
             let Effect::Disk {
                 operation, request, ..
@@ -119,6 +122,7 @@ impl OfflineLog<'_> {
         let mut known_end = old.as_ref().map_or(Offset::ZERO, |old| {
             old.durable_end.max(old.checkpoint.offset).max(old.start)
         });
+        known_end = known_end.max(self.floor);
         for (file, _) in &files {
             match *file {
                 LogFile::Segment(base) => bases.push(base),

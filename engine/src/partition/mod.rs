@@ -181,7 +181,13 @@ impl Replica {
             .filter(|creator| *creator != IncarnationId::ZERO && !is_unreplicated);
         let (log_id, disk) = (replica.log_id, cx.disk(partition));
         let log = Log::open(partition, log_id, replica.initialized, settings, disk);
-        let log = log.with_creators(env.settings.incarnation, creator);
+        let floor = env
+            .settings
+            .floors
+            .required_end(partition, metadata, replica);
+        let log = log
+            .with_creators(env.settings.incarnation, creator)
+            .with_floor(floor);
         let mut store = Store::new(partition, log, metadata.leader_epoch, replica.initialized);
         store.set_unreplicated(is_unreplicated);
         store.refresh_tiering(env);

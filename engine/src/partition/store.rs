@@ -21,7 +21,7 @@ use crate::disk::{DiskResult, OperationId};
 use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::load::{LoadMeter, Traffic};
-use crate::log::{DiskQueue, Log, LogPhase, LogProgress, Recovered};
+use crate::log::{DiskQueue, Log, LogFloor, LogPhase, LogProgress, Recovered};
 use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
 use crate::time::Monotonic;
@@ -182,6 +182,24 @@ impl Store {
             // A reset empties the log before it completes and updates `committed`.
             false => self.committed.min(self.log.end()).max(self.log.start()),
         }
+    }
+
+    /// The end of the records that are both durable and committed, if any are known to be.
+    pub(crate) fn floor(&self) -> Option<LogFloor> {
+        let TruncationFloor { end, epoch } = if self.is_unreplicated {
+            TruncationFloor {
+                end: self.high_watermark(),
+                epoch: self.epoch,
+            }
+        } else {
+            self.truncation_floor
+        };
+        let end = end.min(self.log.durable_end());
+        // The offsets of a log mean nothing unless it has recovered, and may be about to fall while it is truncated.
+        let is_settled = self.log.is_initialized()
+            && matches!(self.log.phase(), LogPhase::Ready | LogPhase::Stopped);
+        let log_id = self.log.log_id();
+        (is_settled && end > Offset::ZERO).then_some(LogFloor { log_id, epoch, end })
     }
 
     /// Advances the high watermark of a leader.

@@ -15,13 +15,14 @@ use corelog_engine::ids::{CoreIndex, PartitionId, Position};
 use corelog_engine::log::Replay;
 
 use super::list_names;
+use super::trial::{ExpectedLog, Trial};
 
 /// A journal that cannot be replayed in full.
 #[derive(Clone, Debug)]
 pub struct JournalLoss {
     /// The first file that is missing or damaged.
     pub cause: Corruption,
-    /// The partitions that lack a segment for their records, or `None` if the journal itself is damaged.
+    /// The partitions that lack the segment for their records or would not recover, or `None` if the journal itself is damaged.
     pub partitions: Option<BTreeSet<PartitionId>>,
 }
 
@@ -34,12 +35,13 @@ impl JournalLoss {
 }
 
 /// Replays and removes the journals that can be replayed in full. The others stay in place until the loss is repaired or
-/// accepted, so that restoring the lost file loses nothing. No core may be running.
-pub(super) fn replay_intact(root: &Path) -> io::Result<Vec<JournalLoss>> {
+/// accepted, so that restoring the lost file loses nothing. A journal also stays if it has records for one of the `logs`, and that
+/// log would not recover. No core may be running.
+pub(super) fn replay_intact(root: &Path, logs: &[ExpectedLog<'_>]) -> io::Result<Vec<JournalLoss>> {
     let mut losses = Vec::new();
     for core in cores(root)? {
         let replay = read(root, core)?;
-        match find_loss(root, &replay)? {
+        match find_loss(root, &replay, logs)? {
             Some(loss) => losses.push(loss),
             None => apply(root, core, &replay)?,
         }
@@ -47,25 +49,31 @@ pub(super) fn replay_intact(root: &Path) -> io::Result<Vec<JournalLoss>> {
     Ok(losses)
 }
 
-fn find_loss(root: &Path, replay: &Replay) -> io::Result<Option<JournalLoss>> {
+fn find_loss(
+    root: &Path,
+    replay: &Replay,
+    logs: &[ExpectedLog<'_>],
+) -> io::Result<Option<JournalLoss>> {
     if let Some(cause) = replay.loss.clone() {
         let partitions = None;
         return Ok(Some(JournalLoss { cause, partitions }));
     }
     // The records of a segment are canceled before it is removed.
-    let mut missing = Vec::new();
-    for file in replay.writes.keys() {
+    let mut causes = Vec::new();
+    for &file in replay.writes.keys() {
         if !root.join(file.path()).try_exists()? {
-            missing.push(*file);
+            causes.push(Corruption {
+                file,
+                position: Position(0),
+                reason: String::from("segment is missing, but the journal has records for it"),
+            });
         }
     }
-    Ok(missing.first().map(|&file| JournalLoss {
-        cause: Corruption {
-            file,
-            position: Position(0),
-            reason: String::from("segment is missing, but the journal has records for it"),
-        },
-        partitions: Some(missing.iter().map(|file| file.partition).collect()),
+    let writes = &replay.writes;
+    causes.extend(Trial { root, writes }.find_damaged(logs)?);
+    Ok(causes.first().map(|cause| JournalLoss {
+        cause: cause.clone(),
+        partitions: Some(causes.iter().map(|cause| cause.file.partition).collect()),
     }))
 }
 

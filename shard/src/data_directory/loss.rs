@@ -20,18 +20,19 @@ use corelog_engine::disk::{
     CONTROL_NAME, DiskError, DiskRequest, DiskResult, FileId, JOURNALS_NAME, LogFile,
 };
 use corelog_engine::ids::{BrokerId, ClusterId, LeaderEpoch, Offset, PartitionId};
-use corelog_engine::log::{LogError, OfflineLog, Salvaged};
+use corelog_engine::log::{LogError, Salvaged};
+use corelog_engine::metadata::Image;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_engine::metadata::{Image, Partition, Replica};
 use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{CoreOptions, clock, run_core};
 use serde::{Deserialize, Serialize};
 
 use super::metadata_store::{self, StoreFile};
+use super::trial::ExpectedLog;
 use super::{
-    DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, ignore_not_found, journal,
-    list_names, lock_unchecked, parse_partition_index, parse_topic_id, read_identity, recovery,
-    write_durably,
+    DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, floors, ignore_not_found,
+    journal, list_names, lock_unchecked, parse_partition_index, parse_topic_id, read_identity,
+    recovery, write_durably,
 };
 use crate::disk::Disk;
 use crate::object_store::{DEFAULT_DIRECTORY, missing_directory};
@@ -257,8 +258,8 @@ impl Acceptance<'_> {
         let write_list =
             |list: &LossList| write_durably(root, PENDING_NAME, &serde_json::to_vec(list)?);
         let logs = self.select_logs(image, identity.broker)?;
-        let selected = BTreeSet::from_iter(logs.iter().map(|(id, ..)| *id));
-        let journals = journal::replay_intact(root)?;
+        let selected = BTreeSet::from_iter(logs.iter().map(|log| log.id));
+        let journals = journal::replay_intact(root, &logs)?;
         for loss in &journals {
             let replicas = image.replicas_on(identity.broker);
             for (id, ..) in
@@ -283,19 +284,19 @@ impl Acceptance<'_> {
         }
         let disk = BlockingDisk::start(root)?;
         let mut outcomes = Vec::new();
-        for (id, partition, replica) in &logs {
+        for log in &logs {
             // An intact replica may lag, so it must not replace the other voters.
-            let drops_corrupt_batches = self.named.contains(&partition_name(image, *id))
-                && !partition.has_voter_besides(identity.broker);
+            let drops_corrupt_batches = self.named.contains(&partition_name(image, log.id))
+                && !log.partition.has_voter_besides(identity.broker);
             let mut perform = |request| disk.perform(request);
-            outcomes.push(match offline_log(*id, replica, &mut perform).recover() {
+            outcomes.push(match log.open(&mut perform).recover() {
                 Ok(_) if drops_corrupt_batches => {
-                    list.partitions.insert(list_entry(*id));
+                    list.partitions.insert(list_entry(log.id));
                     Err(String::from("named with --partition"))
                 }
                 Ok(end) => Ok(end),
                 Err(LogError::Corruption(cause)) => {
-                    list.partitions.insert(list_entry(*id));
+                    list.partitions.insert(list_entry(log.id));
                     Err(cause.to_string())
                 }
                 Err(error) => return Err(io::Error::other(error.to_string())),
@@ -305,17 +306,17 @@ impl Acceptance<'_> {
             return Ok(());
         }
         write_list(&list)?;
-        for ((id, partition, replica), outcome) in logs.into_iter().zip(outcomes) {
-            if list.partitions.contains(&list_entry(id)) {
-                let epoch_max = (!list.is_rolled_back).then_some(partition.leader_epoch);
+        for (log, outcome) in logs.iter().zip(outcomes) {
+            if list.partitions.contains(&list_entry(log.id)) {
+                let epoch_max = (!list.is_rolled_back).then_some(log.partition.leader_epoch);
                 let salvaged = match outcome {
                     Ok(end) => Salvaged {
                         lost: Vec::new(),
                         end,
                     },
-                    Err(_) => self.rebuild(id, replica, epoch_max, &disk)?,
+                    Err(_) => self.rebuild(log, epoch_max, &disk)?,
                 };
-                self.report_partition(image, id, outcome.err(), &salvaged)?;
+                self.report_partition(image, log.id, outcome.err(), &salvaged)?;
             }
         }
         if let Some(store) = identity.store.as_mut().filter(|_| list.is_rolled_back) {
@@ -331,7 +332,7 @@ impl Acceptance<'_> {
         &self,
         image: &'i Image,
         broker: BrokerId,
-    ) -> io::Result<Vec<(PartitionId, &'i Partition, &'i Replica)>> {
+    ) -> io::Result<Vec<ExpectedLog<'i>>> {
         let mut logs = Vec::from_iter(last_replicas(image, broker));
         for name in self.named {
             let has_name = |id| *name == partition_name(image, id);
@@ -342,7 +343,11 @@ impl Acceptance<'_> {
         }
         logs.sort_by_key(|(id, ..)| *id);
         logs.dedup_by_key(|(id, ..)| *id);
-        Ok(logs)
+        let floors = floors::read(self.root)?;
+        Ok(logs
+            .into_iter()
+            .map(|log| ExpectedLog::new(log, &floors))
+            .collect())
     }
 
     /// Only the cluster id cannot be derived from the metadata. It is the name of the default object store's directory.
@@ -430,11 +435,11 @@ impl Acceptance<'_> {
 
     fn rebuild(
         &self,
-        id: PartitionId,
-        replica: &Replica,
+        log: &ExpectedLog<'_>,
         epoch_max: Option<LeaderEpoch>,
         disk: &BlockingDisk,
     ) -> io::Result<Salvaged> {
+        let id = log.id;
         let mut perform = |request: DiskRequest| {
             let changed = match &request {
                 DiskRequest::Remove { files, .. } => files.clone(),
@@ -457,7 +462,7 @@ impl Acceptance<'_> {
             }
             disk.perform(request)
         };
-        let mut log = offline_log(id, replica, &mut perform);
+        let mut log = log.open(&mut perform);
         log.epoch_max = epoch_max.unwrap_or(log.epoch_max);
         let failed = |error: String| io::Error::other(format!("failed to rebuild {id}: {error}"));
         let salvaged = log.rebuild().map_err(|error| failed(error.to_string()))?;
@@ -490,21 +495,6 @@ fn reject_shared_store(problem: &str, identity: Option<DataDirectoryIdentity>) -
         )));
     }
     Ok(())
-}
-
-fn offline_log<'a>(
-    partition: PartitionId,
-    replica: &Replica,
-    disk: &'a mut dyn FnMut(DiskRequest) -> DiskResult,
-) -> OfflineLog<'a> {
-    OfflineLog {
-        partition,
-        log_id: replica.log_id,
-        creator: replica.creator,
-        epoch_max: LeaderEpoch(i32::MAX as u32),
-        now: clock::now(),
-        disk,
-    }
 }
 
 /// Performs disk requests on a core of its own, which exits when this is dropped.

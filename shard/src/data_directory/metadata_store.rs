@@ -73,18 +73,19 @@ pub(super) fn has_directory(root: &Path, topic: TopicId) -> bool {
     root.join(TOPICS_NAME).join(topic.to_string()).exists()
 }
 
-/// Fails if the store is lost or replaced, unless the broker `has_seeds` to rebuild it from.
+/// Fails if the store is lost or replaced, unless the broker `has_seeds` to rebuild it from. Returns its
+/// contents, unless it is new or will be rebuilt.
 pub(super) fn check(
     root: &Path,
     identity: &DataDirectoryIdentity,
     has_seeds: bool,
-) -> io::Result<()> {
+) -> io::Result<Option<Box<StoredState>>> {
     let path = path(root);
     let must_exist = identity.store.is_some() || !list_names(&root.join(TOPICS_NAME))?.is_empty();
     let problem = match read(root)? {
         StoreFile::Missing if must_exist && has_seeds => {
             tracing::error!("the metadata store is missing; rebuilding it from the other brokers");
-            return Ok(());
+            return Ok(None);
         }
         StoreFile::Missing if must_exist => String::from("is missing or empty"),
         StoreFile::Corrupt(reason) if !has_seeds => {
@@ -95,20 +96,21 @@ pub(super) fn check(
                 .store
                 .is_some_and(|store| has_directory(root, store.offsets_topic));
             if has_seeds && has_logs {
-                return discard(root, "belongs to another cluster");
+                return discard(root, "belongs to another cluster").map(|()| None);
             }
             format!("and {IDENTITY_NAME} belong to different clusters")
         }
         StoreFile::Intact(stored) if is_rolled_back(&stored, identity) => {
             if has_seeds && is_shared(identity) {
-                return discard(root, "is an older copy");
+                return discard(root, "is an older copy").map(|()| None);
             }
             format!(
                 "is an older copy, which ends at entry {}",
                 stored.last_index()
             )
         }
-        _ => return Ok(()),
+        StoreFile::Intact(stored) => return Ok(Some(stored)),
+        StoreFile::Missing | StoreFile::Corrupt(_) => return Ok(None),
     };
     let message = format!(
         "{} {problem}. In a cluster, set `seed_brokers` to rebuild it from the other brokers. {}",

@@ -5,16 +5,21 @@ use std::time::Duration;
 
 use corelog_control::{AppliedIndex, Control, ControlError};
 use corelog_engine::controller::{last_replicas, mark_replicas_lost};
+use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::StoreIdentity;
 use corelog_engine::metadata::{Image, MetadataRecord};
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 
 use super::{SupportOptions, decide_with_retry};
 use crate::data_directory::loss::{LossList, remedy};
-use crate::data_directory::{discard_journals, update_identity};
+use crate::data_directory::{discard_journals, update_identity, write_floors};
 
 /// The minimum time between two updates of the identity file.
 const IDENTITY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time between two reports of a core's floors, and the minimum time between two writes of them.
+pub(crate) const FLOORS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Marks the replicas as lost if they may lack acknowledged records. The image must be current, and
 /// no core may have opened a log.
@@ -124,5 +129,59 @@ pub(super) async fn track_store(
             changed = changed => changed.is_err(),
             _ = &mut stop => true,
         };
+    }
+}
+
+/// Stores the floors that the cores report, so that the next start recognizes an older copy of a log. No publish waits for it.
+pub(super) struct FloorWriter {
+    floors: watch::Sender<LogFloors>,
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl FloorWriter {
+    /// Starts with the floors that are `stored` already.
+    pub fn spawn(stored: LogFloors, control: Control, options: &SupportOptions) -> Self {
+        let (floors, mut changes) = watch::channel(stored);
+        let (stop, mut stopped) = oneshot::channel();
+        let (root, broker) = (options.data_dir.clone(), options.start.broker);
+        let pruned = floors.clone();
+        let task = tokio::spawn(async move {
+            let (mut is_stopping, mut has_failed) = (false, false);
+            while !is_stopping {
+                is_stopping = tokio::select! {
+                    () = tokio::time::sleep(FLOORS_INTERVAL) => false,
+                    _ = &mut stopped => true,
+                };
+                if !has_failed && !changes.has_changed().unwrap_or(false) {
+                    continue;
+                }
+                pruned.send_modify(|floors| {
+                    control.read(|image| floors.retain_assigned(image, broker));
+                });
+                let (root, floors) = (root.clone(), changes.borrow_and_update().clone());
+                let write = tokio::task::spawn_blocking(move || write_floors(&root, &floors));
+                let Ok(result) = write.await else {
+                    return;
+                };
+                if let Err(error) = &result
+                    && !has_failed
+                {
+                    tracing::warn!(%error, "failed to store the floors of the logs; retrying");
+                }
+                has_failed = result.is_err();
+            }
+        });
+        Self { floors, stop, task }
+    }
+
+    pub fn update(&self, newer: LogFloors) {
+        self.floors.send_if_modified(|floors| floors.update(newer));
+    }
+
+    /// Stores the floors a last time.
+    pub async fn finish(self) {
+        drop(self.stop);
+        let _ = self.task.await;
     }
 }

@@ -106,6 +106,7 @@ const KINDS: &[Kind] = &[
     Kind("objects", Object, &[Removed]),
     Kind("audit", Rebuildable, &[Removed]),
     Kind("lock", Rebuildable, &[Removed]),
+    Kind("control/log-floors", Rebuildable, ANY_OR_OLDER),
 ];
 
 /// A data directory and the ids of its user topics.
@@ -128,11 +129,7 @@ impl Directory {
     }
 
     fn copy_to(&self, root: PathBuf) -> Self {
-        let copied = Command::new("cp")
-            .arg("-a")
-            .args([&self.root, &root])
-            .status();
-        assert!(copied.unwrap().success());
+        copy(&self.root, &root);
         let topics = self.topics.clone();
         Self { root, topics }
     }
@@ -190,6 +187,19 @@ impl Directory {
     }
 }
 
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.unwrap().success());
+}
+
+/// Exchanges two files or directories.
+fn swap(first: &Path, second: &Path) {
+    let aside = first.with_extension("swapped");
+    fs::rename(first, &aside).unwrap();
+    fs::rename(second, first).unwrap();
+    fs::rename(&aside, second).unwrap();
+}
+
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap();
     let sorted: BTreeSet<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -229,6 +239,10 @@ fn standalone(broker: Broker) -> Fixture {
 
 /// Appends one record with a new idempotent producer, and returns its offset.
 fn produce(fixture: &Fixture, topic: &str, partition: usize, value_bytes: usize) -> i64 {
+    produce_value(fixture, topic, partition, &vec![b'x'; value_bytes])
+}
+
+fn produce_value(fixture: &Fixture, topic: &str, partition: usize, value: &[u8]) -> i64 {
     let initialize = || fixture.broker().kafka().ok()?.init_producer().ok();
     let (producer_id, producer_epoch) = wait::for_value("a producer id", initialize);
     let mut builder = BatchBuilder::new(BatchOptions {
@@ -237,9 +251,8 @@ fn produce(fixture: &Fixture, topic: &str, partition: usize, value_bytes: usize)
         base_sequence: 0,
         ..BatchOptions::default()
     });
-    let value = vec![b'x'; value_bytes];
     builder
-        .append(1_700_000_000_000, None, Some(&value), &[])
+        .append(1_700_000_000_000, None, Some(value), &[])
         .unwrap();
     let batch = builder.build().unwrap().freeze();
     wait::for_value("the leader accepts a record", || {
@@ -725,28 +738,172 @@ fn metadata_store_of_another_cluster_is_rebuilt() {
     fixture.get("/v1/topics/events");
 }
 
+/// Appends to `orders` until a record goes to the journal, and returns the end offset.
+fn append_to_journal(fixture: &Fixture) -> i64 {
+    let broker = fixture.broker();
+    let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
+    wait::for_value("a record is in the journal", || {
+        let before = journaled();
+        let end = produce(fixture, "orders", 0, 10) + 1;
+        (journaled() > before).then_some(end)
+    })
+}
+
 #[test]
 fn restoring_the_file_after_a_refused_start_loses_no_journaled_record() {
+    let scratch = Scratch::new("lost-files").unwrap();
     let mut fixture = standalone(Broker::start(options(None)).unwrap());
     create_topics(&fixture);
-    let mut end = 0;
-    let journaled = || {
-        fixture
-            .broker()
-            .counter("corelog_journal_appends_total")
-            .unwrap()
-    };
-    wait::until("a record is in the journal", || {
-        let before = journaled();
-        end = produce(&fixture, "orders", 0, 10) + 1;
-        journaled() > before
+    let directory = Directory::of(&fixture, 0);
+    let topics = directory.root.join("topics");
+    let partition = topics.join(&directory.topics["orders"]).join("0");
+    let segment = partition.join("00000000000000000000.log");
+    let [empty, older, zeroed] = ["empty", "older", "zeroed"].map(|name| scratch.path().join(name));
+    fs::create_dir(&empty).unwrap();
+    fs::write(&zeroed, [0; 1 << 16]).unwrap();
+    produce(&fixture, "orders", 0, 10);
+    restart_cleanly(&mut fixture, 0, || copy(&partition, &older));
+
+    for (original, replacement) in [(&topics, empty), (&partition, older), (&segment, zeroed)] {
+        // Too large for the journal, which therefore cannot complete a replacement.
+        produce(&fixture, "orders", 0, 100_000);
+        let end = append_to_journal(&fixture);
+        let broker = &mut fixture.cluster.brokers[0];
+        broker.kill9().unwrap();
+        swap(original, &replacement);
+        assert_startup_fails(broker, REMEDY);
+        assert_startup_fails(broker, REMEDY);
+        swap(original, &replacement);
+        broker.restart().unwrap();
+        assert_eq!(produce(&fixture, "orders", 0, 10), end, "{original:?}");
+    }
+}
+
+/// Waits until the stored floor of the first partition of `events` is `end`.
+fn await_floor(directory: &Directory, end: i64) {
+    let topic = u128::from_str_radix(&directory.topics["events"], 16).unwrap();
+    let key = [&topic.to_be_bytes()[..], &[0; 4]].concat();
+    wait::until("the floor is stored", || {
+        let file = fs::read(directory.root.join("control/log-floors")).unwrap_or_default();
+        let mut entries = file.get(20..).unwrap_or_default().chunks(48);
+        entries.any(|entry| entry.starts_with(&key) && entry.ends_with(&end.to_be_bytes()))
     });
+}
+
+#[test]
+fn single_broker_notices_an_older_copy_of_a_log() {
+    let scratch = Scratch::new("lost-files").unwrap();
+    let root = scratch.path().join("original");
+    let mut fixture = standalone(Broker::start(options(Some(&root))).unwrap());
+    create_topics(&fixture);
+    append_events(&fixture, END_OFFSET - 1, VALUE_BYTES);
+    let directory = Directory::of(&fixture, 0);
+    let mut older = None;
+    restart_cleanly(&mut fixture, 0, || {
+        older = Some(directory.copy_to(scratch.path().join("older")));
+    });
+    // Too large for the journal, which therefore cannot complete a replacement.
+    append_events(&fixture, 1, 25_000);
+    await_floor(&directory, END_OFFSET);
+    fixture.cluster.brokers[0].kill9().unwrap();
+    let crashed = directory.copy_to(scratch.path().join("crashed"));
+    fixture.cluster.start_stopped().unwrap();
+    assert!(fixture.cluster.brokers[0].stop().unwrap().success());
+
+    let older = older.unwrap();
+    for (source, pattern) in [
+        (&directory, "{events}/0"),
+        (&crashed, "{events}/0"),
+        (&crashed, "{events}/0/00000000000000000009.log"),
+    ] {
+        let damaged = source.copy_to(scratch.path().join("data"));
+        let replacement = damaged.root.with_extension("replacement");
+        copy(&older.resolve(pattern), &replacement);
+        swap(&damaged.resolve(pattern), &replacement);
+        let mut broker = Broker::new(options(Some(&damaged.root))).unwrap();
+        assert_startup_fails(&mut broker, "00000000000000000009.log");
+        assert_startup_fails(&mut broker, REMEDY);
+        let report = accept_loss(&damaged.root);
+        assert_eq!(report["partitions"][0]["lost_offsets"], json!([[10, 11]]));
+        broker.restart().unwrap();
+        assert_only_reported_records_are_lost(&standalone(broker), &report);
+        fs::remove_dir_all(&damaged.root).unwrap();
+        inflict(Removed, &replacement, || unreachable!());
+    }
+}
+
+#[test]
+fn replica_notices_an_older_copy_of_its_directory() {
+    let store = Scratch::new("lost-files").unwrap();
+    let scratch = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    append_events(&fixture, END_OFFSET - 1, VALUE_BYTES);
+    let directory = Directory::of(&fixture, VICTIM);
+    let (partition, older) = (
+        directory.resolve("{events}/0"),
+        scratch.path().join("older"),
+    );
+    restart_cleanly(&mut fixture, VICTIM, || copy(&partition, &older));
+    append_events(&fixture, 1, VALUE_BYTES);
+    await_floor(&directory, END_OFFSET);
+    assert!(fixture.cluster.brokers[VICTIM].stop().unwrap().success());
+    swap(&partition, &older);
+    assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", 1);
+}
+
+#[test]
+fn single_broker_notices_an_older_copy_of_both_journal_files() {
+    let scratch = Scratch::new("lost-files").unwrap();
+    let mut fixture = standalone(Broker::start(options(None)).unwrap());
+    create_topics(&fixture);
+    let root = fixture.broker().data_directory();
+    let (journal, older) = (root.join("journal"), scratch.path().join("older"));
+    append_to_journal(&fixture);
+    copy(&journal, &older);
+    // The first update may have been under way during the copy.
+    for _ in 0..2 {
+        let marker = || fs::read(root.join("control/0.journal-marker")).unwrap();
+        let before = marker();
+        wait::until("a generation is retired", || {
+            produce(&fixture, "orders", 0, VALUE_BYTES);
+            marker() != before
+        });
+    }
+    let end = append_to_journal(&fixture);
     let broker = &mut fixture.cluster.brokers[0];
     broker.kill9().unwrap();
-    let [topics, moved] = ["topics", "moved"].map(|name| broker.data_directory().join(name));
-    fs::rename(&topics, &moved).unwrap();
-    assert_startup_fails(broker, REMEDY);
-    fs::rename(&moved, &topics).unwrap();
+    swap(&journal, &older);
+    assert_startup_fails(broker, "journal at byte 0: file is an older copy");
+    swap(&journal, &older);
     broker.restart().unwrap();
     assert_eq!(produce(&fixture, "orders", 0, 10), end);
+}
+
+#[test]
+fn segment_that_ends_in_zeros_is_a_loss_unless_its_records_do() {
+    let mut fixture = standalone(Broker::start(options(None)).unwrap());
+    create_topics(&fixture);
+    fixture.create_topic("large", 1, json!({ "segment.bytes": "2097152" }));
+    for _ in 0..END_OFFSET {
+        produce(&fixture, "events", 0, VALUE_BYTES);
+        produce_value(&fixture, "events", 1, &[0; VALUE_BYTES]);
+        produce_value(&fixture, "large", 0, &vec![0; 300_000]);
+    }
+    let directory = Directory::of(&fixture, 0);
+    let large = fixture.get("/v1/topics/large");
+    let large = format!("topics/{}", large["id"].as_str().unwrap());
+    restart_cleanly(&mut fixture, 0, || {});
+    let broker = &mut fixture.cluster.brokers[0];
+    assert!(broker.stop().unwrap().success());
+
+    for topic in ["{events}", &large] {
+        let segment = directory.resolve(&format!("{topic}/0/00000000000000000000.log"));
+        let original = fs::read(&segment).unwrap();
+        let mut zeroed = original.clone();
+        zeroed[4096..].fill(0);
+        fs::write(&segment, zeroed).unwrap();
+        assert_startup_fails(broker, "offsets 1 up to");
+        fs::write(&segment, original).unwrap();
+    }
+    broker.restart().unwrap();
 }

@@ -113,6 +113,13 @@ impl Log {
         self
     }
 
+    /// Makes recovery treat a log that ends below `floor` as corrupt. Must be called before the first disk completion.
+    pub fn with_floor(mut self, floor: Offset) -> Self {
+        let recovery = self.recovery.as_mut().expect("recovery has already ended");
+        recovery.expect_floor(floor);
+        self
+    }
+
     /// The producer snapshot that a recovery in progress has read. It precedes the first scanned batch.
     pub fn recovering_snapshot(&self) -> Option<Bytes> {
         self.recovery.as_ref()?.snapshot()

@@ -71,18 +71,34 @@ impl Header {
     }
 }
 
-/// States that both files of a journal exist.
+/// States that both files of a journal exist, and how old they can be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Marker {
     pub salt: u64,
     /// The minimum size of each file.
     pub file_bytes: u64,
+    /// The minimum generation of each file.
+    pub generation: u64,
 }
 
 impl Marker {
     pub fn encode(self) -> Bytes {
-        let body = [self.salt, self.file_bytes].map(u64::to_be_bytes);
+        let body = [self.salt, self.file_bytes, self.generation].map(u64::to_be_bytes);
         frame::encode(&MARKER_FORMAT, body.as_flattened()).into()
+    }
+
+    /// Describes the difference if the file with this header is not the one that was written last.
+    fn mismatch(self, header: Header) -> Option<String> {
+        let (found, expected) = (header.generation, self.generation);
+        if header.salt != self.salt {
+            Some(String::from("file belongs to another journal"))
+        } else if found < expected {
+            Some(format!(
+                "file is an older copy: it has generation {found}, expected at least {expected}"
+            ))
+        } else {
+            None
+        }
     }
 
     /// Returns `None` for a corrupt marker, which holds no records.
@@ -91,6 +107,8 @@ impl Marker {
         Some(Self {
             salt: body.try_get_u64().ok()?,
             file_bytes: body.try_get_u64().ok()?,
+            // The first markers lacked this field.
+            generation: body.try_get_u64().unwrap_or(0),
         })
     }
 }
@@ -181,10 +199,10 @@ impl Replay {
         let mut decoded = Vec::new();
         for (id, bytes) in files {
             match Header::decode(&bytes) {
-                Ok(header) if marker.is_none_or(|marker| marker.salt == header.salt) => {
-                    decoded.push(JournalFile { id, header, bytes });
-                }
-                Ok(_) => replay.reject(id, String::from("file belongs to another journal")),
+                Ok(header) => match marker.and_then(|marker| marker.mismatch(header)) {
+                    Some(reason) => replay.reject(id, reason),
+                    None => decoded.push(JournalFile { id, header, bytes }),
+                },
                 Err(FrameError::UnsupportedVersion(reason)) => {
                     replay.unsupported = Some(corrupt(id, 0, reason));
                 }

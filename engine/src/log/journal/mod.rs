@@ -18,6 +18,7 @@
 //!    written again in full.
 //! 6. No record is written before both files have their full size and a marker outside their directory names them. A replay
 //!    therefore notices a file that is missing, truncated or from another journal.
+//! 7. The marker names only a generation that both files have durably reached. No append waits for its update.
 
 mod format;
 mod partition;
@@ -128,6 +129,8 @@ enum Task {
     Header,
     /// One step of [`Setup`], and the step that follows it.
     Setup(Setup),
+    /// Raises the generation in the marker.
+    Marker,
     Flush {
         partition: PartitionId,
         generation: u64,
@@ -166,6 +169,9 @@ pub(crate) struct Journal {
     is_writing_group: bool,
     /// Whether a header or a step of the setup is in flight.
     is_writing_header: bool,
+    /// The generation in the last update of the marker, which may have failed.
+    marked_generation: u64,
+    is_writing_marker: bool,
     /// The partitions whose tails may have bytes of the previous generation.
     draining: BTreeSet<PartitionId>,
     due: VecDeque<PartitionId>,
@@ -197,6 +203,8 @@ impl Journal {
             setup: Setup::Resize(0),
             is_writing_group: false,
             is_writing_header: false,
+            marked_generation: 0,
+            is_writing_marker: false,
             draining: BTreeSet::new(),
             due: VecDeque::new(),
             flushes: (0, 0),
@@ -478,6 +486,7 @@ impl Journal {
                 self.flush(id, queue);
             }
         }
+        self.update_marker(queue);
         if self.is_writing_header || self.retry_at.is_some() {
             return;
         }
@@ -532,30 +541,46 @@ impl Journal {
     }
 
     fn advance_setup(&mut self, queue: &mut DiskQueue<'_>) {
-        let (partition, file_bytes) = (self.directory, self.file_bytes());
         let (request, next) = match self.setup {
             Setup::Resize(index) => {
                 let request = DiskRequest::Truncate {
                     file: self.file(index.into()).0,
-                    length_bytes: file_bytes,
+                    length_bytes: self.file_bytes(),
                 };
                 match index {
                     0 => (request, Setup::Resize(1)),
                     _ => (request, Setup::WriteMarker),
                 }
             }
-            Setup::WriteMarker => {
-                let (file, salt) = (LogFile::JournalMarker, self.settings.salt);
-                let request = DiskRequest::Replace {
-                    file: FileId { partition, file },
-                    content: Marker { salt, file_bytes }.encode(),
-                };
-                (request, Setup::Done)
-            }
+            Setup::WriteMarker => (self.marker_request(), Setup::Done),
             Setup::Done => return,
         };
         self.is_writing_header = true;
         self.submit(Task::Setup(next), request, queue);
+    }
+
+    /// Lets a replay notice an older copy of both files (invariant 7).
+    fn update_marker(&mut self, queue: &mut DiskQueue<'_>) {
+        let oldest = self.headers.saturating_sub(2);
+        if oldest > self.marked_generation && self.setup == Setup::Done && !self.is_writing_marker {
+            (self.marked_generation, self.is_writing_marker) = (oldest, true);
+            self.submit(Task::Marker, self.marker_request(), queue);
+        }
+    }
+
+    fn marker_request(&self) -> DiskRequest {
+        let marker = Marker {
+            salt: self.settings.salt,
+            file_bytes: self.file_bytes(),
+            generation: self.marked_generation,
+        };
+        DiskRequest::Replace {
+            file: FileId {
+                partition: self.directory,
+                file: LogFile::JournalMarker,
+            },
+            content: marker.encode(),
+        }
     }
 
     fn write_group(&mut self, queue: &mut DiskQueue<'_>) {
@@ -634,6 +659,8 @@ impl Journal {
             }
             (Task::Header, Ok(_)) => self.on_header_written(queue),
             (Task::Setup(next), Ok(_)) => (self.setup, self.is_writing_header) = (next, false),
+            // After a failure, the previous marker remains valid.
+            (Task::Marker, _) => self.is_writing_marker = false,
             (Task::Header | Task::Setup(_), Err(_)) => {
                 self.is_writing_header = false;
                 self.retry_at = Some(now.plus_ms(HOLD_MS));

@@ -339,6 +339,9 @@ fn missing_or_replaced_file_is_a_loss() {
         }
     }
     assert!(Replay::new([files[2].clone()]).loss.is_some());
+
+    let both_older = Replay::new([&older[0], &older[1], &files[2]].map(Clone::clone));
+    assert!(both_older.loss.is_some() && both_older.writes.is_empty());
 }
 
 #[test]

@@ -37,8 +37,8 @@ use super::state::{DurableState, STATE_FILE_BYTES, Slots, read_slots};
 use super::state_file::StateFile;
 use super::store::Store;
 use super::task::Task;
-use super::{DiskQueue, LogError, Recovered};
-use crate::disk::{DiskRequest, LogFile};
+use super::{DiskQueue, FLOORS_NAME, LogError, Recovered};
+use crate::disk::{CONTROL_NAME, DiskRequest, LogFile};
 use crate::ids::{IncarnationId, Offset};
 use crate::limits::{EXTEND_BYTES_MIN, SCAN_READ_BYTES};
 use crate::time::Now;
@@ -87,6 +87,8 @@ pub(super) struct Recovery {
     initialized: bool,
     /// The broker incarnation that created the log, according to the metadata.
     creator: Option<IncarnationId>,
+    /// The offset that the log must reach, according to its [`super::LogFloor`].
+    floor: Offset,
     listing: Listing,
     /// The remaining requests of an interrupted swap, in reverse order.
     swap: Vec<DiskRequest>,
@@ -117,6 +119,10 @@ impl Recovery {
 
     pub fn expect_creator(&mut self, creator: Option<IncarnationId>) {
         self.creator = creator;
+    }
+
+    pub fn expect_floor(&mut self, floor: Offset) {
+        self.floor = floor;
     }
 
     /// Handles a completion and issues the next request. An error ends the recovery.
@@ -403,7 +409,7 @@ impl Recovery {
             self.scan.read(SCAN_READ_BYTES, &mut store.io, queue);
             return Ok(None);
         }
-        check_start(store.state.latest().checkpoint.offset, store)?;
+        self.check_end(store.state.latest().checkpoint.cursor(), store)?;
         match is_clean {
             true => self.finish(true, store),
             false => sync_files(store, queue),
@@ -419,7 +425,7 @@ impl Recovery {
         store: &mut Store,
         queue: &mut DiskQueue<'_>,
     ) -> Outcome {
-        check_start(end.offset, store)?;
+        self.check_end(end, store)?;
         // Only an interrupted truncation leaves later segments.
         store.obsolete.extend(store.segments.remove_after(end.base));
         let last_stale = chunk.at(end).iter().rposition(|byte| *byte != 0);
@@ -432,6 +438,23 @@ impl Recovery {
         let task = Task::Recovery(RecoveryTask::TruncateTail);
         store.io.truncate(queue, task, end.base, end.position);
         Ok(None)
+    }
+
+    /// Verifies that the valid batches, which stop at `end`, reach the log start and the floor.
+    fn check_end(&self, end: Cursor, store: &Store) -> LogResult {
+        let (start, floor, offset) = (store.state.latest().start, self.floor, end.offset);
+        if offset < start {
+            let reason = format!("log starts at offset {start}, but valid batches end at {offset}");
+            return corrupt_state(reason, store);
+        }
+        if offset < floor {
+            let reason = format!(
+                "valid batches end at offset {offset}, but {CONTROL_NAME}/{FLOORS_NAME} shows that the log had reached \
+                 {floor}: this file is damaged, or it or its directory is an older copy"
+            );
+            return Err(store.io.corrupt_batch(end, reason));
+        }
+        Ok(())
     }
 
     fn finish(&mut self, clean: bool, store: &mut Store) -> Outcome {
@@ -476,16 +499,6 @@ fn sync_files(store: &mut Store, queue: &mut DiskQueue<'_>) -> Outcome {
     // A removal syncs the directory even if it has no files.
     store.io.remove(queue, task, store.obsolete.take());
     Ok(None)
-}
-
-/// Verifies that the valid batches, which end at `end`, reach the log start.
-fn check_start(end: Offset, store: &Store) -> LogResult {
-    let start = store.state.latest().start;
-    if end < start {
-        let reason = format!("log starts at offset {start}, but valid batches end at {end}");
-        return corrupt_state(reason, store);
-    }
-    Ok(())
 }
 
 fn corrupt_state<T>(reason: impl Into<String>, store: &Store) -> LogResult<T> {

@@ -1,6 +1,6 @@
 //! Checks that no segment below the checkpoint is missing or was replaced, without reading it all.
 //!
-//! A closed segment must match its seal and start with its first batch. The checkpoint's segment must have
+//! A closed segment must match its seal, start with its first batch and not end in zeros. The checkpoint's segment must have
 //! data up to the checkpoint. If a probe fails, the batches of that segment decide, because a seal
 //! may be lost too.
 //!
@@ -16,7 +16,7 @@ use super::RecoveryTask;
 use super::listing::Listing;
 use crate::disk::LogFile;
 use crate::ids::Offset;
-use crate::limits::SCAN_READ_BYTES;
+use crate::limits::{BLOCK_BYTES, SCAN_READ_BYTES};
 use crate::log::DiskQueue;
 use crate::log::batch_check::{BatchCheck, check_header};
 use crate::log::cursor::{Chunk, Cursor};
@@ -44,6 +44,10 @@ enum Step {
     /// The bytes on both sides of the checkpoint.
     Checkpoint,
     FirstHeader,
+    /// The last block before this end of the batches.
+    LastBlock(Cursor),
+    /// A whole chunk before this end, because the last block is blank.
+    LastChunk(Cursor),
     Batches(Cursor),
 }
 
@@ -84,6 +88,15 @@ impl SegmentCheck {
                 (segment, position, 2 * HEADER_BYTES)
             }
             Step::FirstHeader => (segment, 0, HEADER_BYTES),
+            Step::LastBlock(end) => {
+                let length = end.position.min(BLOCK_BYTES as u64);
+                (segment, end.position - length, length as usize)
+            }
+            Step::LastChunk(end) => (
+                segment,
+                end.position - SCAN_READ_BYTES as u64,
+                SCAN_READ_BYTES,
+            ),
             Step::Batches(cursor) => (segment, cursor.position, SCAN_READ_BYTES),
         };
         let task = Task::Recovery(RecoveryTask::Verify(self.base));
@@ -95,7 +108,9 @@ impl SegmentCheck {
         let next = match self.step {
             Step::Seal => Some(self.on_seal(&chunk.bytes, store)?),
             Step::Checkpoint => self.on_checkpoint(chunk, store)?,
-            Step::FirstHeader => (!starts_with(chunk, self.base)).then(|| self.first_batch()),
+            Step::FirstHeader => self.on_first_header(chunk),
+            Step::LastBlock(end) => self.on_last_block(end, chunk),
+            Step::LastChunk(end) => self.on_last_chunk(end, chunk),
             Step::Batches(cursor) => self.on_batches(cursor, chunk, store)?,
         };
         self.step = next.unwrap_or(self.step);
@@ -119,6 +134,31 @@ impl SegmentCheck {
             Some(sealed) if bytes == sealed => Ok(Step::FirstHeader),
             _ => Ok(self.first_batch()),
         }
+    }
+
+    fn on_first_header(&self, chunk: &Chunk) -> Option<Step> {
+        if !starts_with(chunk, self.base) {
+            return Some(self.first_batch());
+        }
+        let end = Cursor::new(self.base, self.end, self.end_position?);
+        Some(Step::LastBlock(end))
+    }
+
+    fn on_last_block(&self, end: Cursor, chunk: &Chunk) -> Option<Step> {
+        if !is_blank(&chunk.bytes) {
+            None
+        } else if end.position > SCAN_READ_BYTES as u64 {
+            Some(Step::LastChunk(end))
+        } else {
+            Some(self.first_batch())
+        }
+    }
+
+    /// The zeros belong to a record if the header of the last batch precedes them.
+    fn on_last_chunk(&self, end: Cursor, chunk: &Chunk) -> Option<Step> {
+        let start = Cursor::new(self.base, self.base, chunk.position);
+        let has_last_batch = find_intact(chunk, start, end).is_some_and(|intact| intact != end);
+        (!has_last_batch).then(|| self.first_batch())
     }
 
     fn on_checkpoint(&self, chunk: &Chunk, store: &Store) -> LogResult<Option<Step>> {

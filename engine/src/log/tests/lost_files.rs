@@ -86,6 +86,7 @@ fn salvage(disk: &mut Disk, mut requests_max: usize) -> Result<Salvaged, DiskErr
         partition: PARTITION,
         log_id: LOG_ID,
         creator: IncarnationId::ZERO,
+        floor: Offset::ZERO,
         epoch_max: LeaderEpoch(9),
         now: Now {
             monotonic: Monotonic(0),
