@@ -12,7 +12,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions};
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
@@ -29,6 +29,13 @@ use crate::rejection::Rejection;
 use crate::request::{GroupRequest, RequestId, Response};
 use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
+
+/// An append whose keys total at least this many bytes is compressed. Every key repeats the group id,
+/// which the request has only once.
+const COMPRESSED_KEY_BYTES_MIN: usize = 16 << 10;
+
+/// The replay of one read ends with the batch that reaches this many decompressed bytes.
+const REPLAY_BYTES_MAX: usize = 4 * SCAN_READ_BYTES;
 
 /// The group coordinators of one core, by offsets partition.
 #[derive(Debug, Default)]
@@ -425,12 +432,19 @@ impl CoordinatorState {
         };
     }
 
-    /// Replays the records at and above `from`, and returns the offset that follows them.
+    /// Replays records at and above `from`, and returns the offset that follows the last one.
     fn replay(&mut self, chunks: BatchChunks, from: Offset) -> Result<Offset, String> {
         let mut next = from;
+        let mut replayed_bytes = 0;
         for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
             let (header, bytes) = batch.map_err(|error| error.to_string())?;
-            next = self.replay_batch(&header, &bytes, next)?;
+            let body = corelog_batch::decompress(&bytes, BATCH_DECOMPRESSED_BYTES_MAX)
+                .map_err(|error| error.to_string())?;
+            replayed_bytes += body.len();
+            next = self.replay_batch(&header, body, next)?;
+            if replayed_bytes >= REPLAY_BYTES_MAX {
+                break;
+            }
         }
         if next == from {
             return Err("a read of the offsets log returned no batches".to_string());
@@ -441,11 +455,9 @@ impl CoordinatorState {
     fn replay_batch(
         &mut self,
         header: &BatchHeader,
-        bytes: &Bytes,
+        body: Bytes,
         from: Offset,
     ) -> Result<Offset, String> {
-        let body = corelog_batch::decompress(bytes, BATCH_DECOMPRESSED_BYTES_MAX)
-            .map_err(|error| error.to_string())?;
         for record in corelog_batch::records(header, body) {
             let record = record.map_err(|error| error.to_string())?;
             // The log start may lie inside a batch.
@@ -488,7 +500,14 @@ fn append(
 }
 
 fn build_batch(records: &[GroupRecord], now: Now) -> Option<VerifiedBatches> {
+    let key_bytes: usize = records.iter().map(|record| record.key.len()).sum();
+    let codec = if key_bytes < COMPRESSED_KEY_BYTES_MIN {
+        Codec::None
+    } else {
+        Codec::Lz4
+    };
     let options = BatchOptions {
+        codec,
         batch_bytes_max: BATCH_BYTES_MAX,
         ..BatchOptions::default()
     };
