@@ -77,6 +77,8 @@ pub enum CloseReason {
     Unsupported,
     /// A partly received frame or HTTP request head timed out.
     SlowSender,
+    /// The client read its responses too slowly.
+    SlowReader,
     /// A produce request with `acks=0` was rejected. Closing the connection is the only way to
     /// notify the client.
     Acks0Rejected,
@@ -91,6 +93,7 @@ impl CloseReason {
             Self::Body => "malformed_body",
             Self::Unsupported => "unsupported",
             Self::SlowSender => "slow_sender",
+            Self::SlowReader => "slow_reader",
             Self::Acks0Rejected => "acks0_rejected",
         }
     }

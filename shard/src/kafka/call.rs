@@ -86,7 +86,9 @@ pub(super) enum Disconnect {
     Idle,
     /// A partially received frame timed out.
     SlowSender,
-    /// Socket I/O failed, or the client read too slowly.
+    /// The client read its responses too slowly.
+    SlowReader,
+    /// Socket I/O failed.
     Io(std::io::Error),
     /// The frame length is invalid.
     Frame(FrameError),
@@ -135,6 +137,7 @@ impl Disconnect {
             Self::Header(_) | Self::UnexpectedApi(_) => CloseReason::Unsupported,
             Self::Body(_) => CloseReason::Body,
             Self::SlowSender => CloseReason::SlowSender,
+            Self::SlowReader => CloseReason::SlowReader,
             Self::Acks0Rejected(_) => CloseReason::Acks0Rejected,
             Self::ConnectionLimit
             | Self::ConnectionQuota(_)
@@ -180,6 +183,7 @@ impl fmt::Display for Disconnect {
             Self::ConnectionQuota(rejection) => write!(f, "{rejection}"),
             Self::Idle => f.write_str("idle timeout expired"),
             Self::SlowSender => f.write_str("timed out reading a request frame"),
+            Self::SlowReader => f.write_str("timed out sending a response"),
             Self::Io(error) => write!(f, "I/O error: {error}"),
             Self::Frame(error) => write!(f, "malformed frame: {error}"),
             Self::Header(error) => write!(f, "malformed or unsupported request header: {error}"),

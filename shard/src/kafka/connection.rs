@@ -18,6 +18,7 @@ use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
 use super::response_memory::ResponseMemory;
 use super::response_queue::{InFlightRequest, ResponseQueue};
+use super::response_writer::ResponseWriter;
 use super::sasl::Exchange;
 use super::share_sessions::ShareSessions;
 use super::throttle::{ConnectionThrottle, Throttle};
@@ -97,7 +98,7 @@ pub(super) async fn serve(
     let queue = ResponseQueue::new(shard.settings().request_bytes_per_connection);
     let writer_close_reason: Rc<Cell<Option<Disconnect>>> = Rc::default();
     let writer = spawn_local(write_loop(
-        stream,
+        ResponseWriter::new(stream),
         queue.clone(),
         Rc::clone(&writer_close_reason),
     ));
@@ -284,7 +285,7 @@ async fn start_request(
 /// Sends the responses in request order. On failure, aborts the stream, which also stops the reader
 /// task.
 async fn write_loop(
-    stream: Stream,
+    mut writer: ResponseWriter,
     queue: ResponseQueue,
     close_reason: Rc<Cell<Option<Disconnect>>>,
 ) {
@@ -310,9 +311,9 @@ async fn write_loop(
                 if let Some(entries) = &mut entry_reservation {
                     entries.resize(entries.bytes().min(encoded.bytes_len()));
                 }
-                let sent = stream.write_all_parts(&mut encoded.into_chunks()).await;
+                let sent = writer.send(encoded).await;
                 drop(response_reservation);
-                sent.map_err(Disconnect::from)
+                sent
             }
             ResponseAction::NoResponse => Ok(()),
             ResponseAction::Close(reason) => Err(reason),
@@ -327,7 +328,10 @@ async fn write_loop(
         if let Err(reason) = sent {
             close_reason.set(Some(reason));
             queue.close();
-            return stream.abort();
+            return writer.abort();
+        }
+        if queue.is_idle() {
+            writer.reset_delay();
         }
     }
 }

@@ -6,7 +6,7 @@
 //! 3. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`].
 //! 4. The pending response joins the connection's [`response_queue`].
 //! 5. A writer task awaits the responses in request order and sends them. A large one first waits
-//!    for its [`response_memory`].
+//!    for its [`response_memory`], and the [`response_writer`] disconnects a client that reads too slowly.
 //!
 //! A client can therefore pipeline requests, and each partition receives them in the order sent.
 //!
@@ -37,6 +37,7 @@ mod replicas;
 mod request_limits;
 mod response_memory;
 mod response_queue;
+mod response_writer;
 mod sasl;
 mod share_acknowledge;
 mod share_fetch;
