@@ -9,7 +9,7 @@ use std::rc::Rc;
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::{Outcome, Settle, Settled};
+use corelog_engine::share::{Outcome, Settle, Settled, Settlement};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::share_fetch::{
@@ -37,6 +37,13 @@ const PIPELINED_PARTITIONS_MAX: usize = 16;
 /// The most offsets of one partition that the receipts of a request may cover: twice the messages that can be
 /// in flight. Overlapping ranges would otherwise visit the same messages any number of times.
 const SETTLED_OFFSETS_MAX: u64 = 1 << 18;
+
+/// Each message of a range stores a copy of its error text. The additional copies of a request may total this
+/// many bytes, and further texts are truncated.
+const ERROR_COPIES_BYTES_MAX: usize = 1 << 20;
+
+/// The length to which an error text is truncated at most, in bytes.
+const TRUNCATED_ERROR_BYTES_MIN: usize = 64;
 
 /// ShareAcknowledge.
 pub(super) fn acknowledge(
@@ -166,6 +173,7 @@ async fn settle_receipts(
     let (mut acknowledged, mut checks, mut operations) =
         (Acknowledged::default(), Vec::new(), Vec::new());
     let mut covered: BTreeMap<PartitionId, u64> = BTreeMap::new();
+    let mut error_bytes_left = ERROR_COPIES_BYTES_MAX;
     for (key, batches) in requested_partitions(&request.topics) {
         consume_budget().await;
         let source = service.partition_for(TopicAccess::Read, key.0, key.1);
@@ -179,7 +187,8 @@ async fn settle_receipts(
                 true => receipt_settlement(batch, receipt.lease, lease_ms),
                 false => Err(Rejection::InvalidReceipt),
             };
-            let settlement = settlement.and_then(|settlement| {
+            let settlement = settlement.and_then(|mut settlement| {
+                limit_error_copies(&mut settlement, &mut error_bytes_left);
                 *offsets += u64::from(settlement.count);
                 let is_within_limit = *offsets <= SETTLED_OFFSETS_MAX;
                 is_within_limit
@@ -201,6 +210,18 @@ async fn settle_receipts(
         acknowledged.add_batch(key, error.or_else(|| results.next()?.err()));
     }
     acknowledged
+}
+
+/// Truncates the error text of a range so that its copies fit into `bytes_left`, and subtracts them.
+fn limit_error_copies(settlement: &mut Settlement, bytes_left: &mut usize) {
+    let copies = settlement.count.saturating_sub(1) as usize;
+    if let Outcome::Nack(failure) = &mut settlement.outcome
+        && let Some(share) = bytes_left.checked_div(copies)
+    {
+        let error = &mut failure.error;
+        error.truncate(error.floor_char_boundary(share.max(TRUNCATED_ERROR_BYTES_MIN)));
+        *bytes_left = bytes_left.saturating_sub(copies * error.len());
+    }
 }
 
 /// Returns exactly one result for each settlement, in order.
