@@ -1,6 +1,7 @@
 //! The cost of Kafka requests. They are derived from the API table and the schemas, so that a new API
 //! or field is covered too. `CORELOG_LONG=1` sends the most entries that an array may have.
 
+mod acknowledgments;
 mod generator;
 mod resources;
 
@@ -12,17 +13,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
 use corelog_tests::access::Access;
-use corelog_wire::frame::RequestHeader;
+use corelog_tests::object_store::directory_arguments;
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use corelog_wire::frame::{RequestHeader, encode_request};
 use corelog_wire::schema::measure;
 use corelog_wire::*;
 
 use self::generator::{Extreme, Names, Schema};
-use self::resources::{Resources, padded};
+use self::resources::{Resources, first_error, longest_id, padded};
 use super::{ADMIN, BUDGET_BYTES, Cost, Fixture, NOBODY, TOPIC};
+use crate::security::Setup;
 use crate::security::authorization::message;
 
 /// The memory that the broker reserves for each entry of a request.
 const ENTRY_BYTES: u64 = 512;
+
+/// How often the broker reserves the group id for each entry of a request that changes offsets.
+const GROUP_ID_COPIES: u64 = 10;
+
+/// The most protocols that a member may have.
+const PROTOCOLS_MAX: usize = 64;
 
 /// The work units of one authorization.
 const CHECK_WORK: u64 = 16;
@@ -31,6 +42,11 @@ const LIMITS: DecodeLimits = DecodeLimits::REQUEST;
 
 fn is_long() -> bool {
     std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
+}
+
+/// The number of partitions that a valid request names at most.
+fn wide_partitions() -> usize {
+    if is_long() { 1_000 } else { 64 }
 }
 
 /// Every API, with those that end the transaction or delete something at the end.
@@ -54,6 +70,7 @@ fn entries(api: ApiKey, path: &[&str]) -> usize {
     match (api, path) {
         // The broker paces these changes to the metadata.
         (ApiKey::CreateTopics | ApiKey::AlterUserScramCredentials, [_]) => 32,
+        (ApiKey::JoinGroup, _) => PROTOCOLS_MAX,
         (ApiKey::CreateAcls, _) => ACLS_PER_CHANGE_MAX,
         (ApiKey::DeleteAcls, _) => ACL_FILTERS_MAX,
         // Nested arrays of one entry each count against the total.
@@ -62,33 +79,141 @@ fn entries(api: ApiKey, path: &[&str]) -> usize {
     }
 }
 
-/// Sends generated requests as one user.
+/// One request of an API that is within the limits.
+#[derive(Debug)]
+struct Case {
+    names: Names,
+    extreme: Extreme,
+}
+
+impl Case {
+    /// The requests of a schema, for a topic with `partitions`.
+    fn all(schema: &Schema, partitions: usize) -> Vec<Self> {
+        let mut cases = Vec::from([Names::Existing, Names::Repeated].map(|names| Self {
+            names,
+            extreme: Extreme::Contents,
+        }));
+        for path in &schema.arrays {
+            if let [.., "partitions" | "partition_data" | "partition_indexes"] = path[..] {
+                cases.push(Self {
+                    names: Names::Partitions,
+                    extreme: Extreme::Entries(path.clone(), partitions),
+                });
+            }
+            for names in [Names::Existing, Names::Repeated, Names::Unique] {
+                let extreme = Extreme::Entries(path.clone(), entries(schema.api, path));
+                cases.push(Self { names, extreme });
+            }
+        }
+        cases
+    }
+
+    /// Whether the request names only existing resources, and each of them once.
+    fn is_valid(&self) -> bool {
+        matches!(
+            (self.names, &self.extreme),
+            (Names::Existing, Extreme::Contents) | (Names::Partitions, _)
+        )
+    }
+}
+
+/// Sends generated requests to one broker as one user.
 struct Client<'a> {
     fixture: &'a Fixture,
+    broker: usize,
     access: Access,
     socket: Option<TcpStream>,
 }
 
 impl<'a> Client<'a> {
-    fn new(fixture: &'a Fixture, access: Access) -> Self {
+    fn new(fixture: &'a Fixture, broker: usize, access: Access) -> Self {
         Self {
             fixture,
+            broker,
             access,
             socket: None,
         }
     }
 
-    /// Returns the body of the response, or `None` if the broker closed the connection.
-    fn send(&mut self, schema: &Schema, body: &Bytes) -> (Option<Bytes>, Cost) {
-        let mut socket = self.socket.take().unwrap_or_else(|| {
-            let connection = self.fixture.secured.kafka(0, &self.access);
+    /// Creates the state that lets the admin's request reach the work of its handler.
+    fn prepare(&mut self, resources: &mut Resources<'_>, schema: &Schema, case: &Case) {
+        let partitions = match case.names {
+            Names::Partitions => resources.partitions,
+            Names::Existing => 1,
+            _ => return,
+        };
+        resources.prepare(schema.api, partitions);
+        resources.member_epoch = 0;
+        match (schema.api, &case.extreme) {
+            (ApiKey::SaslAuthenticate, _) => {
+                drop(self.send_valid(resources, ApiKey::SaslHandshake))
+            }
+            // Opens the share session.
+            (ApiKey::ShareAcknowledge, _) => drop(self.send_valid(resources, ApiKey::ShareFetch)),
+            // Only a member can own partitions.
+            (api @ ApiKey::ConsumerGroupHeartbeat, Extreme::Entries(path, _))
+                if path[0] == "topic_partitions" =>
+            {
+                let body = self.send_valid(resources, api);
+                let joined = ConsumerGroupHeartbeatResponse::decode(
+                    body,
+                    api.versions().max,
+                    DecodeLimits::RESPONSE,
+                );
+                resources.member_epoch = joined.unwrap().member_epoch;
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends a request on which the next one depends, and returns the body of its response.
+    fn send_valid(&mut self, resources: &Resources<'_>, api: ApiKey) -> Bytes {
+        let schema = &Schema::covering(api)[0];
+        let body = schema.request(resources, Names::Existing, &Extreme::Contents);
+        let socket = self.take_socket();
+        exchange(self.socket.insert(socket), schema, &body).unwrap()
+    }
+
+    /// Sends the request of a case and checks its cost. Returns the body of the response.
+    fn check(
+        &mut self,
+        resources: &Resources<'_>,
+        schema: &Schema,
+        case: &Case,
+    ) -> Result<Bytes, String> {
+        let body = schema.request(resources, case.names, &case.extreme);
+        let size = measure(schema.api, schema.version, body.clone(), usize::MAX).unwrap();
+        let mut entry_bytes = ENTRY_BYTES;
+        if case.names == Names::Partitions
+            && let ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit | ApiKey::OffsetDelete =
+                schema.api
+        {
+            entry_bytes += GROUP_ID_COPIES * size.group_id_bytes as u64;
+        }
+        let (response, cost) = self.send(schema, &body);
+        cost.check_charged(body.len(), entry_bytes * size.entries as u64)?;
+        match response {
+            // The frame of a login has a lower limit.
+            None if schema.api == ApiKey::SaslHandshake && !case.is_valid() => Ok(Bytes::new()),
+            response => response.ok_or_else(|| "the connection was closed".to_owned()),
+        }
+    }
+
+    fn take_socket(&mut self) -> TcpStream {
+        self.socket.take().unwrap_or_else(|| {
+            let connection = self.fixture.secured.kafka(self.broker, &self.access);
             connection
                 .set_read_timeout(Duration::from_secs(300))
                 .unwrap();
             connection.into_socket().unwrap()
-        });
+        })
+    }
+
+    /// Returns the body of the response, or `None` if the broker closed the connection.
+    fn send(&mut self, schema: &Schema, body: &Bytes) -> (Option<Bytes>, Cost) {
+        let mut socket = self.take_socket();
         let (response, cost) = self.fixture.measure(|| exchange(&mut socket, schema, body));
-        // A failed login closes the connection after its response.
+        // After a handshake, the broker expects a login or closes the connection.
         if response.is_ok() && schema.api != ApiKey::SaslHandshake {
             self.socket = Some(socket);
         }
@@ -107,7 +232,7 @@ impl<'a> Client<'a> {
 fn exchange(socket: &mut TcpStream, schema: &Schema, body: &Bytes) -> io::Result<Bytes> {
     let Schema { api, version, .. } = *schema;
     // The frame of a login has a lower limit.
-    let client_id_bytes = if api == ApiKey::SaslHandshake {
+    let client_id_bytes = if matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
         1
     } else {
         STRING_BYTES_MAX
@@ -147,8 +272,8 @@ fn rejections(fixture: &Fixture) -> BTreeMap<String, u64> {
     samples.collect()
 }
 
-/// Reports an error in the response to the admin's request for existing resources. Such a request has
-/// ended early, so its API needs other field values in `resources.rs`.
+/// Reports an error in the response to a valid request of the admin. Such a request has ended early, so
+/// its API needs other field values or more state in `resources.rs`.
 fn unexpected_error(schema: &Schema, response: Bytes) -> Option<String> {
     let Schema { api, version, .. } = *schema;
     let expected = match api {
@@ -158,34 +283,17 @@ fn unexpected_error(schema: &Schema, response: Bytes) -> Option<String> {
         | ApiKey::AlterReplicaLogDirs
         | ApiKey::DescribeQuorum
         | ApiKey::ElectLeaders => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
-        ApiKey::SaslHandshake => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
-        ApiKey::SaslAuthenticate => ErrorCode::ILLEGAL_SASL_STATE,
-        // The member stays, so that later requests describe it.
-        ApiKey::LeaveGroup => ErrorCode::UNKNOWN_MEMBER_ID,
-        ApiKey::DeleteGroups => ErrorCode::NON_EMPTY_GROUP,
-        // The newer version has deleted the topic.
-        ApiKey::DeleteTopics => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-        // The fixture has no hanging transaction, quota entity, payload or mirror.
-        ApiKey::WriteTxnMarkers => ErrorCode::INVALID_TXN_STATE,
-        ApiKey::DescribeClientQuotas => ErrorCode::UNSUPPORTED_VERSION,
-        ApiKey::LocateObject | ApiKey::GrowMirror | ApiKey::AppendMirror => {
-            ErrorCode::INVALID_REQUEST
-        }
         _ => ErrorCode::NONE,
     };
     let response = AnyResponse::decode(api, version, response, DecodeLimits::RESPONSE);
-    let text = format!("{:?}", response.unwrap());
-    let mut codes = text.split("error_code: ").skip(1);
-    let code =
-        codes.find(|code| !code.starts_with("NONE") && !code.starts_with(expected.name()))?;
-    Some(format!("{api:?} v{version} fails with {code:.200}"))
+    first_error(&response.unwrap(), expected)
 }
 
 fn check_requests_within_limits(user: &str) {
     let fixture = &Fixture::start();
-    let resources = Resources::create(fixture);
-    let mut client = Client::new(fixture, fixture.secured.user(user));
     let is_admin = user == ADMIN;
+    let mut resources = Resources::create(fixture, if is_admin { wide_partitions() } else { 1 });
+    let mut client = Client::new(fixture, 0, fixture.secured.user(user));
     let mut failures = Vec::new();
     let mut has_read_back = false;
     for schema in schemas() {
@@ -193,38 +301,63 @@ fn check_requests_within_limits(user: &str) {
         if deletes(api) && !std::mem::replace(&mut has_read_back, true) {
             fixture.read_back();
         }
-        let arrays = schema.arrays.iter();
-        let arrays = arrays.map(|path| Extreme::Entries(path.clone(), entries(api, path)));
-        for extreme in [Extreme::Contents].into_iter().chain(arrays) {
-            for names in [Names::Existing, Names::Repeated, Names::Unique] {
-                if names == Names::Unique && matches!(extreme, Extreme::Contents) {
-                    continue;
-                }
-                let body = schema.request(&resources, names, &extreme);
-                let size = measure(api, version, body.clone(), usize::MAX).unwrap();
-
-                let (response, cost) = client.send(&schema, &body);
-                let is_plain = names == Names::Existing && matches!(extreme, Extreme::Contents);
-                if let Some(response) = response.clone().filter(|_| is_plain && is_admin) {
-                    failures.extend(unexpected_error(&schema, response));
-                }
-                let outcome = match response {
-                    None if api != ApiKey::SaslHandshake => {
-                        Err("the connection was closed".to_owned())
-                    }
-                    _ => cost.check_charged(body.len(), ENTRY_BYTES * size.entries as u64),
-                };
-                if let Err(failure) = outcome {
-                    failures.push(format!(
-                        "{api:?} v{version}, {names:?}, {extreme:?}: {failure}"
-                    ));
-                }
+        for case in Case::all(&schema, resources.partitions) {
+            if is_admin {
+                client.prepare(&mut resources, &schema, &case);
             }
+            let failure = match client.check(&resources, &schema, &case) {
+                Ok(response) if is_admin && case.is_valid() => unexpected_error(&schema, response),
+                outcome => outcome.err(),
+            };
+            failures
+                .extend(failure.map(|failure| format!("{api:?} v{version}, {case:?}: {failure}")));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert_eq!(rejections(fixture), BTreeMap::new());
     fixture.read_back();
+}
+
+/// Sends each request to every broker. The one that counts its costs forwards requests to the others,
+/// and serves the requests that they forward.
+#[test]
+fn forwarded_requests_cost_what_they_send() {
+    let store = Scratch::new("corelog-payloads").unwrap();
+    let [flag, url] = &directory_arguments(store.path())[..] else {
+        panic!("expected one flag");
+    };
+    let fixture = &Fixture::start_cluster(Setup::zones().cores(2).flag(flag, url));
+    let mut resources = Resources::create(fixture, if is_long() { 64 } else { 6 });
+    let mut clients = [0, 1, 2].map(|broker| Client::new(fixture, broker, fixture.admin()));
+    let mut failures = Vec::new();
+    for schema in schemas() {
+        let Schema { api, version, .. } = schema;
+        if version < api.versions().max {
+            continue;
+        }
+        let cases = Case::all(&schema, resources.partitions).into_iter();
+        for case in
+            cases.filter(|case| case.is_valid() || (is_long() && case.names == Names::Existing))
+        {
+            // Only a request for one partition has a broker that can serve all of it.
+            let mut is_served = !matches!(case.extreme, Extreme::Contents);
+            wait::until(&format!("a broker serves {api:?}"), || {
+                for client in &mut clients {
+                    client.prepare(&mut resources, &schema, &case);
+                    match client.check(&resources, &schema, &case) {
+                        Ok(response) => is_served |= unexpected_error(&schema, response).is_none(),
+                        Err(failure) => {
+                            failures.push(format!("{api:?}, {case:?}: {failure}"));
+                            return true;
+                        }
+                    }
+                }
+                is_served
+            });
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    acknowledgments::check_forwarded(fixture);
 }
 
 #[test]
@@ -267,10 +400,10 @@ fn stored_state(fixture: &Fixture) -> String {
 #[test]
 fn request_over_a_limit_names_it_and_changes_nothing() {
     let fixture = Fixture::start();
-    let resources = Resources::create(&fixture);
+    let resources = Resources::create(&fixture, 1);
     let before = stored_state(&fixture);
     let mut clients =
-        [fixture.admin(), fixture.nobody()].map(|access| Client::new(&fixture, access));
+        [fixture.admin(), fixture.nobody()].map(|access| Client::new(&fixture, 0, access));
     let mut expected: BTreeMap<String, u64> = BTreeMap::new();
     for schema in schemas() {
         let Schema { api, version, .. } = schema;
@@ -351,8 +484,8 @@ fn request_with_too_many_entries_is_rejected_before_it_is_decoded() {
 fn requests_yield_while_they_authorize_their_topics() {
     const TOPICS: usize = 10_000;
     let fixture = Fixture::start();
-    let resources = Resources::create(&fixture);
-    let mut client = Client::new(&fixture, fixture.admin());
+    let resources = Resources::create(&fixture, 1);
+    let mut client = Client::new(&fixture, 0, fixture.admin());
     for (api, path, names) in [
         (ApiKey::OffsetCommit, vec!["topics"], Names::Alternating),
         (
@@ -387,14 +520,121 @@ fn requests_yield_while_they_authorize_their_topics() {
     }
 }
 
+/// A request of version 8 for partitions of an unknown topic.
+fn wide_produce(partitions: usize) -> ProduceRequest {
+    let topic = message!(TopicProduceData {
+        name: "unknown",
+        partition_data: vec![PartitionProduceData::default(); partitions]
+    });
+    message!(ProduceRequest {
+        acks: -1_i16,
+        topic_data: [topic]
+    })
+}
+
+/// The sum of a counter's samples that have a label with this value.
+fn labeled_count(fixture: &Fixture, counter: &str, value: &str) -> u64 {
+    let (metrics, label) = (fixture.secured.metrics(0), format!("=\"{value}\""));
+    let samples = metrics
+        .lines()
+        .filter(|line| line.starts_with(counter) && line.contains(&label));
+    samples
+        .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+        .sum()
+}
+
+fn slow_readers(fixture: &Fixture) -> u64 {
+    labeled_count(fixture, "corelog_connection_errors_total", "slow_reader")
+}
+
 #[test]
-fn unread_descriptions_wait_for_the_memory_budget() {
+fn client_that_reads_slowly_is_disconnected() {
+    // The broker tolerates a delay of 30 seconds.
+    if !is_long() {
+        return;
+    }
+    let fixture = Fixture::start();
+    // Each response repeats 1 MB of names, and is read within 30 seconds.
+    let topics = (0..1_000).map(|index| {
+        message!(MetadataRequestTopic {
+            name: WireString::from(padded(&index.to_string(), 1_000))
+        })
+    });
+    let request = message!(MetadataRequest {
+        topics: Vec::from_iter(topics)
+    });
+    let frame = encode_request(1, None, 4, &request).unwrap().into_bytes();
+    let connection = fixture.secured.kafka(0, &fixture.admin());
+    let mut socket = connection.into_socket().unwrap();
+    let mut sender = socket.try_clone().unwrap();
+    std::thread::spawn(move || while sender.write_all(&frame).is_ok() {});
+    // At most 64 KiB/s, which is enough for every write to make progress.
+    wait::until("the broker closes the connection", || {
+        std::thread::sleep(Duration::from_millis(250));
+        drop(socket.read_exact(&mut [0; 16 << 10]));
+        slow_readers(&fixture) == 1
+    });
+}
+
+#[test]
+fn offset_commit_does_not_store_its_group_id_for_each_partition() {
+    const PARTITIONS: i32 = 64;
+    let mut fixture = Fixture::start();
+    fixture
+        .secured
+        .create_topic(ADMIN, "wide", PARTITIONS as usize);
+    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
+    let commit = wide_commit(PARTITIONS);
+    wait::until("the commit", || {
+        first_error(&kafka.request(&commit, 8).unwrap(), ErrorCode::NONE).is_none()
+    });
+
+    let broker = &mut fixture.secured.cluster.brokers[0];
+    broker.stop().unwrap();
+    let mut stored_bytes = 0;
+    for segment in broker.segments().unwrap() {
+        // Zeros are preallocated.
+        let bytes = std::fs::read(segment).unwrap();
+        stored_bytes += bytes.iter().filter(|byte| **byte != 0).count();
+    }
+    assert!(stored_bytes < 8 * NAME_BYTES_MAX, "{stored_bytes}");
+
+    fixture.restart();
+    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
+    for partition in 0..PARTITIONS {
+        let read = || kafka.committed(&commit.group_id, "wide", partition).ok();
+        assert_eq!(wait::for_value("the offset", read), i64::from(partition));
+    }
+}
+
+/// A request of version 8 with the longest group id. Each partition of `wide` gets its index as its offset.
+fn wide_commit(partitions: i32) -> OffsetCommitRequest {
+    let partitions = (0..partitions).map(|index| {
+        message!(OffsetCommitRequestPartition {
+            partition_index: index,
+            committed_offset: index
+        })
+    });
+    let topic = message!(OffsetCommitRequestTopic {
+        name: "wide",
+        partitions: Vec::from_iter(partitions)
+    });
+    message!(OffsetCommitRequest {
+        group_id: longest_id("wide"),
+        topics: [topic]
+    })
+}
+
+#[test]
+fn unread_responses_block_only_large_requests_of_their_tenant() {
     const CONNECTIONS: usize = 96;
     let fixture = Fixture::start();
-    let resources = Resources::create(&fixture);
+    let resources = Resources::create(&fixture, 1);
     let schema = &Schema::covering(ApiKey::DescribeGroups)[0];
     let body = schema.request(&resources, Names::Existing, &Extreme::Contents);
     let request = DescribeGroupsRequest::decode(body, schema.version, LIMITS).unwrap();
+    fixture.secured.create_tenant("bank");
+    let neighbor = fixture.secured.create_user("bank", "bank-admin", "admin");
     let mut connections =
         Vec::from_iter((0..CONNECTIONS).map(|_| fixture.secured.kafka(0, &fixture.admin())));
     let waits = || fixture.secured.counter("corelog_memory_budget_waits_total");
@@ -405,12 +645,28 @@ fn unread_descriptions_wait_for_the_memory_budget() {
             connection.send(&request, schema.version).unwrap();
         }
     }
-    corelog_tests::wait::until("a response to wait", || waits() > waits_before);
+    wait::until("a response to wait", || waits() > waits_before);
+
+    // The entries of requests behind a waiting response fill their pool too.
+    let produce = wide_produce(4_000);
+    let produces = || labeled_count(&fixture, "corelog_kafka_requests_total", "Produce");
+    let blocked_at = produces() + BUDGET_BYTES / 8 / (4_000 * ENTRY_BYTES) + 2;
+    let mut producer = fixture.secured.kafka(0, &fixture.admin());
+    producer.send(&ListGroupsRequest::default(), 5).unwrap();
+    for _ in produces()..blocked_at {
+        producer.send(&produce, 8).unwrap();
+    }
+    wait::until("a request to wait", || produces() == blocked_at);
+
+    let mut kafka = fixture.secured.kafka(0, &neighbor);
+    kafka.request(&ListGroupsRequest::default(), 5).unwrap();
+    kafka.request(&produce, 8).unwrap();
+    assert_eq!(slow_readers(&fixture), 0, "the other tenant had to wait");
 
     // Small responses need no reservation, and closed connections release theirs.
     let mut kafka = fixture.secured.kafka(0, &fixture.admin());
     kafka.request(&MetadataRequest::default(), 9).unwrap();
-    drop(connections);
+    drop((connections, producer));
     let described = kafka.request(&request, schema.version).unwrap();
     assert_eq!(described.groups[0].members.len(), 1);
 }
@@ -453,20 +709,7 @@ fn concurrent_requests_share_the_memory_budget() {
     let lookup = message!(ListOffsetsRequest { topics: [topic] });
     check_concurrent(&fixture, &fixture.nobody(), &lookup, 1);
 
-    let partitions = (0..PARTITIONS).map(|index| {
-        message!(OffsetCommitRequestPartition {
-            partition_index: index
-        })
-    });
-    let topic = message!(OffsetCommitRequestTopic {
-        name: "wide",
-        partitions: Vec::from_iter(partitions)
-    });
-    let commit = message!(OffsetCommitRequest {
-        group_id: padded("", NAME_BYTES_MAX),
-        topics: [topic]
-    });
-    check_concurrent(&fixture, &fixture.admin(), &commit, 8);
+    check_concurrent(&fixture, &fixture.admin(), &wide_commit(PARTITIONS), 8);
 }
 
 #[test]
@@ -491,21 +734,12 @@ fn waiting_fetches_do_not_block_other_requests() {
     for consumer in &mut consumers {
         consumer.send(&fetch, 4).unwrap();
     }
-    corelog_tests::wait::until("a fetch to wait for memory", || waits() > waits_before);
+    wait::until("a fetch to wait for memory", || waits() > waits_before);
 
-    let partitions = vec![PartitionProduceData::default(); 2_000];
-    let topic = message!(TopicProduceData {
-        name: "unknown",
-        partition_data: partitions
-    });
-    let produce = message!(ProduceRequest {
-        acks: -1_i16,
-        topic_data: [topic]
-    });
     fixture
         .secured
         .kafka(0, &fixture.admin())
-        .request(&produce, 8)
+        .request(&wide_produce(2_000), 8)
         .unwrap();
     fixture.secured.get(ADMIN, "/v1/topics");
 }

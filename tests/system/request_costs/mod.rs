@@ -112,6 +112,24 @@ impl Fixture {
             .flag("--memory-bytes-per-core", BUDGET_BYTES)
             .flag("--cost-file", path.display())
             .start();
+        Self::populate(secured, directory)
+    }
+
+    /// Starts the brokers of `setup`. Only the first counts its costs.
+    pub fn start_cluster(setup: Setup) -> Self {
+        let directory = Scratch::new("corelog-costs").unwrap();
+        let path = directory.path().join("counters");
+        let mut secured = setup.flag("--memory-bytes-per-core", BUDGET_BYTES).start();
+        let broker = &mut secured.cluster.brokers[0];
+        broker.stop().unwrap();
+        broker.set_argument("--cost-file", path.to_str().unwrap());
+        broker.restart().unwrap();
+        secured.cluster.wait_fully_replicated().unwrap();
+        Self::populate(secured, directory)
+    }
+
+    fn populate(secured: Secured, directory: Scratch) -> Self {
+        let path = directory.path().join("counters");
         secured.create_tenant(TENANT);
         secured.create_user(TENANT, ADMIN, "admin");
         secured.create_user(TENANT, NOBODY, "user");

@@ -36,6 +36,8 @@ pub enum Names {
     Existing,
     /// Like `Existing`, but consecutive entries name different topics.
     Alternating,
+    /// Like `Existing`, but each entry names another partition.
+    Partitions,
     /// The same unknown names in every entry. They are as long as allowed outside the longest array.
     Repeated,
     /// Like `Repeated`, but every entry is different.
@@ -110,7 +112,7 @@ impl Schema {
     }
 
     /// Encodes a request body.
-    pub fn request(&self, resources: &Resources, names: Names, extreme: &Extreme) -> Bytes {
+    pub fn request(&self, resources: &Resources<'_>, names: Names, extreme: &Extreme) -> Bytes {
         let mut generator = Generator {
             api: self.api,
             encoding: self.encoding(),
@@ -129,7 +131,7 @@ impl Schema {
 struct Generator<'a> {
     api: ApiKey,
     encoding: Encoding,
-    resources: &'a Resources,
+    resources: &'a Resources<'a>,
     names: Names,
     extreme: &'a Extreme,
     /// The field that is being written.
@@ -184,7 +186,8 @@ impl Generator<'_> {
                 writer.write_nullable_bytes(Some(&bytes), flexible);
             }
             Layout::Records => {
-                writer.write_nullable_bytes(Some(self.resources.batch(is_large)), flexible)
+                let batch = self.resources.batch(self.api, self.partition(), is_large);
+                writer.write_nullable_bytes(Some(&batch), flexible);
             }
             Layout::String => {
                 let text = self.string(field, siblings);
@@ -233,12 +236,24 @@ impl Generator<'_> {
     }
 
     fn number(&self, name: &str) -> i64 {
-        match (name, self.names) {
-            (
-                "index" | "partition" | "partitions" | "partition_index" | "partition_indexes",
-                Names::Unique,
-            ) => self.entry.unwrap_or(0) as i64,
+        match name {
+            "index" | "partition" | "partitions" | "partition_index" | "partition_indexes"
+                if self.api != ApiKey::GrowMirror =>
+            {
+                self.partition() as i64
+            }
+            // These topics stay small, because a subscription creates a log for each partition.
+            "count" if self.names == Names::Unique => 2,
+            "start_offset" => self.resources.start_offset(self.partition()),
             _ => self.resources.number(self.api, name),
+        }
+    }
+
+    /// The partition that the current entry names.
+    fn partition(&self) -> usize {
+        match self.names {
+            Names::Partitions | Names::Unique => self.entry.unwrap_or(0),
+            _ => 0,
         }
     }
 
@@ -252,7 +267,9 @@ impl Generator<'_> {
 
     fn topic_id(&self) -> Uuid {
         match self.names {
-            Names::Existing | Names::Alternating => self.resources.topic_ids[self.topic()],
+            Names::Existing | Names::Alternating | Names::Partitions => {
+                self.resources.topic_id(self.api, self.topic())
+            }
             Names::Repeated => Uuid([1; 16]),
             Names::Unique => Uuid((self.entry.unwrap_or(0) as u128).to_be_bytes()),
         }
@@ -272,7 +289,7 @@ impl Generator<'_> {
             (Names::Repeated | Names::Unique, None) => {
                 "é".repeat(bytes_max / 2) + &"x".repeat(bytes_max % 2)
             }
-            (Names::Existing | Names::Alternating, entry) => {
+            (Names::Existing | Names::Alternating | Names::Partitions, entry) => {
                 let is_nullable = (field.is_nullable)(self.encoding.version);
                 if is_nullable
                     && USUALLY_NULL.contains(&field.name)
