@@ -562,15 +562,25 @@ pub enum GroupAction {
     /// Apply or discard the offsets of a transaction. Only for brokers.
     #[n(16)]
     EndTransaction(#[n(0)] Marker),
+    /// Like [`Self::List`], for a bounded number of the groups that follow this id, in order. The
+    /// response is empty only if none follows.
+    #[n(17)]
+    ListAfter(#[n(0)] String),
 }
 
 impl GroupAction {
+    /// Whether the action applies to the coordinator instead of one group.
+    pub const fn is_listing(&self) -> bool {
+        matches!(self, Self::List | Self::ListAfter(_) | Self::ListAll)
+    }
+
     /// The feature level that every coordinator needs to replay the action's records, if there is one.
     pub fn min_feature_level(&self) -> Option<FeatureLevel> {
         match self {
             Self::MemberHeartbeat(_) | Self::ClaimShareGroup | Self::JoinIncrementally(_) => {
                 Some(FeatureLevel::DELIVERY)
             }
+            Self::ListAfter(_) => Some(FeatureLevel::HARDENING),
             Self::Commit(commit) if commit.has_negative_offset() => Some(FeatureLevel::HARDENING),
             Self::CommitInTransaction(request) if request.commit.has_negative_offset() => {
                 Some(FeatureLevel::HARDENING)
@@ -758,7 +768,7 @@ pub enum GroupResponse {
     /// Response to [`GroupAction::Describe`]. An unknown group is `Dead` and has no members.
     #[n(7)]
     Described(#[n(0)] GroupDescription),
-    /// Response to [`GroupAction::List`].
+    /// Response to [`GroupAction::List`] or [`GroupAction::ListAfter`].
     #[n(8)]
     Listed(#[n(0)] Vec<GroupListing>),
     /// Response to [`GroupAction::Delete`].

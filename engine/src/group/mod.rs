@@ -48,6 +48,7 @@ mod transactions;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use bytes::Bytes;
 
@@ -64,7 +65,7 @@ use self::pending::{Change, Context, PendingAppend, PendingOperations};
 use self::record::Key;
 use self::replay::ModifiedKeys;
 pub(crate) use self::settings::NAME_BYTES_MAX;
-use self::settings::{RETRY_MS, WAKES_PER_TICK_MAX};
+use self::settings::{LISTED_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotSchedule;
 use self::state::Group;
 use crate::ids::{Offset, TenantId, TopicId};
@@ -395,7 +396,7 @@ impl Coordinator {
     /// Whether handling `request` would create a group.
     pub fn creates_group(&self, request: &GroupRequest) -> bool {
         self.is_serving()
-            && !matches!(request.action, GroupAction::List | GroupAction::ListAll)
+            && !request.action.is_listing()
             && self.missing_group_response(&request.action).is_none()
             && !self
                 .groups
@@ -429,7 +430,7 @@ impl Coordinator {
         if matches!(request.action, GroupAction::EndTransaction(_)) {
             return Ok(());
         }
-        let is_listing = matches!(request.action, GroupAction::List | GroupAction::ListAll);
+        let is_listing = request.action.is_listing();
         if !is_listing && (request.group.is_empty() || request.group.len() > NAME_BYTES_MAX) {
             return Err(Rejection::InvalidGroupId);
         }
@@ -449,19 +450,29 @@ impl Coordinator {
     /// The response to `action`, if it is a listing.
     fn listing(&self, tenant: TenantId, action: &GroupAction) -> Option<GroupResponse> {
         match action {
-            GroupAction::List => {
-                let groups = self.groups.range(GroupId::new(tenant, "")..);
-                let own = groups.take_while(|(id, _)| id.tenant == tenant);
-                Some(GroupResponse::Listed(
-                    own.map(|(_, group)| group.list()).collect(),
-                ))
-            }
+            GroupAction::List => Some(self.list(tenant, "", usize::MAX)),
+            GroupAction::ListAfter(after) => Some(self.list(tenant, after, LISTED_BYTES_MAX)),
             GroupAction::ListAll => {
                 let all = self.groups.keys().map(|id| (id.tenant, (*id.name).into()));
                 Some(GroupResponse::ListedAll(all.collect()))
             }
             _ => None,
         }
+    }
+
+    /// Lists the tenant's groups that follow `after`, until they have reached `bytes_max`.
+    fn list(&self, tenant: TenantId, after: &str, bytes_max: usize) -> GroupResponse {
+        let start = Bound::Excluded(GroupId::new(tenant, after));
+        let (mut listed, mut bytes) = (Vec::new(), 0);
+        for (id, group) in self.groups.range((start, Bound::Unbounded)) {
+            if id.tenant != tenant || bytes >= bytes_max {
+                break;
+            }
+            let listing = group.list();
+            bytes += size_of_val(&listing) + listing.group.len() + listing.protocol_type.len();
+            listed.push(listing);
+        }
+        GroupResponse::Listed(listed)
     }
 
     /// The response for a group that does not exist, or `None` if the action creates the group.
@@ -500,7 +511,9 @@ impl Coordinator {
             }
             GroupAction::FetchOffsets(_) => Ok(GroupResponse::Offsets(Vec::new())),
             GroupAction::Describe => Ok(GroupResponse::Described(describe::dead_group())),
-            GroupAction::List | GroupAction::ListAll => unreachable!("a listing has no group"),
+            GroupAction::List | GroupAction::ListAfter(_) | GroupAction::ListAll => {
+                unreachable!("a listing has no group")
+            }
             GroupAction::Delete
             | GroupAction::DeleteOffsets(_)
             | GroupAction::DeleteUnsubscribedOffsets(..) => Err(Rejection::GroupIdNotFound),
@@ -555,7 +568,9 @@ impl Coordinator {
             GroupAction::Describe => {
                 ctx.reply(id, Ok(GroupResponse::Described(group.describe())));
             }
-            GroupAction::List | GroupAction::ListAll => unreachable!("a listing has no group"),
+            GroupAction::List | GroupAction::ListAfter(_) | GroupAction::ListAll => {
+                unreachable!("a listing has no group")
+            }
             GroupAction::ClaimShareGroup | GroupAction::MemberHeartbeat(_) => {
                 ctx.reject(id, Rejection::WrongGroupType)
             }

@@ -27,6 +27,9 @@ pub const RETRY_MS: u64 = 1_000;
 /// immediately.
 pub const WAKES_PER_TICK_MAX: usize = 256;
 
+/// A part of a listing ends with the group that reaches this size, in bytes.
+pub const LISTED_BYTES_MAX: usize = 32 << 10;
+
 /// Maximum number of expired offsets removed by one append.
 pub const REMOVALS_PER_APPEND_MAX: usize = 4_096;
 

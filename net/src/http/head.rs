@@ -5,10 +5,11 @@ use std::mem::replace;
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 
-use super::limits::{PATH_BYTES_MAX, QUERY_BYTES_MAX};
+use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX, PATH_BYTES_MAX, QUERY_BYTES_MAX};
 use super::payloads::payload_too_large;
 use super::problem::Problem;
 use super::route::Route;
+use crate::auth::LOGIN_BYTES_MAX;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const OCTET_STREAM: &str = "application/octet-stream";
@@ -147,7 +148,11 @@ pub fn malformed_request(status: u16) -> Problem {
             "request_header_fields_too_large",
             431,
             "request headers exceed the count or size limit",
-        ),
+        )
+        .with_detail(format!(
+            "the limit is {HEADERS_MAX} headers and {HEAD_BYTES_MAX} bytes, or {LOGIN_BYTES_MAX} bytes \
+             if the broker requires authentication"
+        )),
         _ => Problem::invalid("malformed HTTP/1.1 request"),
     }
 }

@@ -3,6 +3,13 @@
 
 use corelog_engine::limits::FRAME_BYTES_MAX;
 
+/// Maximum size of the request line and the headers, in bytes. A broker that requires authentication
+/// allows only [`crate::auth::LOGIN_BYTES_MAX`].
+pub const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum number of request headers. The HTTP parser enforces it.
+pub const HEADERS_MAX: usize = 100;
+
 /// Maximum path length before percent-decoding, in bytes.
 pub const PATH_BYTES_MAX: usize = 4_096;
 
@@ -69,6 +76,9 @@ pub const PAGE_SIZE_DEFAULT: usize = 1_000;
 
 /// Maximum number of entries per page of a listing.
 pub const PAGE_SIZE_MAX: usize = 10_000;
+
+/// Maximum total size of the names in a page of groups or transactional ids, in bytes.
+pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum length of a problem's `detail`, which may quote the request, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 512;

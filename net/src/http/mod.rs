@@ -78,7 +78,7 @@ pub use publish_plan::{
     MessageRejection, PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish,
 };
 pub use publish_response::publish_response;
-pub use query::{MessageParameters, Page};
+pub use query::{MessageParameters, Page, PageBuilder};
 pub use response::{HttpResponse, health_response, metrics_response, options_response};
 pub use route::{ROUTES, Route, RouteSpec};
 pub use router::route;

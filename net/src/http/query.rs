@@ -1,7 +1,9 @@
 //! Query string parsing.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::str::FromStr;
 
 use corelog_batch::headers::{DELIVER_AT, MESSAGE_ID};
@@ -10,7 +12,7 @@ use serde::Deserialize;
 use serde::de::value::MapDeserializer;
 use serde::de::{DeserializeOwned, Deserializer, Error};
 
-use super::limits::{MESSAGE_HEADERS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+use super::limits::{MESSAGE_HEADERS_MAX, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 #[cfg(test)]
 use super::openapi::schema::{MessageId, PageSize, QueryHeaders};
 use super::problem::Problem;
@@ -51,6 +53,59 @@ impl Page {
         let has_more = entries.len() > self.size;
         entries.truncate(self.size);
         entries.last().filter(|_| has_more).map(name).cloned()
+    }
+}
+
+/// Selects one page from entries that arrive in any order, without keeping the others.
+#[derive(Debug)]
+pub struct PageBuilder<T> {
+    size: usize,
+    /// The size of the strings of an entry.
+    entry_bytes: fn(&T) -> usize,
+    entries: BTreeMap<String, T>,
+    bytes: usize,
+    /// The lowest name that did not fit.
+    end: Option<String>,
+}
+
+impl<T> PageBuilder<T> {
+    /// Starts a page of at most `size` entries and [`PAGE_BYTES_MAX`], as measured by `entry_bytes`.
+    pub const fn new(size: usize, entry_bytes: fn(&T) -> usize) -> Self {
+        Self {
+            size,
+            entry_bytes,
+            entries: BTreeMap::new(),
+            bytes: 0,
+            end: None,
+        }
+    }
+
+    /// Offers an entry. Returns `Break` if its name, and so every later one, belongs to another page.
+    pub fn offer(&mut self, name: String, entry: T) -> ControlFlow<()> {
+        if self.end.as_ref().is_some_and(|end| name >= *end) {
+            return ControlFlow::Break(());
+        }
+        self.bytes += (self.entry_bytes)(&entry);
+        if let Some(replaced) = self.entries.insert(name, entry) {
+            self.bytes -= (self.entry_bytes)(&replaced);
+        }
+        while (self.entries.len() > self.size || self.bytes > PAGE_BYTES_MAX)
+            && let Some((name, removed)) = self.entries.pop_last()
+        {
+            self.bytes -= (self.entry_bytes)(&removed);
+            self.end = Some(name);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Whether another page follows.
+    pub const fn has_more(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// The entries in name order.
+    pub fn into_entries(self) -> Vec<T> {
+        self.entries.into_values().collect()
     }
 }
 

@@ -21,7 +21,6 @@ use super::openapi::schema;
 use super::problem::Problem;
 use super::publish::PublishMessage;
 use super::publish_plan::{PublishContext, PublishPlan, plan_messages};
-use super::query::Page;
 use super::response::HttpResponse;
 
 /// Kafka's default transaction timeout, in milliseconds.
@@ -280,10 +279,11 @@ pub(super) struct TransactionList<'a> {
 
 /// Returns 200 with one page of the transactional ids, which must be sorted.
 pub fn list_transactions_response(
-    mut transactions: Vec<TransactionDescription>,
-    page: &Page,
+    transactions: &[TransactionDescription],
+    has_more: bool,
 ) -> HttpResponse {
-    let next_page_token = page.select(&mut transactions, |it| &it.id);
+    let last = transactions.last().filter(|_| has_more);
+    let next_page_token = last.map(|transaction| transaction.id.clone());
     let list = TransactionList {
         transactions: transactions.iter().map(Into::into).collect(),
         next_page_token,

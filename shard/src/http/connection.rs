@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use corelog_net::auth::LOGIN_BYTES_MAX;
+use corelog_net::http::limits::HEAD_BYTES_MAX;
 use corelog_runtime::http::HttpStream;
 use corelog_runtime::{Stream, sleep, timeout};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -37,10 +38,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Size of the buffer used to drain input.
 const LINGER_READ_BYTES: usize = 16 << 10;
-
-/// Maximum size of the request head. A larger head gets status 431, as does one that exceeds
-/// hyper's limit of 100 headers.
-const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum size of one body read.
 const READ_BYTES_MAX: usize = 64 << 10;

@@ -14,7 +14,7 @@ use corelog_net::http::group::{
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
-use corelog_net::http::{HttpResponse, Page, Problem};
+use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem};
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
 use hyper::header::USER_AGENT;
@@ -162,21 +162,13 @@ pub(super) async fn leave(
 
 /// Lists one page of groups in name order.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    let mut groups: BTreeMap<String, GroupListing> = BTreeMap::new();
-    for listed in context.service.list_groups().await {
-        let is_after =
-            |group: &GroupListing| page.after.as_ref().is_none_or(|name| group.group > *name);
-        for group in listed?.into_iter().filter(is_after) {
-            consume_budget().await;
-            groups.insert(group.group.clone(), group);
-            // Keep one extra entry to detect whether another page follows.
-            if groups.len() > page.size + 1 {
-                groups.pop_last();
-            }
-        }
-    }
-    let has_more = groups.len() > page.size;
-    let listed: Vec<GroupListing> = groups.into_values().take(page.size).collect();
+    let mut builder = PageBuilder::new(page.size, |listed: &GroupListing| {
+        listed.group.len() + listed.protocol_type.len()
+    });
+    let visit = |listed: GroupListing| builder.offer(listed.group.clone(), listed);
+    let after = page.after.as_deref().unwrap_or_default();
+    context.service.list_groups(after, visit).await?;
+    let (has_more, listed) = (builder.has_more(), builder.into_entries());
     let work = entry_work(listed.len());
     let encode = move || list_groups_response(&listed, has_more);
     Ok(offload_if_large(&context.service, work, encode).await)

@@ -14,14 +14,16 @@ use corelog_engine::partition::query::DescribeOpenTransactions;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, OffsetToCommit};
 use corelog_engine::tenant::{GroupAccess, TopicAccess, TransactionAccess};
-use corelog_engine::transaction::{OpenTransaction, Outcome, Protocol, TransactionRef};
+use corelog_engine::transaction::{
+    OpenTransaction, Outcome, Protocol, TransactionDescription, TransactionRef,
+};
 use corelog_net::http::offsets::CommitRequest;
 use corelog_net::http::transactions::{
     TransactionBody, TransactionPartition, TransactionRequest, aborted, assign_producer,
     describe_transaction_response, list_transactions_response, no_open_transaction, not_hanging,
     open_transactions_response, outcome_unknown, transaction_response,
 };
-use corelog_net::http::{HttpResponse, Page, Problem, PublishPlan};
+use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem, PublishPlan};
 use corelog_runtime::spawn_local;
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 
@@ -230,13 +232,18 @@ async fn write(
 
 /// `GET /v1/transactions`.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    let mut builder =
+        PageBuilder::new(page.size, |listed: &TransactionDescription| listed.id.len());
+    let visit = |listed: TransactionDescription| builder.offer(listed.id.clone(), listed);
     let filter = TransactionFilter::default();
-    let mut listed = context.service.list_transactions(filter).await?;
-    let (work, page) = (entry_work(listed.len()), page.clone());
-    let encode = move || {
-        listed.sort_unstable_by(|left, right| left.id.cmp(&right.id));
-        list_transactions_response(listed, &page)
-    };
+    let after = page.after.as_deref();
+    context
+        .service
+        .visit_transactions(filter, after, visit)
+        .await?;
+    let (has_more, listed) = (builder.has_more(), builder.into_entries());
+    let work = entry_work(listed.len());
+    let encode = move || list_transactions_response(&listed, has_more);
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 

@@ -1,10 +1,12 @@
 //! Consumer group membership and administration.
 
+use std::ops::ControlFlow;
+
 use corelog_engine::operation::{DescribeGroup, GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::groups::{self, GroupFilter, JoiningClient, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
-use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_runtime::tenants::collect_yielding;
 use corelog_wire::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, ErrorCode, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
@@ -120,18 +122,14 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
     };
     let filter = GroupFilter::new(&request);
     call.reserve_read().await;
-    for result in service.list_groups().await {
-        match result {
-            Ok(listed) => {
-                for group in listed {
-                    consume_budget().await;
-                    if filter.matches(&group) {
-                        response.groups.push(groups::listed_group(group));
-                    }
-                }
-            }
-            Err(rejection) => response.error_code = group_error_code(rejection),
+    let visit = |group| {
+        if filter.matches(&group) {
+            response.groups.push(groups::listed_group(group));
         }
+        ControlFlow::Continue(())
+    };
+    if let Err(rejection) = service.list_groups("", visit).await {
+        response.error_code = group_error_code(rejection);
     }
     if request.is_cluster_wide {
         let configured = service.configured_groups().await.into_iter();

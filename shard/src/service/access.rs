@@ -360,7 +360,9 @@ impl Service {
             GroupAction::FetchOffsets(_) if !is_own => self.authorize(Action::DescribeCluster),
             _ if !is_own => Err(Rejection::GroupAuthorizationFailed),
             // The response is filtered instead.
-            GroupAction::List => self.authorize(Action::DescribeBrokers),
+            GroupAction::List | GroupAction::ListAfter(_) => {
+                self.authorize(Action::DescribeBrokers)
+            }
             GroupAction::Describe | GroupAction::FetchOffsets(_) => group(GroupAccess::Describe),
             GroupAction::Join(_)
             | GroupAction::Sync(_)

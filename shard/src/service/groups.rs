@@ -2,6 +2,8 @@
 //! offsets topic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::ops::ControlFlow;
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::{FeatureLevel, Topic};
@@ -13,7 +15,7 @@ use corelog_engine::request::{
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
-use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
+use corelog_runtime::tenants::{consume_budget, retain_yielding};
 use corelog_wire::consumer_protocol::decode_subscription;
 use futures_lite::future::zip;
 
@@ -186,36 +188,59 @@ impl Service {
         fan_out(IN_FLIGHT_REQUESTS_MAX, operations, send).await
     }
 
-    /// Lists the groups that the principal may see, with one result for each coordinator that the
-    /// routing policy reaches.
-    pub async fn list_groups(&self) -> Vec<Result<Vec<GroupListing>, Rejection>> {
-        let responses = self.call_coordinators(GroupAction::List).await;
-        let sees_all = self.permits(Action::ListGroups);
-        let is_visible = |it: &GroupListing| {
-            sees_all || self.permits(Action::Group(GroupAccess::Describe, &it.group))
+    /// Passes the groups that follow `after` and that the principal may see to `visit`, from the coordinators
+    /// that the routing policy reaches. Each coordinator's groups arrive in order, and `Break` skips its others.
+    ///
+    /// # Errors
+    /// If a coordinator is unavailable. The groups of the other coordinators are still visited.
+    pub async fn list_groups(
+        &self,
+        after: &str,
+        mut visit: impl FnMut(GroupListing) -> ControlFlow<()>,
+    ) -> Result<(), Rejection> {
+        // The groups of all coordinators can exceed the memory of one core, so they are read in parts.
+        let has_parts = self
+            .shard
+            .image(|image| image.feature_level() >= FeatureLevel::HARDENING);
+        let first = if has_parts {
+            GroupAction::ListAfter(after.to_owned())
+        } else {
+            GroupAction::List
         };
-        let mut results = Vec::new();
-        for response in responses {
-            results.push(match response {
-                Ok(GroupResponse::Listed(groups)) => {
-                    let visible = groups.into_iter().map(|it| is_visible(&it).then_some(it));
-                    Ok(collect_yielding(visible)
-                        .await
-                        .into_iter()
-                        .flatten()
-                        .collect())
+        let mut requests = self.for_each_coordinator(&first);
+        let sees_all = self.permits(Action::ListGroups);
+        let mut result = Ok(());
+        while !requests.is_empty() {
+            let responses = self.call_coordinators(&requests).await;
+            'parts: for ((coordinator, _), response) in
+                take(&mut requests).into_iter().zip(responses)
+            {
+                let Ok(GroupResponse::Listed(groups)) = response else {
+                    result = response.and(Err(Rejection::CoordinatorUnavailable));
+                    continue;
+                };
+                let last = groups.last().filter(|_| has_parts);
+                let next = last.map(|listing| GroupAction::ListAfter(listing.group.clone()));
+                for listing in groups {
+                    consume_budget().await;
+                    let describe = Action::Group(GroupAccess::Describe, &listing.group);
+                    let is_listed = *listing.group > *after && (sees_all || self.permits(describe));
+                    if is_listed && visit(listing).is_break() {
+                        continue 'parts;
+                    }
                 }
-                other => other.and(Err(Rejection::CoordinatorUnavailable)),
-            });
+                requests.extend(next.map(|action| (coordinator, action)));
+            }
         }
-        results
+        result
     }
 
     /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
     pub async fn coordinated_groups(&self) -> Vec<(TenantId, String)> {
         let local = self.with_routing(Routing::Broker);
         let mut groups = Vec::new();
-        for response in local.call_coordinators(GroupAction::ListAll).await {
+        let requests = local.for_each_coordinator(&GroupAction::ListAll);
+        for response in local.call_coordinators(&requests).await {
             if let Ok(GroupResponse::ListedAll(listed)) = response {
                 groups.extend(listed);
             }
@@ -223,21 +248,29 @@ impl Service {
         groups
     }
 
-    async fn call_coordinators(
-        &self,
-        action: GroupAction,
-    ) -> Vec<Result<GroupResponse, Rejection>> {
+    /// Addresses `action` to each coordinator that the routing policy reaches.
+    fn for_each_coordinator(&self, action: &GroupAction) -> Vec<(PartitionId, GroupAction)> {
         let is_local = matches!(self.routing, Routing::Broker | Routing::VirtualNode(_));
         let broker = self.shard.settings().broker;
-        let coordinators: Vec<PartitionId> = self.shard.image(|image| {
+        self.shard.image(|image| {
             let partitions = image.offsets_topic().into_iter().flat_map(Topic::iter);
             let reachable =
                 partitions.filter(|(id, it)| !is_local || it.leader == broker && self.serves(*id));
-            reachable.map(|(id, _)| id).collect()
-        });
-        fan_out(IN_FLIGHT_REQUESTS_MAX, coordinators, |coordinator| {
-            let sent =
-                self.send_to_coordinator(coordinator, self.principal.tenant_id, "", action.clone());
+            reachable.map(|(id, _)| (id, action.clone())).collect()
+        })
+    }
+
+    async fn call_coordinators(
+        &self,
+        requests: &[(PartitionId, GroupAction)],
+    ) -> Vec<Result<GroupResponse, Rejection>> {
+        fan_out(IN_FLIGHT_REQUESTS_MAX, requests, |(coordinator, action)| {
+            let sent = self.send_to_coordinator(
+                *coordinator,
+                self.principal.tenant_id,
+                "",
+                action.clone(),
+            );
             async move { sent?.await }
         })
         .await

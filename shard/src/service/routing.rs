@@ -311,6 +311,7 @@ fn is_read_only(request: &Request) -> bool {
             group.action,
             GroupAction::Describe
                 | GroupAction::List
+                | GroupAction::ListAfter(_)
                 | GroupAction::ListAll
                 | GroupAction::FetchOffsets(_)
         ),

@@ -3,6 +3,7 @@
 //! A transactional batch is published with [`super::Produce::set_transaction`].
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller;
@@ -248,8 +249,36 @@ impl Service {
     /// If a coordinator is unavailable, or more than [`LISTING_MAX`] ids match.
     pub async fn list_transactions(
         &self,
-        mut filter: TransactionFilter,
+        filter: TransactionFilter,
     ) -> Result<Vec<TransactionDescription>, DetailedRejection> {
+        let mut listed = Vec::new();
+        let visit = |description| {
+            listed.push(description);
+            if listed.len() > LISTING_MAX {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        };
+        self.visit_transactions(filter, None, visit).await?;
+        if listed.len() > LISTING_MAX {
+            let detail = format!("more than {LISTING_MAX} transactional ids match; use a filter");
+            return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
+        }
+        Ok(listed)
+    }
+
+    /// Like [`Self::list_transactions`], but passes the ids that follow `start` to `visit`. Each coordinator's ids
+    /// arrive in order, and `Break` skips its others.
+    ///
+    /// # Errors
+    /// If a coordinator is unavailable.
+    pub async fn visit_transactions(
+        &self,
+        mut filter: TransactionFilter,
+        start: Option<&str>,
+        mut visit: impl FnMut(TransactionDescription) -> ControlFlow<()>,
+    ) -> Result<(), DetailedRejection> {
         let is_local = matches!(self.routing, Routing::Broker | Routing::VirtualNode(_));
         let broker = self.shard.settings().broker;
         let coordinators: Vec<PartitionId> = self.shard.image(|image| {
@@ -258,9 +287,9 @@ impl Service {
                 partitions.filter(|(id, it)| !is_local || it.leader == broker && self.serves(*id));
             reachable.map(|(id, _)| id).collect()
         });
-        let (now_ms, mut listed) = (self.shard.now().wall.0, Vec::new());
-        for coordinator in coordinators {
-            let mut after = None;
+        let now_ms = self.shard.now().wall.0;
+        'coordinators: for coordinator in coordinators {
+            let mut after = start.map(str::to_owned);
             loop {
                 let page = self
                     .call_transaction(coordinator, "", ListTransactions { after })
@@ -272,21 +301,17 @@ impl Service {
                         TransactionAccess::Describe,
                         &description.id,
                     )) && filter.matches(self, &description, now_ms).await
+                        && visit(description).is_break()
                     {
-                        listed.push(description);
+                        continue 'coordinators;
                     }
-                }
-                if listed.len() > LISTING_MAX {
-                    let detail =
-                        format!("more than {LISTING_MAX} transactional ids match; use a filter");
-                    return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
                 }
                 if after.is_none() {
                     break;
                 }
             }
         }
-        Ok(listed)
+        Ok(())
     }
 
     /// Checks the right to call [`Self::abort_transaction`], so that a denial takes precedence over other errors.
