@@ -157,7 +157,8 @@ impl AclArguments {
                     format!("user {name} is not in tenant {tenant}")
                 }
                 Ok(user) if user["role"] != "user" => {
-                    format!("ACLs do not apply to {name}, which is an admin or an operator")
+                    let role = user["role"].as_str().unwrap_or_default();
+                    format!("ACLs do not apply to {name}, which has the role {role}")
                 }
                 Ok(_) => continue,
             };

@@ -301,7 +301,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             ..
         }) => {
-            output.note("settings are omitted because they require a describe-configs ACL");
+            output.note("settings are omitted because they require a describe-configs ACL and a role other than monitor");
             Vec::new()
         }
         settings => settings?,

@@ -281,9 +281,10 @@ impl fmt::Display for ClientError {
             (_, Some(ErrorCode::POLICY_VIOLATION)) => {
                 f.write_str("; check the quotas with `corelog tenant describe`")
             }
-            (_, Some(code)) if is_authorization_error(code) => {
-                f.write_str("; an admin can grant access with `corelog acl create`")
-            }
+            (_, Some(code)) if is_authorization_error(code) => f.write_str(
+                "; an admin can grant access with `corelog acl create`, except to the \
+                     read-only role monitor",
+            ),
             _ => Ok(()),
         }
     }

@@ -63,6 +63,9 @@ struct PartitionPosition {
     offset: Option<i64>,
     #[serde(alias = "high_watermark")]
     latest: Option<i64>,
+    /// Whether `offset` is greater than `latest`, for example after records were lost.
+    #[serde(default)]
+    past_end: bool,
     lag_records: Option<i64>,
     lag_bytes: Option<u64>,
     lag_ms: Option<u64>,
@@ -110,6 +113,9 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
                 ..detailed
             };
         }
+    }
+    for position in positions.values_mut() {
+        position.past_end = position.latest.is_some() && position.offset > position.latest;
     }
     let description = GroupDescription {
         group: arguments.group.clone(),
@@ -240,6 +246,10 @@ fn format_description(description: &GroupDescription) -> String {
     }
     let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
     text.extend(tables.iter().map(|table| format!("\n\n{table}")));
+    if positions.iter().any(|position| position.past_end) {
+        text += "\n\nAn offset is past the end of its partition, so the group can miss the next \
+                 records. Correct it with `corelog group reset`.";
+    }
     text
 }
 
@@ -249,10 +259,16 @@ fn lag_table(positions: &[PartitionPosition]) -> Table {
             None | Some(0) => Severity::Plain,
             Some(_) => Severity::Warning,
         };
+        let offset = match entry.offset {
+            Some(offset) if entry.past_end => {
+                cell(format!("{offset} (past end)")).with_severity(Severity::Warning)
+            }
+            offset => optional_cell(offset),
+        };
         [
             cell(&entry.topic),
             cell(entry.partition),
-            optional_cell(entry.offset),
+            offset,
             optional_cell(entry.latest),
             optional_cell(entry.lag_records).with_severity(severity),
             optional_cell(entry.lag_bytes),

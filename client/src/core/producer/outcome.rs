@@ -102,7 +102,8 @@ impl fmt::Display for PublishFailure {
                 message: None,
             } => write!(
                 f,
-                "rejected by the broker: {code}; publishing requires a write ACL for the topic"
+                "rejected by the broker: {code}; publishing requires a write ACL for the topic \
+                 and a role other than monitor"
             ),
             Self::Rejected {
                 code,
