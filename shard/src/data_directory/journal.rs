@@ -15,7 +15,7 @@ use corelog_engine::ids::{CoreIndex, PartitionId, Position};
 use corelog_engine::log::Replay;
 
 use super::list_names;
-use super::trial::{ExpectedLog, Trial};
+use super::trial::{ExpectedLog, JournalWrites, Trial};
 
 /// A journal that cannot be replayed in full.
 #[derive(Clone, Debug)]
@@ -45,6 +45,21 @@ pub(super) fn replay_intact(root: &Path, logs: &[ExpectedLog<'_>]) -> io::Result
             Some(loss) => losses.push(loss),
             None => apply(root, core, &replay)?,
         }
+    }
+    Ok(losses)
+}
+
+/// Like [`replay_intact`], but changes nothing. Adds what remains of all journals to `writes`.
+pub(super) fn preview(
+    root: &Path,
+    logs: &[ExpectedLog<'_>],
+    writes: &mut JournalWrites,
+) -> io::Result<Vec<JournalLoss>> {
+    let mut losses = Vec::new();
+    for core in cores(root)? {
+        let replay = read(root, core)?;
+        losses.extend(find_loss(root, &replay, logs)?);
+        writes.extend(replay.writes);
     }
     Ok(losses)
 }

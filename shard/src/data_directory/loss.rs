@@ -7,6 +7,7 @@
 //! 1. The list is durable before any evidence of the loss is removed.
 //! 2. A broker does not start while the list is pending, and repeating the command completes it.
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
+//! 4. A dry run changes nothing, and reports what the command would.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -27,8 +28,9 @@ use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{CoreOptions, clock, run_core};
 use serde::{Deserialize, Serialize};
 
+use super::journal::JournalLoss;
 use super::metadata_store::{self, StoreFile};
-use super::trial::ExpectedLog;
+use super::trial::{ExpectedLog, JournalWrites, Trial};
 use super::{
     DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, floors, ignore_not_found,
     journal, list_names, lock_unchecked, parse_partition_index, parse_topic_id, read_identity,
@@ -64,8 +66,8 @@ pub(crate) fn remedy(root: &Path) -> String {
 pub struct LossList {
     /// Each is `TOPIC_ID/PARTITION`.
     partitions: BTreeSet<String>,
-    /// Whether the logs that have other replicas may lack records too.
-    pub has_lost_journal: bool,
+    /// The logs that may lack the records of a journal, and are copied from other replicas.
+    stale_replicas: BTreeSet<String>,
     is_rolled_back: bool,
 }
 
@@ -101,6 +103,16 @@ impl LossList {
     /// Whether no loss was accepted.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether any replica must be copied again.
+    pub fn has_stale_replicas(&self) -> bool {
+        !self.stale_replicas.is_empty()
+    }
+
+    /// Whether the replica of this partition must be copied again.
+    pub fn is_stale(&self, id: PartitionId) -> bool {
+        self.stale_replicas.contains(&list_entry(id))
     }
 
     /// The part that the metadata records.
@@ -157,11 +169,11 @@ pub struct PartitionLoss {
 /// Makes the data directory at `root` start with the data that remains, and reports what is lost.
 /// Logs that have another replica are left to the broker, which copies them. The partitions that are `named` as
 /// `TOPIC-PARTITION` are rebuilt if they are damaged. Without another replica they are rebuilt in any case, which also
-/// drops their corrupt batches.
+/// drops their corrupt batches. With `is_dry_run`, only the report is made.
 ///
 /// # Errors
 /// If the broker is running, other brokers can restore the metadata, a newer build wrote a file, or the disk fails.
-pub fn accept(root: &Path, named: &[String]) -> io::Result<LossReport> {
+pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<LossReport> {
     let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
     if !names.iter().any(|name| root.join(name).exists()) {
         return Err(io::Error::other("it is not a data directory"));
@@ -175,6 +187,7 @@ pub fn accept(root: &Path, named: &[String]) -> io::Result<LossReport> {
     let mut acceptance = Acceptance {
         root,
         named,
+        is_dry_run,
         lost: root.join(LOST_NAME).join(clock::wall().0.to_string()),
         report: LossReport::default(),
     };
@@ -194,6 +207,7 @@ pub fn accept(root: &Path, named: &[String]) -> io::Result<LossReport> {
 struct Acceptance<'a> {
     root: &'a Path,
     named: &'a [String],
+    is_dry_run: bool,
     lost: PathBuf,
     report: LossReport,
 }
@@ -206,6 +220,13 @@ impl Acceptance<'_> {
         identity: Option<DataDirectoryIdentity>,
     ) -> io::Result<()> {
         reject_shared_store(problem, identity)?;
+        self.report.files.push(format!(
+            "{} {problem}: all topics, groups, tenants and users are lost, and the broker starts as a new cluster",
+            metadata_store::path(self.root).display()
+        ));
+        if self.is_dry_run {
+            return Ok(());
+        }
         create_all(&self.lost)?;
         // The files that make a start fail are moved last.
         let lists = [PENDING_NAME, ACCEPTED_NAME];
@@ -225,10 +246,6 @@ impl Acceptance<'_> {
             File::open(&self.lost)?.sync_all()?;
             File::open(self.root)?.sync_all()?;
         }
-        self.report.files.push(format!(
-            "{} {problem}: all topics, groups, tenants and users are lost, and the broker starts as a new cluster",
-            metadata_store::path(self.root).display()
-        ));
         Ok(())
     }
 
@@ -255,41 +272,30 @@ impl Acceptance<'_> {
             reject_shared_store("is an older copy", Some(identity))?;
             self.report_rollback(image)?;
         }
-        let write_list =
-            |list: &LossList| write_durably(root, PENDING_NAME, &serde_json::to_vec(list)?);
         let logs = self.select_logs(image, identity.broker)?;
-        let selected = BTreeSet::from_iter(logs.iter().map(|log| log.id));
-        let journals = journal::replay_intact(root, &logs)?;
-        for loss in &journals {
-            let replicas = image.replicas_on(identity.broker);
-            for (id, ..) in
-                replicas.filter(|(id, _, replica)| replica.initialized && loss.affects(*id))
-            {
-                if selected.contains(&id) {
-                    list.partitions.insert(list_entry(id));
-                } else {
-                    list.has_lost_journal = true;
-                }
-            }
-            let consequence = "the partitions below may lack their newest records";
-            self.report
-                .files
-                .push(format!("{}: {consequence}", loss.cause));
-        }
-        if !journals.is_empty() {
-            if !list.is_empty() {
-                write_list(&list)?;
-            }
+        let mut writes = JournalWrites::new();
+        let journals = if self.is_dry_run {
+            journal::preview(root, &logs, &mut writes)?
+        } else {
+            journal::replay_intact(root, &logs)?
+        };
+        let replicas = image.replicas_on(identity.broker);
+        let initialized = replicas.filter_map(|(id, _, replica)| replica.initialized.then_some(id));
+        self.list_journal_losses(&journals, &logs, initialized, &mut list);
+        let disk = if self.is_dry_run {
+            let writes = &writes;
+            LogDisk::DryRun(Trial { root, writes })
+        } else {
+            self.write_pending(&list)?;
             journal::replay_damaged(root, |file| self.preserve(file))?;
-        }
-        let disk = BlockingDisk::start(root)?;
+            LogDisk::Writable(BlockingDisk::start(root)?)
+        };
         let mut outcomes = Vec::new();
         for log in &logs {
             // An intact replica may lag, so it must not replace the other voters.
             let drops_corrupt_batches = self.named.contains(&partition_name(image, log.id))
                 && !log.partition.has_voter_besides(identity.broker);
-            let mut perform = |request| disk.perform(request);
-            outcomes.push(match log.open(&mut perform).recover() {
+            outcomes.push(match disk.recover(log) {
                 Ok(_) if drops_corrupt_batches => {
                     list.partitions.insert(list_entry(log.id));
                     Err(String::from("named with --partition"))
@@ -305,7 +311,7 @@ impl Acceptance<'_> {
         if list.is_empty() {
             return Ok(());
         }
-        write_list(&list)?;
+        self.write_pending(&list)?;
         for (log, outcome) in logs.iter().zip(outcomes) {
             if list.partitions.contains(&list_entry(log.id)) {
                 let epoch_max = (!list.is_rolled_back).then_some(log.partition.leader_epoch);
@@ -319,12 +325,50 @@ impl Acceptance<'_> {
                 self.report_partition(image, log.id, outcome.err(), &salvaged)?;
             }
         }
+        if self.is_dry_run {
+            return Ok(());
+        }
         if let Some(store) = identity.store.as_mut().filter(|_| list.is_rolled_back) {
             store.index = stored.last_index();
             metadata_store::update_identity(root, &identity)?;
         }
         fs::rename(root.join(PENDING_NAME), root.join(ACCEPTED_NAME))?;
         File::open(root)?.sync_all()
+    }
+
+    fn write_pending(&self, list: &LossList) -> io::Result<()> {
+        if self.is_dry_run || list.is_empty() {
+            return Ok(());
+        }
+        write_durably(self.root, PENDING_NAME, &serde_json::to_vec(list)?)
+    }
+
+    /// Adds the logs that may lack records of the `journals` to `list`.
+    fn list_journal_losses(
+        &mut self,
+        journals: &[JournalLoss],
+        logs: &[ExpectedLog<'_>],
+        initialized: impl Iterator<Item = PartitionId>,
+        list: &mut LossList,
+    ) {
+        let selected = BTreeSet::from_iter(logs.iter().map(|log| log.id));
+        for id in initialized.filter(|id| journals.iter().any(|loss| loss.affects(*id))) {
+            if selected.contains(&id) {
+                list.partitions.insert(list_entry(id));
+            } else {
+                list.stale_replicas.insert(list_entry(id));
+            }
+        }
+        for JournalLoss { cause, .. } in journals {
+            let consequence = "the partitions below may lack their newest records";
+            self.report.files.push(format!("{cause}: {consequence}"));
+        }
+        if list.has_stale_replicas() {
+            self.report.files.push(format!(
+                "replicas that are discarded and copied again from other brokers: {}",
+                list.stale_replicas.len()
+            ));
+        }
     }
 
     /// The logs that no other replica will replace.
@@ -369,10 +413,12 @@ impl Acceptance<'_> {
             created_at_ms: clock::wall().0,
             store: None,
         };
-        self.preserve_path(IDENTITY_NAME)?;
-        write_durably(self.root, IDENTITY_NAME, &identity.encode())?;
+        if !self.is_dry_run {
+            self.preserve_path(IDENTITY_NAME)?;
+            write_durably(self.root, IDENTITY_NAME, &identity.encode())?;
+        }
         let consequence = match known {
-            Some(_) => "it was written again with the same cluster id",
+            Some(_) => "it is written again with the same cluster id",
             None => {
                 "the cluster has a new id, and objects that are stored under the old one are out of reach"
             }
@@ -385,7 +431,9 @@ impl Acceptance<'_> {
     fn recreate_object_store(&mut self, image: &Image, cluster: ClusterId) -> io::Result<()> {
         let missing = missing_directory(self.root, image, cluster);
         if let Some(directory) = missing.filter(|_| image.brokers().count() == 1) {
-            create_all(&directory)?;
+            if !self.is_dry_run {
+                create_all(&directory)?;
+            }
             self.report.files.push(format!(
                 "{} is missing: without `object_store_url`, all tiered segments and large payloads are lost",
                 directory.display()
@@ -422,7 +470,7 @@ impl Acceptance<'_> {
             end_offset: salvaged.end.get(),
         };
         // If this run is interrupted, the next one finds the log intact.
-        if loss.cause.is_some() {
+        if loss.cause.is_some() && !self.is_dry_run {
             create_all(&self.lost)?;
             let path = self.lost.join(REPORT_NAME);
             let mut file = File::options().create(true).append(true).open(path)?;
@@ -437,7 +485,7 @@ impl Acceptance<'_> {
         &self,
         log: &ExpectedLog<'_>,
         epoch_max: Option<LeaderEpoch>,
-        disk: &BlockingDisk,
+        disk: &LogDisk<'_>,
     ) -> io::Result<Salvaged> {
         let id = log.id;
         let mut perform = |request: DiskRequest| {
@@ -466,7 +514,9 @@ impl Acceptance<'_> {
         log.epoch_max = epoch_max.unwrap_or(log.epoch_max);
         let failed = |error: String| io::Error::other(format!("failed to rebuild {id}: {error}"));
         let salvaged = log.rebuild().map_err(|error| failed(error.to_string()))?;
-        log.recover().map_err(|error| failed(error.to_string()))?;
+        if !self.is_dry_run {
+            log.recover().map_err(|error| failed(error.to_string()))?;
+        }
         Ok(salvaged)
     }
 
@@ -477,7 +527,7 @@ impl Acceptance<'_> {
     /// Durably copies a file to `lost/`, if it exists and has no copy yet.
     fn preserve_path(&self, relative: &str) -> io::Result<()> {
         let (original, copy) = (self.root.join(relative), self.lost.join(relative));
-        if !original.try_exists()? || copy.try_exists()? {
+        if self.is_dry_run || !original.try_exists()? || copy.try_exists()? {
             return Ok(());
         }
         let directory = copy.parent().unwrap_or(&self.lost);
@@ -495,6 +545,28 @@ fn reject_shared_store(problem: &str, identity: Option<DataDirectoryIdentity>) -
         )));
     }
     Ok(())
+}
+
+/// The files of the logs.
+enum LogDisk<'a> {
+    Writable(BlockingDisk),
+    DryRun(Trial<'a>),
+}
+
+impl LogDisk<'_> {
+    fn perform(&self, request: DiskRequest) -> DiskResult {
+        match self {
+            Self::Writable(disk) => disk.perform(request),
+            Self::DryRun(trial) => trial.perform(request),
+        }
+    }
+
+    fn recover(&self, log: &ExpectedLog<'_>) -> Result<Offset, LogError> {
+        match self {
+            Self::Writable(disk) => log.open(&mut |request| disk.perform(request)).recover(),
+            Self::DryRun(trial) => trial.recover(log),
+        }
+    }
 }
 
 /// Performs disk requests on a core of its own, which exits when this is dropped.

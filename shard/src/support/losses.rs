@@ -34,23 +34,24 @@ pub(super) async fn discard_stale_replicas(
     let (journals, accepted) = (&options.losses.journals, &options.losses.accepted);
     let cause = match journals.first() {
         Some(loss) => Some(loss.cause.to_string()),
-        None if accepted.has_lost_journal => Some(String::from("a journal was lost")),
+        None if accepted.has_stale_replicas() => Some(String::from("a journal was lost")),
         None => control
             .has_stale_replicas()
             .then(|| String::from("the data directory was rolled back")),
     };
     if let Some(cause) = cause {
-        let is_all_stale = accepted.has_lost_journal || control.has_stale_replicas();
-        let journals = journals.clone();
+        let is_all_stale = control.has_stale_replicas();
+        let (journals, accepted) = (journals.clone(), accepted.clone());
         let mark = move |image: &Image| {
             let loss_of = |id| journals.iter().find(|loss| loss.affects(id));
             if let Some(loss) = last_replicas(image, broker).find_map(|(id, ..)| loss_of(id)) {
                 return Ok((Vec::new(), Err(loss.cause.clone())));
             }
+            let is_stale = |id| loss_of(id).is_some() || accepted.is_stale(id);
             let mut records = mark_replicas_lost(image, broker);
             records.retain(|record| {
                 is_all_stale
-                    || matches!(record, MetadataRecord::LogMarkedLost { partition, .. } if loss_of(*partition).is_some())
+                    || matches!(record, MetadataRecord::LogMarkedLost { partition, .. } if is_stale(*partition))
             });
             let count = records.len();
             Ok((records, Ok(count)))

@@ -18,17 +18,22 @@ pub struct AcceptLossArguments {
     /// intact copy. The other replicas are discarded. May be repeated.
     #[arg(long = "partition", value_name = "TOPIC-PARTITION")]
     partitions: Vec<String>,
+    /// Print what would be lost, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub(super) fn run(arguments: &AcceptLossArguments, output: &Output) -> Result<(), Failure> {
-    let report = loss::accept(&arguments.data_dir, &arguments.partitions).map_err(|error| {
-        let directory = arguments.data_dir.display();
-        Failure::io(format!("cannot accept a loss in {directory}"), &error)
-    })?;
-    output.result(&report, format_report)
+    let is_dry_run = arguments.dry_run;
+    let report =
+        loss::accept(&arguments.data_dir, &arguments.partitions, is_dry_run).map_err(|error| {
+            let directory = arguments.data_dir.display();
+            Failure::io(format!("cannot accept a loss in {directory}"), &error)
+        })?;
+    output.result(&report, |report| format_report(report, is_dry_run))
 }
 
-fn format_report(report: &LossReport) -> String {
+fn format_report(report: &LossReport, is_dry_run: bool) -> String {
     let mut lines = report.files.clone();
     lines.extend(report.partitions.iter().map(format_partition));
     if lines.is_empty() {
@@ -42,7 +47,11 @@ fn format_report(report: &LossReport) -> String {
             "before producers resume, reset each group that is past the offset at which its partition continues",
         ));
     }
-    lines.push(String::from("the loss is accepted; start the broker"));
+    lines.push(String::from(if is_dry_run {
+        "nothing was changed; repeat the command without --dry-run to accept the loss"
+    } else {
+        "the loss is accepted; start the broker"
+    }));
     lines.join("\n")
 }
 

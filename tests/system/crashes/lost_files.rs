@@ -10,6 +10,7 @@ use std::process::Command;
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::object_store::files;
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
 use corelog_tests::zones::{BrokerSpec, TestCluster};
@@ -384,6 +385,26 @@ fn accept_loss(root: &Path) -> Value {
     accept_loss_with(root, &[])
 }
 
+/// Asserts that a dry run changes no data and predicts the report.
+fn preview_and_accept_loss(root: &Path) -> Value {
+    let contents = || {
+        let mut paths = files(root);
+        // Opening the metadata store writes to it.
+        paths.retain(|path| !path.ends_with("metadata.redb"));
+        BTreeMap::from_iter(paths.into_iter().map(|path| {
+            let bytes = fs::read(&path).unwrap();
+            (path, bytes)
+        }))
+    };
+    let before = contents();
+    let preview = accept_loss_with(root, &["--dry-run"]);
+    assert!(contents() == before, "the dry run changed a file");
+    let report = accept_loss(root);
+    assert_eq!(preview["files"], report["files"]);
+    assert_eq!(preview["partitions"], report["partitions"]);
+    report
+}
+
 fn accept_loss_with(root: &Path, arguments: &[&str]) -> Value {
     let mut command = Command::new(binary().unwrap());
     command.args(["log", "accept-loss", "--json", "--data-dir"]);
@@ -428,7 +449,7 @@ fn check_single_broker(directory: &Directory, damaged: &Path, role: Role, damage
         // Every start must find the loss again.
         assert_startup_fails(&mut broker, REMEDY);
         assert_startup_fails(&mut broker, name);
-        report = accept_loss(&directory.root);
+        report = preview_and_accept_loss(&directory.root);
         assert!(report.to_string().contains(name), "{report}");
     }
     broker.restart().unwrap();
@@ -670,6 +691,27 @@ fn only_replica_in_a_cluster_stops_until_the_loss_is_accepted() {
 }
 
 #[test]
+fn accepting_a_loss_keeps_the_intact_replicas() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    append_events(&fixture, 1, VALUE_BYTES);
+    fixture.cluster.wait_converged("events").unwrap();
+    let directory = Directory::of(&fixture, VICTIM);
+    append_to_journal(&fixture, VICTIM);
+    fixture.cluster.brokers[VICTIM].kill9().unwrap();
+    let orders = format!("topics/{}/0/*.log", directory.topics["orders"]);
+    fs::remove_file(directory.resolve(&orders)).unwrap();
+
+    let report = preview_and_accept_loss(&directory.root);
+    let consequence = report["files"][1].as_str().unwrap();
+    assert!(consequence.ends_with("from other brokers: 1"), "{report}");
+    fixture.cluster.start_stopped().unwrap();
+    let log = fixture.cluster.brokers[VICTIM].log_tail();
+    assert!(log.contains("replicas=1 "), "{log}");
+    fixture.cluster.wait_converged("orders").unwrap();
+}
+
+#[test]
 fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
     let store = Scratch::new("lost-files").unwrap();
     let mut fixture = start_zones(&store);
@@ -738,9 +780,9 @@ fn metadata_store_of_another_cluster_is_rebuilt() {
     fixture.get("/v1/topics/events");
 }
 
-/// Appends to `orders` until a record goes to the journal, and returns the end offset.
-fn append_to_journal(fixture: &Fixture) -> i64 {
-    let broker = fixture.broker();
+/// Appends to `orders` until a record goes to the journal of a broker, and returns the end offset.
+fn append_to_journal(fixture: &Fixture, broker: usize) -> i64 {
+    let broker = &fixture.cluster.brokers[broker];
     let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
     wait::for_value("a record is in the journal", || {
         let before = journaled();
@@ -767,7 +809,7 @@ fn restoring_the_file_after_a_refused_start_loses_no_journaled_record() {
     for (original, replacement) in [(&topics, empty), (&partition, older), (&segment, zeroed)] {
         // Too large for the journal, which therefore cannot complete a replacement.
         produce(&fixture, "orders", 0, 100_000);
-        let end = append_to_journal(&fixture);
+        let end = append_to_journal(&fixture, 0);
         let broker = &mut fixture.cluster.brokers[0];
         broker.kill9().unwrap();
         swap(original, &replacement);
@@ -823,7 +865,7 @@ fn single_broker_notices_an_older_copy_of_a_log() {
         let mut broker = Broker::new(options(Some(&damaged.root))).unwrap();
         assert_startup_fails(&mut broker, "00000000000000000009.log");
         assert_startup_fails(&mut broker, REMEDY);
-        let report = accept_loss(&damaged.root);
+        let report = preview_and_accept_loss(&damaged.root);
         assert_eq!(report["partitions"][0]["lost_offsets"], json!([[10, 11]]));
         broker.restart().unwrap();
         assert_only_reported_records_are_lost(&standalone(broker), &report);
@@ -858,7 +900,7 @@ fn single_broker_notices_an_older_copy_of_both_journal_files() {
     create_topics(&fixture);
     let root = fixture.broker().data_directory();
     let (journal, older) = (root.join("journal"), scratch.path().join("older"));
-    append_to_journal(&fixture);
+    append_to_journal(&fixture, 0);
     copy(&journal, &older);
     // The first update may have been under way during the copy.
     for _ in 0..2 {
@@ -869,7 +911,7 @@ fn single_broker_notices_an_older_copy_of_both_journal_files() {
             marker() != before
         });
     }
-    let end = append_to_journal(&fixture);
+    let end = append_to_journal(&fixture, 0);
     let broker = &mut fixture.cluster.brokers[0];
     broker.kill9().unwrap();
     swap(&journal, &older);
