@@ -332,6 +332,32 @@ fn group_reset_changes_offsets_unless_dry_run() {
 }
 
 #[test]
+fn group_commands_handle_offsets_outside_the_log() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 1", "");
+    shell.run("publish orders", "one\ntwo\nthree\n");
+    let mut kafka = shell.broker.kafka().unwrap();
+    for (offset, past_end) in [(3, false), (4, true)] {
+        kafka.commit("g", "orders", 0, offset).unwrap();
+        let description = shell.run_json("group describe g");
+        assert_eq!(description[0]["positions"][0]["past_end"], past_end);
+        let text = shell.run("group describe g", "");
+        assert_eq!(text.contains("(past end)"), past_end, "{text}");
+    }
+    for offset in [-1, i64::MIN] {
+        kafka.commit("g", "orders", 0, offset).unwrap();
+        let description = shell.run_json("group describe g");
+        let position = &description[0]["positions"][0];
+        assert!(position["offset"].is_null(), "{position}");
+        assert_eq!(position["lag_records"], 3);
+        shell.run("group reset g --topic orders --to 1 --dry-run", "");
+        let consumed = shell.run("consume orders --group g --from earliest --exit-at-end", "");
+        assert_eq!(consumed, "one\ntwo\nthree\n");
+        assert_eq!(kafka.committed("g", "orders", 0).unwrap(), 3);
+    }
+}
+
+#[test]
 fn group_describe_shows_assignments_without_commits() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 2", "");

@@ -143,6 +143,32 @@ async fn group_resumes_from_committed_offsets<R: Runtime>(broker: Broker) {
     }
 }
 
+on_both_runtimes!(negative_committed_offset_is_no_position(
+    crate::native_client::start_broker()
+));
+async fn negative_committed_offset_is_no_position<R: Runtime>(broker: Broker) {
+    create_topic::<R>(&broker).await;
+    let producer = Producer::start(connect::<R>(&broker).await, ProducerSettings::default());
+    publish(&producer, 0..100).await;
+    let mut kafka = broker.kafka().unwrap();
+    for (partition, offset) in (0..PARTITIONS).zip([-1, -2, i64::MIN]) {
+        kafka.commit("billing", TOPIC, partition, offset).unwrap();
+    }
+    let mut client = connect::<R>(&broker).await;
+    assert!(client.stable_offsets("billing").await.unwrap().is_empty());
+    let (_, positions) = client.describe_group("billing").await.unwrap();
+    assert!(
+        positions
+            .iter()
+            .all(|position| position.committed.is_none())
+    );
+
+    let mut consumer = Consumer::new(client, ConsumerSettings::default());
+    consumer.join(GroupSettings::new("billing", &[TOPIC]), StartAt::Earliest);
+    let consumed = sorted(results(&mut consumer, 100).await);
+    assert_eq!(consumed, Vec::from_iter(0..100));
+}
+
 on_both_runtimes!(client_reconnects_after_broker_kill(
     crate::native_client::start_broker()
 ));

@@ -3,24 +3,29 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
 
-use corelog_net::http::limits::{ENTRY_BYTES, NAME_BYTES_MAX, PATH_BYTES_MAX};
+use corelog_net::auth::LOGIN_BYTES_MAX;
+use corelog_net::http::limits::{
+    ENTRY_BYTES, HEADERS_MAX, NAME_BYTES_MAX, PAGE_BYTES_MAX, PATH_BYTES_MAX,
+};
 use corelog_net::http::{JsonBody, ROUTES, RouteSpec, openapi_response};
+use corelog_tests::broker::{Broker, Options};
 use corelog_tests::http::{Connection, Response};
+use corelog_tests::scratch::Scratch;
 use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
 use corelog_wire::{
-    JoinGroupRequest, JoinGroupRequestProtocol, SyncGroupRequest, SyncGroupRequestAssignment,
+    JoinGroupRequest, JoinGroupRequestProtocol, ListGroupsRequest, SyncGroupRequest,
+    SyncGroupRequestAssignment,
 };
 use serde_json::{Value, json};
 
 use super::http_bodies::{Field, Names, Plan, Schemas, has_type};
-use super::{ADMIN, Fixture, NOBODY, TENANT, TOPIC};
+use super::http_resources::{PAYLOAD, Resources, is_long};
+use super::{ADMIN, Fixture, GROUP, NOBODY, TENANT, TOPIC};
 use crate::security::{OPERATOR, Setup};
-
-/// The user that requests change and delete.
-const VICTIM: &str = "victim";
-
-const PARTITIONS: usize = 4;
 
 /// The work of one poll, whatever the size of the request. Authorizing 20,000 entries takes more.
 const POLL_WORK_MAX: u64 = 200_000;
@@ -33,16 +38,25 @@ const RECORD_READERS: &[&str] = &[
     "list_dead_letters",
 ];
 
-const JSON: &str = "content-type: application/json\r\n";
+/// The routes that no request of this test can complete.
+const UNREACHABLE: &[&str] = &[
+    // Only a lost coordinator leaves a transaction hanging.
+    "abort_hanging_transaction",
+    // These are for operators, and need spare brokers or the objects of another cluster.
+    "change_cluster",
+    "restore_topic",
+];
 
-/// A broker with resources that have the longest names.
+/// The most that a request reserves for each partition of a topic (`docs/http.md`).
+const PARTITION_BYTES: usize = 8 << 10;
+
+const JSON: &str = "content-type: application/json\r\n";
+const OCTET_STREAM: &str = "content-type: application/octet-stream\r\n";
+
+/// The brokers under test, and the failures so far.
 struct Target {
-    fixture: Fixture,
+    resources: Resources,
     document: Value,
-    topic: String,
-    consumer_group: String,
-    share_group: String,
-    receipts: Vec<String>,
     failures: RefCell<Vec<String>>,
 }
 
@@ -50,17 +64,16 @@ struct Target {
 struct Client<'a> {
     target: &'a Target,
     user: &'static str,
-    connection: Connection,
+    /// Opened for the first request, because the broker closes a connection that does not log in.
+    connection: Option<Connection>,
 }
 
 impl<'a> Client<'a> {
     fn new(target: &'a Target, user: &'static str) -> Self {
-        let secured = &target.fixture.secured;
-        let connection = secured.http(0, &secured.user(user));
         Self {
             target,
             user,
-            connection,
+            connection: None,
         }
     }
 
@@ -73,15 +86,17 @@ impl<'a> Client<'a> {
 
     /// Sends a request, and checks that it costs no more than it sends and reserves.
     fn send(&mut self, route: &RouteSpec, path: &str, headers: &str, body: &str) -> Response {
-        let request = || {
-            self.connection
-                .request_with(route.method, path, headers, body.as_bytes())
-        };
-        let (response, cost) = self.target.fixture.measure(request);
+        let fixture = &self.target.resources.fixture;
+        let access = fixture.secured.user(self.user);
+        let open = || fixture.secured.http(fixture.entry, &access);
+        let connection = self.connection.get_or_insert_with(open);
+        let request = || connection.request_with(route.method, path, headers, body.as_bytes());
+        let (response, cost) = fixture.measure(request);
         let context = format!("{} {path:.60} {}", route.label, abridge(body));
         let response = response.unwrap_or_else(|error| panic!("{context}: {error}"));
         let checked = JsonBody::check(body.to_owned().into());
         let mut reserved_bytes = checked.map_or(0, |body| body.memory_bytes());
+        reserved_bytes += self.target.resources.partitions * PARTITION_BYTES;
         if RECORD_READERS.contains(&route.label) && response.status == 200 {
             reserved_bytes += 2 * response.body.len();
         }
@@ -93,7 +108,7 @@ impl<'a> Client<'a> {
             self.fail(&format!("{context} does not yield: {cost:?}"));
         }
         if response.header("connection") == Some("close") {
-            *self = Self::new(self.target, self.user);
+            self.connection = None;
         }
         response
     }
@@ -105,66 +120,22 @@ fn abridge(body: &str) -> String {
 }
 
 impl Target {
-    fn start() -> Self {
-        let fixture = Fixture::start();
-        let secured = &fixture.secured;
-        let topic = "t".repeat(249);
-        let [consumer_group, share_group] = ["c", "s"].map(|name| name.repeat(NAME_BYTES_MAX));
-        secured.create_user(TENANT, VICTIM, "user");
-        secured.create_topic(ADMIN, &topic, PARTITIONS);
-        let mut http = secured.http(0, &fixture.admin());
-        let mut post = |path: String, body: Value| http.post(&path, &body).unwrap();
-        let messages = json!({ "messages": vec![json!({ "payload": "x" }); 500] });
-        post(format!("/v1/topics/{topic}/messages:publish"), messages);
-        let commit = json!({ "topic": topic, "offsets": [{ "partition": 0, "offset": 0 }] });
-        post(
-            format!("/v1/groups/{consumer_group}/offsets:commit"),
-            commit,
-        );
-        // The first transactional id creates the coordinators' topic.
-        secured.call(ADMIN, "POST", "/v1/transactions/first", &Value::Null);
-        let lease = json!({ "topic": topic, "lease_ms": 600_000, "max_wait_ms": 30_000 });
-        let leased = post(format!("/v1/groups/{share_group}/messages:fetch"), lease);
-        let messages = leased["messages"].as_array().unwrap().iter();
-        let receipts = messages.map(|message| message["receipt"].as_str().unwrap().to_owned());
+    fn new(fixture: Fixture) -> Self {
         Self {
+            resources: Resources::create(fixture),
             document: serde_json::from_slice(&openapi_response().body).unwrap(),
-            receipts: receipts.collect(),
             failures: RefCell::default(),
-            fixture,
-            topic,
-            consumer_group,
-            share_group,
         }
     }
 
-    fn existing(&self, route: &RouteSpec, field: &str, index: usize) -> Option<String> {
-        let shared = ["ack", "extend", "keys", "dead-letters", "redrives"];
-        let is_share_route = shared.iter().any(|word| route.path.contains(word));
-        let name: &str = match field {
-            "topic" | "topics" => &self.topic,
-            "group" if is_share_route => &self.share_group,
-            "group" => &self.consumer_group,
-            "tenant" => TENANT,
-            "user" => VICTIM,
-            "host" => "*",
-            // Each route has a third of the receipts.
-            "receipts" => {
-                let routes = ["ack", "nack", "extend"];
-                let third = routes.iter().position(|label| *label == route.label)?;
-                let mut receipts = self.receipts.chunks(self.receipts.len() / routes.len());
-                let receipts = receipts.nth(third)?;
-                &receipts[index % receipts.len()]
-            }
-            _ => return None,
-        };
-        Some(name.to_owned())
-    }
-
-    /// Calls `visit` for each route whose method is included.
+    /// Calls `visit` for each route whose method is included. Deletions come last and in reverse
+    /// order, so that a resource outlasts its parts.
     fn each_route(&self, includes: fn(&str) -> bool, mut visit: impl FnMut(Operation<'_>)) {
-        for route in ROUTES.iter().filter(|route| includes(route.method)) {
-            let existing = |field: &str, index| self.existing(route, field, index);
+        let is_deletion = |route: &&RouteSpec| route.method == "DELETE";
+        let others = ROUTES.iter().filter(|route| !is_deletion(route));
+        let routes = others.chain(ROUTES.iter().rev().filter(is_deletion));
+        for route in routes.filter(|route| includes(route.method)) {
+            let existing = |field: &str, index| self.resources.existing(route, field, index);
             visit(Operation {
                 route,
                 object: &self.document["paths"][route.path][route.method.to_lowercase()],
@@ -183,7 +154,8 @@ impl Target {
 
     /// The state that a rejected request must not change.
     fn snapshot(&self) -> Vec<Value> {
-        let get = |path: &str| self.fixture.secured.get(ADMIN, path);
+        let resources = &self.resources;
+        let get = |path: &str| resources.fixture.secured.get(ADMIN, path);
         let acls = format!("/v1/tenants/{TENANT}/acls");
         let listings = [
             "/v1/topics",
@@ -193,10 +165,10 @@ impl Target {
             &acls,
         ];
         let mut state = Vec::from(listings.map(get));
-        let topic = get(&format!("/v1/topics/{}", self.topic));
+        let topic = get(&format!("/v1/topics/{}", resources.topic));
         let partitions = topic["partition_states"].as_array().unwrap().iter();
         state.extend(partitions.map(|partition| partition["log_end_offset"].clone()));
-        for group in [&self.consumer_group, &self.share_group] {
+        for group in [&resources.consumer_group, &resources.share_group] {
             state.push(get(&format!("/v1/groups/{group}/settings")));
             let group = get(&format!("/v1/groups/{group}"));
             state.extend([group["members"].clone(), group["lag_records"].clone()]);
@@ -276,76 +248,217 @@ fn shared_fields<'a>(
     names.map(Some).chain([None]).collect()
 }
 
-/// Sends the largest valid requests of a route.
-fn send_largest(operation: Operation<'_>, clients: &mut [Client<'_>]) {
-    let route = operation.route;
-    for names in [Names::Unknown, Names::Existing] {
-        for client in clients.iter_mut() {
-            client.send(route, &operation.path(names, None), "", "");
+/// Sends the largest valid requests, and notes which kinds have succeeded.
+struct Sender<'a> {
+    target: &'a Target,
+    clients: Vec<Client<'a>>,
+    /// Repeats what the tenant's admin may not do.
+    operator: Client<'a>,
+    /// How lists are filled. The first choice also applies to the lists around another field.
+    choices: Vec<Names>,
+    /// The last rejection of each route, body form and list, or `None` once a request has succeeded.
+    rejections: BTreeMap<String, Option<String>>,
+}
+
+impl<'a> Sender<'a> {
+    fn new(target: &'a Target, users: &[&'static str]) -> Self {
+        Self {
+            target,
+            clients: users.iter().map(|user| Client::new(target, user)).collect(),
+            operator: Client::new(target, OPERATOR),
+            // Some routes accept only partitions that exist.
+            choices: vec![
+                Names::Existing,
+                Names::Repeated,
+                Names::Few(target.resources.partitions),
+                Names::Unknown,
+            ],
+            rejections: BTreeMap::new(),
         }
     }
-    let mut unreached = BTreeMap::new();
-    for (form, fields) in operation.bodies() {
-        for focus in &fields {
-            let is_top_list = focus.is_list && focus.path.len() == 1;
-            let names: &[Names] = if is_top_list {
-                &[Names::Existing, Names::Repeated, Names::Unknown]
-            } else {
-                &[Names::Existing]
-            };
-            for shared in shared_fields(&fields, focus, form) {
-                for &names in names {
-                    let plan = Plan {
-                        focus,
-                        shared,
-                        names,
-                        oversized: None,
-                    };
-                    let body = operation.schemas.build(form, &plan, &[], 0).to_string();
-                    for client in clients.iter_mut() {
-                        let response =
-                            client.send(route, &operation.path(names, None), JSON, &body);
-                        if is_top_list && client.user == ADMIN {
-                            let is_invalid = response
-                                .json()
-                                .is_ok_and(|body| body["type"] == "invalid_request");
-                            *unreached.entry(focus.path[0]).or_insert(true) &= is_invalid;
-                        }
+
+    /// Sends a request as each user. It is evidence for each of `kinds`.
+    fn send(&mut self, operation: Operation<'_>, names: Names, body: Body<'_>, kinds: &[String]) {
+        let (route, path) = (operation.route, operation.path(names, None));
+        // A join stores the user agent, and a response repeats the request id.
+        let long = "h".repeat(5_000);
+        let headers = format!(
+            "{}user-agent: {long}\r\nx-request-id: {long}\r\n",
+            body.content_type
+        );
+        for client in &mut self.clients {
+            let mut response = client.send(route, &path, &headers, body.text);
+            if response.status == 403 && client.user == ADMIN {
+                response = self.operator.send(route, &path, &headers, body.text);
+            }
+            let text = String::from_utf8_lossy(&response.body);
+            let has_invalid_receipts =
+                body.text.contains("\"receipts\"") && text.contains("\"rejected\"");
+            for kind in kinds {
+                let first = Some(String::new());
+                let rejection = self.rejections.entry(kind.clone()).or_insert(first);
+                if response.status < 300 && !has_invalid_receipts {
+                    *rejection = None;
+                } else if rejection.is_some() && client.user == ADMIN && names != Names::Unknown {
+                    *rejection = Some(format!("{}: {text:.400}", abridge(body.text)));
+                }
+            }
+        }
+    }
+
+    fn send_largest(&mut self, operation: Operation<'_>) {
+        let (route, resources) = (operation.route, &self.target.resources);
+        let content = &operation.object["requestBody"]["content"];
+        let raw = if content["application/octet-stream"].is_null() {
+            Body {
+                content_type: "",
+                text: "",
+            }
+        } else {
+            Body {
+                content_type: OCTET_STREAM,
+                text: PAYLOAD,
+            }
+        };
+        resources.prepare(route, &Value::Null, "");
+        for names in [Names::Unknown, Names::Existing] {
+            self.send(operation, names, raw, &[route.label.to_owned()]);
+        }
+        for (number, (form, fields)) in operation.bodies().into_iter().enumerate() {
+            for focus in &fields {
+                let mut kinds = vec![
+                    route.label.to_owned(),
+                    format!("{} form {number}", route.label),
+                ];
+                let mut choices = self.choices.clone();
+                if focus.is_list && focus.path.len() == 1 {
+                    kinds.push(format!("{} form {number} {}", route.label, focus.path[0]));
+                } else {
+                    choices.truncate(1);
+                }
+                resources.prepare(route, form, focus.path.last().unwrap());
+                for shared in shared_fields(&fields, focus, form) {
+                    for &names in &choices {
+                        let plan = Plan {
+                            focus,
+                            shared,
+                            names,
+                            oversized: None,
+                        };
+                        let text = &operation.schemas.build(form, &plan, &[], 0).to_string();
+                        self.send(
+                            operation,
+                            names,
+                            Body {
+                                content_type: JSON,
+                                text,
+                            },
+                            &kinds,
+                        );
                     }
                 }
             }
         }
     }
-    // A fetch has a position only for partitions that exist, and slots move only in a routed topic.
-    unreached.retain(|list, is_unreached| {
-        *is_unreached
-            && !matches!(
-                (route.label, *list),
-                ("fetch", "positions") | ("change_topic", "move_slots")
-            )
-    });
-    if !unreached.is_empty() {
-        clients[1].fail(&format!(
-            "{} rejected every request with {unreached:?}",
-            route.label
-        ));
+
+    /// Sends to each route whose method is included, and checks that each has done its real work.
+    fn send_to_routes(&mut self, includes: fn(&str) -> bool) {
+        let target = self.target;
+        target.each_route(includes, |operation| self.send_largest(operation));
+        for (kind, rejection) in std::mem::take(&mut self.rejections) {
+            if let Some(rejection) = rejection
+                && !UNREACHABLE.iter().any(|label| kind.starts_with(label))
+            {
+                let failure = format!("no request of {kind} succeeded: {rejection}");
+                target.failures.borrow_mut().push(failure);
+            }
+        }
     }
+}
+
+#[derive(Clone, Copy)]
+struct Body<'a> {
+    /// The header line, if any.
+    content_type: &'a str,
+    text: &'a str,
 }
 
 #[test]
 fn largest_requests_cost_what_they_send_or_reserve() {
-    let target = Target::start();
-    let mut clients = [NOBODY, ADMIN].map(|user| Client::new(&target, user));
-    target.each_route(
-        |method| method != "DELETE",
-        |operation| send_largest(operation, &mut clients),
-    );
+    let target = Target::new(Fixture::start());
+    let mut sender = Sender::new(&target, &[NOBODY, ADMIN]);
+    sender.send_to_routes(|method| method != "DELETE");
     target.assert_no_failures();
-    target.fixture.read_back();
+    target.resources.fixture.read_back();
+    sender.send_to_routes(|method| method == "DELETE");
+    target.assert_no_failures();
+}
+
+#[test]
+fn forwarded_requests_cost_what_they_send_or_reserve_on_each_broker() {
+    let store = Scratch::new("corelog-costs-store").unwrap();
+    let url = format!("file://{}", store.path().display());
+    let setup = Setup::zones().flag("--object-store-url", url);
+    let target = Target::new(Fixture::start_forwarding(setup));
+    let Resources { fixture, topic, .. } = &target.resources;
+    for partition in 0..4 {
+        assert_ne!(
+            fixture.secured.leader(ADMIN, topic, partition),
+            fixture.entry
+        );
+    }
+    // The requests of a user without rights end on the first broker.
+    let mut sender = Sender::new(&target, &[ADMIN]);
+    if !is_long() {
+        sender.choices = vec![Names::Few(100), Names::Few(target.resources.partitions)];
+    }
+    sender.send_to_routes(|_| true);
+    target.assert_no_failures();
+}
+
+#[test]
+fn long_headers_cost_what_they_send() {
+    const FOR_SOME_ROUTES: &[&str] = &["accept", "content-type", "if-match"];
+    const FOR_ALL_ROUTES: &[&str] = &["content-encoding", "expect", "origin", "sec-fetch-site"];
+    let target = Target::new(Fixture::start());
+    let mut client = Client::new(&target, ADMIN);
+    let many = |count| String::from_iter((0..count).map(|index| format!("{index:h>120}: 0\r\n")));
     target.each_route(
-        |method| method == "DELETE",
-        |operation| send_largest(operation, &mut clients),
+        |_| true,
+        |operation| {
+            let (route, path) = (operation.route, operation.path(Names::Existing, None));
+            let has_all = is_long() || route.label == "publish";
+            for name in FOR_SOME_ROUTES
+                .iter()
+                .chain(FOR_ALL_ROUTES.iter().filter(|_| has_all))
+            {
+                // The most list elements and parameters that fit.
+                let header = format!("{name}: {}\r\n", "*/*;q=1,".repeat(1_700));
+                assert_ne!(client.send(route, &path, &header, "").status, 431);
+            }
+            if has_all {
+                assert_ne!(
+                    client.send(route, &path, &many(HEADERS_MAX - 3), "").status,
+                    431
+                );
+                let too_long = format!("accept: {}\r\n", "a".repeat(LOGIN_BYTES_MAX));
+                for headers in [many(HEADERS_MAX - 2), too_long] {
+                    let response = client.send(route, &path, &headers, "");
+                    assert_eq!(response.status, 431, "{}", route.label);
+                    check_names_limit(&client, &response, route.label);
+                }
+            }
+        },
     );
+    let secured = &target.resources.fixture.secured;
+    for scheme in ["Basic", "Bearer"] {
+        client.connection = Some(secured.http(0, &secured.anonymous()));
+        let header = format!("authorization: {scheme} {}\r\n", "YTph".repeat(3_900));
+        assert_eq!(
+            client.send(&ROUTES[0], ROUTES[0].path, &header, "").status,
+            401
+        );
+    }
     target.assert_no_failures();
 }
 
@@ -353,7 +466,7 @@ fn largest_requests_cost_what_they_send_or_reserve() {
 fn check_names_limit(client: &Client<'_>, response: &Response, context: &str) {
     let problem = response.json().unwrap_or_default();
     let detail = problem["detail"].as_str().unwrap_or_default();
-    let names_limit = matches!(response.status, 400 | 413 | 414)
+    let names_limit = matches!(response.status, 400 | 413 | 414 | 431)
         && (detail.contains("limit") || detail.contains("at most"))
         && detail.contains(|character: char| character.is_ascii_digit());
     let is_denied = response.status == 403 && client.user != OPERATOR;
@@ -432,7 +545,7 @@ fn send_oversized_targets(operation: Operation<'_>, client: &mut Client<'_>) {
 
 #[test]
 fn oversized_requests_name_the_limit_and_change_nothing() {
-    let target = Target::start();
+    let target = Target::new(Fixture::start());
     let before = target.snapshot();
     let mut clients = [NOBODY, ADMIN].map(|user| Client::new(&target, user));
     target.each_route(
@@ -450,7 +563,7 @@ fn oversized_requests_name_the_limit_and_change_nothing() {
     );
     target.assert_no_failures();
     assert_eq!(target.snapshot(), before);
-    target.fixture.read_back();
+    target.resources.fixture.read_back();
 }
 
 #[test]
@@ -574,4 +687,105 @@ fn long_polls_that_fill_their_pool_block_neither_listings_nor_publishes() {
         "/v1/topics/wide/messages:publish",
         &messages,
     );
+}
+
+/// Follows the pages of a listing, and returns the names in each.
+fn pages(fixture: &Fixture, list: &str, field: &str, page_size: usize) -> Vec<Vec<String>> {
+    let (mut pages, mut token) = (Vec::new(), String::new());
+    loop {
+        let path = format!("/v1/{list}?page_size={page_size}{token}");
+        let page = fixture.secured.get(ADMIN, &path);
+        let entries = page[list].as_array().unwrap().iter();
+        let names = entries.map(|entry| entry[field].as_str().unwrap().to_owned());
+        pages.push(names.collect());
+        match page["next_page_token"].as_str() {
+            Some(next) => token = format!("&page_token={next}"),
+            None => return pages,
+        }
+    }
+}
+
+#[test]
+fn listing_of_groups_holds_only_its_page() {
+    const GROUPS: usize = 2_000;
+    let fixture = Fixture::start();
+    let name = |number| format!("{number:0>NAME_BYTES_MAX$}");
+    let mut names = Vec::from_iter((0..GROUPS).map(name));
+    std::thread::scope(|scope| {
+        for names in names.chunks(GROUPS / 10) {
+            let mut kafka = fixture.secured.kafka(0, &fixture.admin());
+            scope.spawn(move || {
+                for name in names {
+                    kafka.commit(name, TOPIC, 0, 0).unwrap();
+                }
+            });
+        }
+    });
+    names.push(GROUP.to_owned());
+
+    for user in [NOBODY, ADMIN] {
+        let list = || fixture.secured.get(user, "/v1/groups?page_size=1");
+        let (_, cost) = fixture.measure(list);
+        let all_bytes = (GROUPS * NAME_BYTES_MAX) as u64;
+        assert!(cost.peak_bytes < all_bytes * 3 / 4, "{user}: {cost:?}");
+    }
+    let largest = pages(&fixture, "groups", "group", 10_000);
+    assert_eq!(largest[0].len(), PAGE_BYTES_MAX / NAME_BYTES_MAX);
+    assert!(largest.concat() == names);
+    assert!(pages(&fixture, "groups", "group", 300).concat() == names);
+    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
+    let listed = kafka.request(&ListGroupsRequest::default(), 5).unwrap();
+    assert_eq!(listed.groups.len(), names.len());
+}
+
+#[test]
+fn listing_of_transactions_continues_after_its_page() {
+    let fixture = Fixture::start();
+    for id in ["e", "a", "d", "b", "c"] {
+        let path = format!("/v1/transactions/{id}");
+        fixture.secured.call(ADMIN, "POST", &path, &Value::Null);
+    }
+    let expected = [&["a", "b"][..], &["c", "d"], &["e"]];
+    assert_eq!(
+        pages(&fixture, "transactions", "transactional_id", 2),
+        expected
+    );
+}
+
+#[test]
+fn client_that_reads_too_slowly_is_disconnected() {
+    // The bytes in the socket's buffers count as read, so this takes about two minutes.
+    if !is_long() {
+        return;
+    }
+    let broker = Broker::start(Options::default()).unwrap();
+    let mut http = broker.http().unwrap();
+    let topic = json!({ "name": TOPIC, "partitions": 1 });
+    http.post("/v1/topics", &topic).unwrap();
+    let messages = json!({ "messages": [{ "payload": "x".repeat(500_000) }] });
+    for _ in 0..32 {
+        let path = format!("/v1/topics/{TOPIC}/messages:publish");
+        http.post(&path, &messages).unwrap();
+    }
+    let body = r#"{"positions": [{"partition": 0, "offset": 0}], "max_bytes": 16000000}"#;
+    let request = format!(
+        "POST /v1/topics/{TOPIC}/messages:read HTTP/1.1\r\nhost: localhost\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut socket = TcpStream::connect(broker.http_address()).unwrap();
+    socket.write_all(request.as_bytes()).unwrap();
+    // At 16 KiB/s, the whole response would take 1,000 reads.
+    for _ in 0..500 {
+        if broker
+            .counter("corelog_connection_errors_total")
+            .unwrap_or(0)
+            > 0
+        {
+            return;
+        }
+        socket.read_exact(&mut [0; 16 << 10]).unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    panic!("the slow client is still connected");
 }

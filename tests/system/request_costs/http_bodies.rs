@@ -28,6 +28,8 @@ pub enum Names {
     Existing,
     /// Those of existing resources. All entries of a list are equal.
     Repeated,
+    /// Like [`Self::Existing`], but a list has at most this many entries.
+    Few(usize),
     /// The longest valid ones, which differ in each entry.
     Unknown,
 }
@@ -54,7 +56,7 @@ pub struct Plan<'a> {
     pub oversized: Option<&'a [&'a str]>,
 }
 
-/// The name of an existing resource for a field, and for the position of its entry.
+/// The name or the number of an existing resource for a field, and for the position of its entry.
 pub type Lookup<'a> = &'a dyn Fn(&str, usize) -> Option<String>;
 
 #[derive(Clone, Copy)]
@@ -130,6 +132,8 @@ impl<'a> Schemas<'a> {
             json!(self.text(schema, name, plan.names, number, path.len() > 1))
         } else if has_type(schema, "boolean") {
             json!(true)
+        } else if let Some(existing) = (self.existing)(name, number) {
+            existing.parse().unwrap()
         } else if matches!(name, "partition" | "partitions" | "move_slots" | "sequence") {
             json!(number.max(schema["minimum"].as_u64().unwrap_or(0) as usize))
         } else {
@@ -171,7 +175,10 @@ impl<'a> Schemas<'a> {
         let count = if is_oversized {
             (max + 1).max(fitting.min(3 * max))
         } else if plan.focus.path.starts_with(path) {
-            max.min(fitting)
+            match plan.names {
+                Names::Few(count) => count.min(max),
+                _ => max.min(fitting),
+            }
         } else {
             1
         };

@@ -5,6 +5,7 @@
 
 mod http;
 mod http_bodies;
+mod http_resources;
 mod kafka;
 mod readers;
 pub mod records;
@@ -42,7 +43,7 @@ const FIXED_WORK: u64 = 200_000;
 const FIXED_STORED_BYTES: u64 = 32 << 20;
 
 /// What the broker used while it handled some requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
     /// The peak of the live heap bytes, above their level at the start.
     pub peak_bytes: u64,
@@ -91,10 +92,33 @@ enum Counter {
     PollWorkMax = 24,
 }
 
+impl Counter {
+    fn read(self, counters: &File) -> i64 {
+        let mut bytes = [0; 8];
+        counters.read_exact_at(&mut bytes, self as u64).unwrap();
+        i64::from_ne_bytes(bytes)
+    }
+
+    fn write(self, counters: &File, value: i64) {
+        let bytes = value.to_ne_bytes();
+        counters.write_all_at(&bytes, self as u64).unwrap();
+    }
+}
+
+/// What a broker had used before a measurement.
+struct Baseline {
+    stored_bytes: u64,
+    live_bytes: i64,
+    allocated_bytes: i64,
+}
+
 /// A broker with one core that counts its costs.
 pub struct Fixture {
     pub secured: Secured,
-    counters: File,
+    /// The index of the broker to which HTTP requests are sent.
+    pub entry: usize,
+    /// Those of the first broker, or of all.
+    counters: Vec<File>,
     directory: Scratch,
 }
 
@@ -128,6 +152,31 @@ impl Fixture {
         Self::populate(secured, directory)
     }
 
+    /// Starts the brokers of `setup`, which all count their costs. [`Self::entry`] is not the controller
+    /// and leads no partition, so it forwards every request.
+    pub fn start_forwarding(setup: Setup) -> Self {
+        let directory = Scratch::new("corelog-costs").unwrap();
+        let paths =
+            ["counters", "counters-2", "counters-3"].map(|name| directory.path().join(name));
+        let mut secured = setup.flag("--memory-bytes-per-core", BUDGET_BYTES).start();
+        for (index, path) in paths.iter().enumerate() {
+            let broker = &mut secured.cluster.brokers[index];
+            broker.stop().unwrap();
+            broker.set_argument("--cost-file", path.to_str().unwrap());
+            broker.restart().unwrap();
+            secured.cluster.wait_fully_replicated().unwrap();
+        }
+        let entry = (secured.cluster.controller_index().unwrap() + 1) % paths.len();
+        let cordon = json!({ "change": "cordon", "broker": entry + 1 });
+        secured.change("POST", "/v1/cluster/changes", &cordon);
+        let open = |path| OpenOptions::new().read(true).write(true).open(path);
+        Self {
+            entry,
+            counters: paths.map(|path| open(path).unwrap()).into(),
+            ..Self::populate(secured, directory)
+        }
+    }
+
     fn populate(secured: Secured, directory: Scratch) -> Self {
         let path = directory.path().join("counters");
         secured.create_tenant(TENANT);
@@ -140,7 +189,8 @@ impl Fixture {
         let counters = OpenOptions::new().read(true).write(true).open(path);
         Self {
             secured,
-            counters: counters.unwrap(),
+            entry: 0,
+            counters: vec![counters.unwrap()],
             directory,
         }
     }
@@ -151,7 +201,7 @@ impl Fixture {
         fs::remove_file(&path).unwrap();
         self.secured.cluster.brokers[0].restart().unwrap();
         let counters = OpenOptions::new().read(true).write(true).open(path);
-        self.counters = counters.unwrap();
+        self.counters[0] = counters.unwrap();
     }
 
     pub fn admin(&self) -> Access {
@@ -162,38 +212,39 @@ impl Fixture {
         self.secured.user(NOBODY)
     }
 
-    /// Runs `send`, which must wait for its responses, and returns what the broker used meanwhile.
+    /// Runs `send`, which must wait for its responses, and returns the most that a broker used meanwhile.
     pub fn measure<T>(&self, send: impl FnOnce() -> T) -> (T, Cost) {
-        let data_directory = self.secured.broker(0).data_directory();
-        let stored_before = disk_usage(&data_directory);
-        let live_before = self.read(Counter::LiveBytes);
-        let allocated_before = self.read(Counter::AllocatedBytes);
-        self.write(Counter::PeakBytes, live_before);
-        self.write(Counter::PollWorkMax, 0);
+        let stored = |index| disk_usage(&self.secured.broker(index).data_directory());
+        let mut baselines = Vec::new();
+        for (index, counters) in self.counters.iter().enumerate() {
+            let baseline = Baseline {
+                stored_bytes: stored(index),
+                live_bytes: Counter::LiveBytes.read(counters),
+                allocated_bytes: Counter::AllocatedBytes.read(counters),
+            };
+            Counter::PeakBytes.write(counters, baseline.live_bytes);
+            Counter::PollWorkMax.write(counters, 0);
+            baselines.push(baseline);
+        }
         let output = send();
-        // A poll is counted when it ends, which can be after it has sent the response. The only
-        // core cannot respond to another request before that.
-        let mut probe = self.secured.http(0, &self.secured.anonymous());
-        probe.request("GET", "/health/live", b"").unwrap();
-        let cost = Cost {
-            peak_bytes: (self.read(Counter::PeakBytes) - live_before).max(0) as u64,
-            allocated_bytes: (self.read(Counter::AllocatedBytes) - allocated_before) as u64,
-            poll_work_max: self.read(Counter::PollWorkMax) as u64,
-            stored_bytes: disk_usage(&data_directory).saturating_sub(stored_before),
-        };
+        let mut cost = Cost::default();
+        for (index, (counters, before)) in self.counters.iter().zip(baselines).enumerate() {
+            // A poll is counted when it ends, which can be after it has sent the response. The only
+            // core cannot respond to another request before that.
+            let mut probe = self.secured.http(index, &self.secured.anonymous());
+            probe.request("GET", "/health/live", b"").unwrap();
+            let peak_bytes = (Counter::PeakBytes.read(counters) - before.live_bytes).max(0);
+            let allocated_bytes = Counter::AllocatedBytes.read(counters) - before.allocated_bytes;
+            let poll_work = Counter::PollWorkMax.read(counters);
+            let stored_bytes = stored(index).saturating_sub(before.stored_bytes);
+            cost = Cost {
+                peak_bytes: cost.peak_bytes.max(peak_bytes as u64),
+                allocated_bytes: cost.allocated_bytes.max(allocated_bytes as u64),
+                poll_work_max: cost.poll_work_max.max(poll_work as u64),
+                stored_bytes: cost.stored_bytes.max(stored_bytes),
+            };
+        }
         (output, cost)
-    }
-
-    fn read(&self, counter: Counter) -> i64 {
-        let mut bytes = [0; 8];
-        let read = self.counters.read_exact_at(&mut bytes, counter as u64);
-        read.unwrap();
-        i64::from_ne_bytes(bytes)
-    }
-
-    fn write(&self, counter: Counter, value: i64) {
-        let bytes = value.to_ne_bytes();
-        self.counters.write_all_at(&bytes, counter as u64).unwrap();
     }
 }
 

@@ -434,3 +434,23 @@ fn listing_sends_the_token_follows_pages_and_honors_retry_after() {
         "{head}"
     );
 }
+
+#[test]
+fn denials_tell_a_monitor_that_acls_do_not_help() {
+    let secured = Setup::standalone().start();
+    secured.create_topic(OPERATOR, "orders", 1);
+    secured.create_user("default", "prometheus", "monitor");
+    let monitor = Shell::new(Some(&secured.profile("prometheus")));
+    monitor.fails("corelog publish orders x", "monitor");
+    monitor.fails(
+        "corelog consume orders --from earliest --exit-at-end",
+        "monitor",
+    );
+    let described = monitor.run("corelog topic describe orders 2>&1");
+    assert!(described.contains("monitor"), "{described}");
+
+    let operator = Shell::new(Some(&secured.profile(OPERATOR)));
+    let warning =
+        operator.run("corelog acl create --user prometheus --operation read --topic orders 2>&1");
+    assert!(warning.contains("has the role monitor"), "{warning}");
+}
