@@ -23,7 +23,7 @@ use crate::shard::Shard;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Minimum transfer rate of a body in bytes per second, after a grace period of [`READ_TIMEOUT`].
-const RATE_BYTES_MIN: u64 = 64 << 10;
+pub(super) const RATE_BYTES_MIN: u64 = 64 << 10;
 
 /// How long a request waits for memory before it is rejected.
 pub(super) const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,8 +10,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use corelog_engine::time::Monotonic;
 use corelog_net::auth::LOGIN_BYTES_MAX;
 use corelog_net::http::limits::HEAD_BYTES_MAX;
+use corelog_runtime::clock::monotonic;
 use corelog_runtime::http::HttpStream;
 use corelog_runtime::{Stream, sleep, timeout};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -19,6 +21,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 
 use super::authentication::authenticated;
+use super::body::RATE_BYTES_MIN;
 use super::dispatch::{expand_parse_error, serve_request};
 use super::write_buffer::BufferedStream;
 use crate::authentication::Session;
@@ -31,6 +34,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time allowed for the request head, measured from its first byte.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How far a client may fall behind [`RATE_BYTES_MIN`] while it reads a response, in milliseconds.
+const WRITE_DELAY_MS_MAX: u64 = 30_000;
 
 /// How long input is drained after the last response, so that a client that is still sending
 /// receives the response instead of a TCP reset.
@@ -51,6 +57,8 @@ enum Phase {
     Head,
     /// Running the handler, which enforces its own timeouts.
     Handler,
+    /// The client has read a response too slowly, so the connection closes.
+    Stalled,
 }
 
 /// Serves a connection until it closes.
@@ -67,6 +75,7 @@ pub async fn serve(
         inner: output.clone(),
         phase: Rc::clone(&phase),
         timer: None,
+        pace: WritePace::default(),
     };
     let head_bytes_max = match shard.settings().requires_authentication {
         true => LOGIN_BYTES_MAX,
@@ -135,6 +144,9 @@ pub async fn serve(
 
 /// The reason to record in metrics, or `None` if the client did not cause the error.
 fn close_reason(error: &hyper::Error, phase: Phase) -> Option<CloseReason> {
+    if phase == Phase::Stalled {
+        return Some(CloseReason::SlowReader);
+    }
     if error.is_parse_too_large() {
         return Some(CloseReason::TooLarge);
     }
@@ -167,21 +179,62 @@ struct PhaseTimer {
     expiry: Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// A stream whose reads fail with `TimedOut` when the idle or request head timeout expires.
+/// How fast the client reads the current response. The socket's write timeout alone would let a
+/// client that reads a few bytes at a time hold the response's memory forever.
+#[derive(Default)]
+struct WritePace {
+    bytes: u64,
+    /// When a write first had to wait for the client.
+    blocked_at: Option<Monotonic>,
+}
+
+impl WritePace {
+    fn is_too_slow(&self) -> bool {
+        let allowed_ms = WRITE_DELAY_MS_MAX + self.bytes * 1_000 / RATE_BYTES_MIN;
+        self.blocked_at
+            .is_some_and(|blocked_at| monotonic().ms_since(blocked_at) > allowed_ms)
+    }
+}
+
+/// A stream whose reads fail with `TimedOut` when the idle or request head timeout expires. So do its
+/// writes if the client reads too slowly.
 struct TimedStream {
     inner: BufferedStream,
     phase: Rc<Cell<Phase>>,
     timer: Option<PhaseTimer>,
+    pace: WritePace,
 }
 
 impl TimedStream {
+    /// Passes on the result of a write, unless the client is too slow.
+    fn check_pace(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        // The connection is not idle while the client is reading a response.
+        self.timer = None;
+        let is_too_slow = match &written {
+            Poll::Ready(Ok(bytes)) => {
+                self.pace.bytes += *bytes as u64;
+                self.pace.is_too_slow()
+            }
+            Poll::Ready(Err(error)) => error.kind() == io::ErrorKind::TimedOut,
+            Poll::Pending => {
+                self.pace.blocked_at.get_or_insert_with(monotonic);
+                false
+            }
+        };
+        if is_too_slow {
+            self.phase.set(Phase::Stalled);
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        written
+    }
+
     /// Ready once the current phase has timed out.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let phase = self.phase.get();
         let limit = match phase {
             Phase::Idle => IDLE_TIMEOUT,
             Phase::Head => HEAD_TIMEOUT,
-            Phase::Handler => {
+            Phase::Handler | Phase::Stalled => {
                 self.timer = None;
                 return Poll::Pending;
             }
@@ -223,13 +276,15 @@ impl Write for TimedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // The connection is not idle while the client is reading a response.
-        this.timer = None;
-        Pin::new(&mut this.inner).poll_write(context, bytes)
+        let written = Pin::new(&mut this.inner).poll_write(context, bytes);
+        this.check_pace(written)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().inner).poll_flush(context)
+        let this = self.get_mut();
+        // hyper flushes once it has written all that it holds.
+        this.pace = WritePace::default();
+        Pin::new(&mut this.inner).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -246,7 +301,7 @@ impl Write for TimedStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        this.timer = None;
-        Pin::new(&mut this.inner).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut this.inner).poll_write_vectored(context, slices);
+        this.check_pace(written)
     }
 }
