@@ -211,6 +211,14 @@ fn wait_for_partitions(fixture: &Fixture, topic: &str, count: usize, is_done: fn
     }
 }
 
+fn wait_for_cutover(fixture: &Fixture, topic: &str) {
+    wait::until("the cutover is complete", || {
+        let topic = fixture.get(&format!("/v1/topics/{topic}"));
+        let mut cutovers = topic["slots"]["cutovers"].as_array().unwrap().iter();
+        cutovers.all(|cutover| cutover["offset"].is_u64())
+    });
+}
+
 /// Moves the only record of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
 /// for a mirror, each in a cluster of its own.
 fn restore_and_mirror(
@@ -279,17 +287,12 @@ fn topic_with_the_most_partitions_is_restored_and_mirrored() {
     let settings = json!({ "remote.storage.enable": "true", "corelog.partitioner": "routed" });
     let topic = json!({ "name": "wide", "partitions": partitions - 1, "settings": settings });
     source.post("/v1/topics", topic);
-    // The last partition takes every other slot, which gives the topic the largest slot table.
-    let slots = Vec::from_iter((0..corelog_batch::ROUTED_SLOTS).step_by(2));
-    source.call("PATCH", "/v1/topics/wide", &json!({ "move_slots": slots }));
+    // The last partition comes from a cutover, so that the slot table cannot be derived.
+    source.call("PATCH", "/v1/topics/wide", &json!({ "move_slots": [0, 2] }));
     wait_for_partitions(&source, "wide", partitions, |state| {
         state["high_watermark"] == 0
     });
-    wait::until("the cutover is complete", || {
-        let topic = source.get("/v1/topics/wide");
-        let mut cutovers = topic["slots"]["cutovers"].as_array().unwrap().iter();
-        cutovers.all(|cutover| cutover["offset"].is_u64())
-    });
+    wait_for_cutover(&source, "wide");
     let message = |index: usize| json!({ "partition": index, "payload": index.to_string() });
     for messages in Vec::from_iter((0..partitions).map(message)).chunks(100) {
         source.publish_json("wide", json!(messages));
@@ -391,29 +394,32 @@ fn metadata_stops_growing_at_its_limit() {
         assert_eq!(problem["type"], "policy_violation", "{problem}");
         assert!(problem.to_string().contains("metadata_bytes_max (65536)"));
     };
-    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    for name in names {
-        fixture.create_topic(name, 1, json!({ "corelog.partitioner": "routed" }));
-    }
-    let alter = |name: &str, change: Value| {
-        fixture.request("PATCH", &format!("/v1/topics/{name}"), &change)
+    // These settings take 56 KB of the limit.
+    let list = "0:1,".repeat(7_000) + "0:2";
+    let [leaders, followers] = THROTTLED_REPLICAS;
+    fixture.create_topic("ballast", 1, json!({ leaders: list, followers: list }));
+    fixture.create_topic("keys", 1, json!({ "corelog.partitioner": "routed" }));
+    let alter = |change: Value| fixture.request("PATCH", "/v1/topics/keys", &change);
+    let move_slots = |round: u32| {
+        wait_for_cutover(&fixture, "keys");
+        let slots = (0..32).map(|index| 10_000 + 64 * round + 2 * index);
+        alter(json!({ "move_slots": Vec::from_iter(slots) }))
     };
-    // Each of these slot tables has about 12 KB.
-    let scatter = json!({ "move_slots": Vec::from_iter((0..2_400).step_by(2)) });
-    let is_accepted = |name: &&str| alter(name, scatter.clone()).0 < 300;
-    let accepted = names.into_iter().take_while(is_accepted).count();
-    assert!((3..6).contains(&accepted), "{accepted}");
+    let accepted = (0..30)
+        .take_while(|round| move_slots(*round).0 == 200)
+        .count() as u32;
+    assert!(accepted > 0);
 
-    assert_rejected(alter("h", scatter.clone()));
-    assert_rejected(alter("h", json!({ "partitions": 100 })));
+    assert_rejected(move_slots(accepted));
+    assert_rejected(alter(json!({ "partitions": 100 })));
     let wide = json!({ "name": "wide", "partitions": 100 });
     assert_rejected(fixture.request("POST", "/v1/topics", &wide));
-    assert_eq!(fixture.get("/v1/topics/h")["partitions"], 1);
+    assert_eq!(fixture.get("/v1/topics/keys")["partitions"], 1 + accepted);
 
     assert_eq!(
-        alter("h", json!({ "settings": { "retention.ms": "1000" } })).0,
+        alter(json!({ "settings": { "retention.ms": "1000" } })).0,
         200
     );
-    fixture.call("DELETE", "/v1/topics/a", &Value::Null);
-    assert_eq!(alter("h", scatter).0, 200);
+    fixture.call("DELETE", "/v1/topics/ballast", &Value::Null);
+    assert_eq!(move_slots(accepted).0, 200);
 }
