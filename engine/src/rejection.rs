@@ -173,8 +173,8 @@ rejections! {
     InvalidRequest, 42, 400, "invalid_request", Never, "the request is inconsistent or violates the protocol";
     /// The message format is not supported.
     UnsupportedForMessageFormat, 43, 400, "unsupported_for_message_format", Never, "only record batch format v2 is supported";
-    /// Low disk space forbids the request.
-    PolicyViolation, 44, 507, "policy_violation", Later, "the broker is low on disk space; free space or lower the retention limits";
+    /// Low disk space or a capacity limit forbids the request.
+    PolicyViolation, 44, 507, "policy_violation", Later, "disk space is low or a capacity limit is reached; delete topics or lower their retention limits";
     /// A gap in a producer's sequence.
     OutOfOrderSequence(SequenceGap), 45, 409, "out_of_order_sequence_number", Never, "the producer's sequence number is out of order";
     /// A duplicate that is older than the tracked batches. It is stored, but its offset is unknown.
