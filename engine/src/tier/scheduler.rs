@@ -1,7 +1,7 @@
 //! Chooses the jobs of the tiered partitions that a core leads, and proposes their results.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
@@ -45,6 +45,9 @@ pub(crate) struct Tier {
     /// Whether `led` may lack a partition.
     is_incomplete: bool,
     jobs: BTreeMap<PartitionId, Job>,
+    /// The partitions that may have a job to start. Each maintenance adds all, and an event only its own, so that the cost
+    /// of an upload does not grow with the number of partitions.
+    candidates: BTreeSet<PartitionId>,
     /// The partition that has started a job last.
     last_started: Option<PartitionId>,
     attempts: u64,
@@ -77,6 +80,7 @@ impl Tier {
             led: BTreeMap::new(),
             is_incomplete: true,
             jobs: BTreeMap::new(),
+            candidates: BTreeSet::new(),
             last_started: None,
             attempts: 0,
             pacer: Pacer::default(),
@@ -123,6 +127,7 @@ impl Tier {
         }
         self.cache.expire(cx.now);
         self.purger.advance(cx);
+        self.candidates = self.led.keys().copied().collect();
         self.advance(partitions, cx);
     }
 
@@ -131,13 +136,14 @@ impl Tier {
         for id in Vec::from_iter(self.jobs.keys().copied()) {
             self.advance_job(id, partitions, cx);
         }
-        let mut unvisited = self.led.len();
+        let mut unvisited = self.candidates.len();
         while self.jobs.len() < JOBS_MAX && unvisited > 0 {
             unvisited -= 1;
             let from = self.last_started.map_or(Bound::Unbounded, Bound::Excluded);
-            let mut later = self.led.range((from, Bound::Unbounded)).chain(&self.led);
-            self.last_started = later.next().map(|it| *it.0);
+            let later = self.candidates.range((from, Bound::Unbounded));
+            self.last_started = later.chain(&self.candidates).next().copied();
             if let Some(id) = self.last_started {
+                self.candidates.remove(&id);
                 self.start_job(id, partitions, cx);
             }
         }
@@ -186,6 +192,7 @@ impl Tier {
             }
             None => None,
         };
+        self.candidates.insert(id);
         let (job, state) = (self.jobs.remove(&id), self.led.get_mut(&id));
         if let Some((job, state)) = job.zip(state).filter(|it| it.0.epoch == it.1.epoch) {
             state.on_job_ended(id, job, outcome, cx);
@@ -237,6 +244,7 @@ impl Tier {
     /// Handles a change of a partition's remote log, which may have decided a proposal.
     pub fn on_changed(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
         if self.led.contains_key(&id) {
+            self.candidates.insert(id);
             self.advance(partitions, cx);
         }
     }
