@@ -808,7 +808,8 @@ fn restoring_the_file_after_a_refused_start_loses_no_journaled_record() {
 
     for (original, replacement) in [(&topics, empty), (&partition, older), (&segment, zeroed)] {
         // Too large for the journal, which therefore cannot complete a replacement.
-        produce(&fixture, "orders", 0, 100_000);
+        let large = produce(&fixture, "orders", 0, 100_000);
+        await_floor(&directory, "orders", large + 1);
         let end = append_to_journal(&fixture, 0);
         let broker = &mut fixture.cluster.brokers[0];
         broker.kill9().unwrap();
@@ -821,9 +822,9 @@ fn restoring_the_file_after_a_refused_start_loses_no_journaled_record() {
     }
 }
 
-/// Waits until the stored floor of the first partition of `events` is `end`.
-fn await_floor(directory: &Directory, end: i64) {
-    let topic = u128::from_str_radix(&directory.topics["events"], 16).unwrap();
+/// Waits until the stored floor of the first partition of `topic` is `end`.
+fn await_floor(directory: &Directory, topic: &str, end: i64) {
+    let topic = u128::from_str_radix(&directory.topics[topic], 16).unwrap();
     let key = [&topic.to_be_bytes()[..], &[0; 4]].concat();
     wait::until("the floor is stored", || {
         let file = fs::read(directory.root.join("control/log-floors")).unwrap_or_default();
@@ -846,7 +847,7 @@ fn single_broker_notices_an_older_copy_of_a_log() {
     });
     // Too large for the journal, which therefore cannot complete a replacement.
     append_events(&fixture, 1, 25_000);
-    await_floor(&directory, END_OFFSET);
+    await_floor(&directory, "events", END_OFFSET);
     fixture.cluster.brokers[0].kill9().unwrap();
     let crashed = directory.copy_to(scratch.path().join("crashed"));
     fixture.cluster.start_stopped().unwrap();
@@ -887,7 +888,7 @@ fn replica_notices_an_older_copy_of_its_directory() {
     );
     restart_cleanly(&mut fixture, VICTIM, || copy(&partition, &older));
     append_events(&fixture, 1, VALUE_BYTES);
-    await_floor(&directory, END_OFFSET);
+    await_floor(&directory, "events", END_OFFSET);
     assert!(fixture.cluster.brokers[VICTIM].stop().unwrap().success());
     swap(&partition, &older);
     assert_repairs_itself(&mut fixture, "corelog_replicas_lost_total", 1);
