@@ -198,7 +198,12 @@ fn largest_batches_of_the_format_pass_through_all_paths() {
 
 /// Waits until `is_done` holds for the states of `count` partitions. Only a lack of progress counts as a hang.
 #[track_caller]
-fn wait_for_partitions(fixture: &Fixture, topic: &str, count: usize, is_done: fn(&Value) -> bool) {
+fn wait_for_partitions(
+    fixture: &Fixture,
+    topic: &str,
+    count: usize,
+    is_done: impl Fn(&Value) -> bool,
+) {
     let mut done = 0;
     while done < count {
         done = wait::for_value("more partitions are done", || {
@@ -219,7 +224,7 @@ fn wait_for_cutover(fixture: &Fixture, topic: &str) {
     });
 }
 
-/// Moves the only record of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
+/// Moves the records of each of `partitions` to the remote tier. Then calls `verify` for a restored copy of the topic and
 /// for a mirror, each in a cluster of its own.
 fn restore_and_mirror(
     source: &Fixture,
@@ -228,12 +233,13 @@ fn restore_and_mirror(
     partitions: usize,
     verify: impl Fn(&Fixture),
 ) {
+    // A publish that times out is repeated, so a partition can have its record twice.
+    let has_record = |state: &Value| state["high_watermark"].as_u64() > Some(0);
     let change = json!({ "settings": { "local.retention.ms": "1" } });
     source.call("PATCH", &format!("/v1/topics/{topic}"), &change);
     wait_for_partitions(source, topic, partitions, |state| {
-        state["remote"]["local_start_offset"] == 1
+        has_record(state) && state["remote"]["local_start_offset"] == state["high_watermark"]
     });
-    let has_record = |state: &Value| state["high_watermark"] == 1;
 
     let restored = start_broker(arguments.to_vec());
     restore::succeed(&restored, &format!("restore {topic}"));
@@ -286,7 +292,10 @@ fn topic_with_the_most_partitions_is_restored_and_mirrored() {
     let source = start_broker(arguments.clone());
     let settings = json!({ "remote.storage.enable": "true", "corelog.partitioner": "routed" });
     let topic = json!({ "name": "wide", "partitions": partitions - 1, "settings": settings });
-    source.post("/v1/topics", topic);
+    // The response waits until all logs are created.
+    let mut http = source.broker().http().unwrap();
+    http.set_read_timeout(10 * wait::TIMEOUT).unwrap();
+    http.post("/v1/topics", &topic).unwrap();
     // The last partition comes from a cutover, so that the slot table cannot be derived.
     source.call("PATCH", "/v1/topics/wide", &json!({ "move_slots": [0, 2] }));
     wait_for_partitions(&source, "wide", partitions, |state| {
