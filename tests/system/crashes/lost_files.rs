@@ -547,6 +547,13 @@ fn start_zones(store: &Scratch) -> Fixture {
     let fixture = Fixture { cluster };
     create_topics(&fixture);
     fixture.cluster.wait_fully_replicated().unwrap();
+    // A broker can lose its files only once the others can elect a controller without it.
+    for broker in &fixture.cluster.brokers {
+        wait::for_state(
+            || broker.counter("corelog_quorum_reachable_voters").ok(),
+            |voters| *voters == Some(3),
+        );
+    }
     fixture
 }
 
