@@ -7,9 +7,7 @@ use corelog_tests::broker::binary;
 use corelog_tests::scratch::Scratch;
 use serde_json::Value;
 
-fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").as_deref() == Ok("1")
-}
+use crate::is_long;
 
 fn bench_faults(arguments: &str, directory: &Scratch) -> Output {
     Command::new(binary().unwrap())

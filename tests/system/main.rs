@@ -45,3 +45,8 @@ mod size_limits;
 mod tiering;
 mod zone_faults;
 mod zones;
+
+/// Whether the long variants of the tests are selected, as `./test --long` does with `CORELOG_LONG=1`.
+fn is_long() -> bool {
+    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
+}

@@ -16,6 +16,7 @@ use corelog_tests::wait;
 use serde_json::{Value, json};
 
 use crate::delivery::{Fixture, payloads, receipts};
+use crate::is_long;
 
 const PUBLISH: &str = "/v1/topics/t/messages:publish";
 
@@ -601,7 +602,7 @@ fn keys_stay_ordered_while_a_routed_topic_grows_in_three_zones() {
 #[test]
 fn keys_stay_ordered_while_a_murmur2_topic_grows() {
     grow_under_load(Fixture::standalone(), "murmur2", 8);
-    if std::env::var("CORELOG_LONG").is_ok_and(|it| it == "1") {
+    if is_long() {
         grow_under_load(Fixture::zones(), "murmur2", 8);
     }
 }

@@ -18,6 +18,7 @@ use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
+use crate::is_long;
 use crate::payloads::{LARGE_BYTES, assert_refers_to, put, sample, sha256, success};
 use crate::request_costs::records::plant_in;
 use crate::{mirror, restore};
@@ -26,10 +27,6 @@ const THROTTLED_REPLICAS: [&str; 2] = [
     "leader.replication.throttled.replicas",
     "follower.replication.throttled.replicas",
 ];
-
-fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
-}
 
 /// Starts one broker whose upload sessions have the default lifetime.
 fn start_broker(arguments: Vec<String>) -> Fixture {

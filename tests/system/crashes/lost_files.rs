@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::damaged_disks::assert_startup_fails;
 use crate::delivery::Fixture;
+use crate::is_long;
 use crate::kafka::transactions::Producer;
 use Damage::{Emptied, Foreign, Older, Removed, Truncated, Zeroed};
 use Role::{Data, Identity, Journal, Metadata, Object, Rebuildable};
@@ -491,11 +492,10 @@ fn single_broker_stops_until_the_loss_is_accepted() {
     let (foreign, _) = populate(&scratch.path().join("foreign"), VALUE_BYTES - 1_000);
     original.assert_kinds_are_known();
     assert_eq!(original.internal_partitions().len(), 4);
-    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1");
     let mut failures = Vec::new();
     for (index, &Kind(pattern, role, damages)) in KINDS.iter().enumerate() {
         let one = [damages[index % damages.len()]];
-        for &damage in if is_long { damages } else { &one } {
+        for &damage in if is_long() { damages } else { &one } {
             eprintln!("{pattern}: {damage:?}");
             let directory = original.copy_to(scratch.path().join("data"));
             let (path, source) = (

@@ -17,6 +17,7 @@ use corelog_tests::{http, message_api, wait};
 use corelog_wire::*;
 
 use super::{Fixture, TOPIC};
+use crate::is_long;
 use crate::native_client::kafka::Kafka;
 use crate::security::authorization::message;
 
@@ -633,7 +634,7 @@ fn only_partitions_with_pending_offsets_are_unstable() {
 
 #[test]
 fn producer_gets_a_new_id_when_its_epochs_are_exhausted() {
-    if std::env::var("CORELOG_LONG").as_deref() != Ok("1") {
+    if !is_long() {
         return;
     }
     let mut fixture = Fixture::start();

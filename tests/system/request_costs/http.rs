@@ -23,8 +23,9 @@ use corelog_wire::{
 use serde_json::{Value, json};
 
 use super::http_bodies::{Field, Names, Plan, Schemas, has_type};
-use super::http_resources::{PAYLOAD, Resources, is_long};
+use super::http_resources::{PAYLOAD, Resources};
 use super::{ADMIN, Fixture, GROUP, NOBODY, TENANT, TOPIC};
+use crate::is_long;
 use crate::security::{OPERATOR, Setup};
 
 /// The work of one poll, whatever the size of the request. Authorizing 20,000 entries takes more.

@@ -9,6 +9,7 @@ use corelog_tests::wait;
 use serde_json::{Value, json};
 
 use super::{ADMIN, Fixture, TENANT};
+use crate::is_long;
 
 /// The user that requests change and delete.
 const VICTIM: &str = "victim";
@@ -19,10 +20,6 @@ const SPARE_TENANT: &str = "spare";
 /// The body of an upload, and its SHA-256 digest.
 pub const PAYLOAD: &str = "test";
 const PAYLOAD_SHA256: &str = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
-
-pub fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
-}
 
 /// Brokers with resources that have the longest names.
 pub struct Resources {

@@ -23,6 +23,7 @@ use corelog_wire::*;
 use self::generator::{Extreme, Names, Schema};
 use self::resources::{Resources, first_error, longest_id, padded};
 use super::{ADMIN, BUDGET_BYTES, Cost, Fixture, NOBODY, TOPIC};
+use crate::is_long;
 use crate::security::Setup;
 use crate::security::authorization::message;
 
@@ -39,10 +40,6 @@ const PROTOCOLS_MAX: usize = 64;
 const CHECK_WORK: u64 = 16;
 
 const LIMITS: DecodeLimits = DecodeLimits::REQUEST;
-
-fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
-}
 
 /// The number of partitions that a valid request names at most.
 fn wide_partitions() -> usize {

@@ -14,6 +14,7 @@ use corelog_wire::*;
 use serde_json::{Value, json};
 
 use super::{ADMIN, BUDGET_BYTES, Fixture, GROUP, TENANT, TOPIC};
+use crate::is_long;
 use crate::payloads;
 use crate::security::{OPERATOR, Secured, Setup};
 
@@ -33,11 +34,6 @@ const EMPTY_HEADER: HeaderRef<'static> = HeaderRef {
     key: b"",
     value: None,
 };
-
-/// Whether to use the sizes that take an unoptimized broker a long time.
-fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
-}
 
 fn header<'a>(name: &'a str, value: &'a str) -> HeaderRef<'a> {
     HeaderRef {

@@ -6,9 +6,7 @@ use corelog_tests::wait;
 use corelog_tests::zones::{TestCluster, leader, partition_states};
 use serde_json::json;
 
-fn is_long() -> bool {
-    std::env::var("CORELOG_LONG").as_deref() == Ok("1")
-}
+use crate::is_long;
 
 /// Publishes 400 kB to each partition of `orders`. A failure only lowers the load.
 fn publish(broker: &Broker, partitions: &[i32]) {
