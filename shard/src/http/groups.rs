@@ -165,7 +165,7 @@ pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpRe
     let mut builder = PageBuilder::new(page.size, |listed: &GroupListing| {
         listed.group.len() + listed.protocol_type.len()
     });
-    let visit = |listed: GroupListing| builder.offer(listed.group.clone(), listed);
+    let visit = async |listed: GroupListing| builder.offer(listed.group.clone(), listed);
     let after = page.after.as_deref().unwrap_or_default();
     context.service.list_groups(after, visit).await?;
     let (has_more, listed) = (builder.has_more(), builder.into_entries());

@@ -234,7 +234,7 @@ async fn write(
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
     let mut builder =
         PageBuilder::new(page.size, |listed: &TransactionDescription| listed.id.len());
-    let visit = |listed: TransactionDescription| builder.offer(listed.id.clone(), listed);
+    let visit = async |listed: TransactionDescription| builder.offer(listed.id.clone(), listed);
     let filter = TransactionFilter::default();
     let after = page.after.as_deref();
     context
@@ -333,7 +333,7 @@ async fn open_transactions(
         ..TransactionFilter::default()
     };
     let mut owners = BTreeMap::new();
-    for listed in service.list_transactions(filter).await? {
+    for listed in service.list_transactions(filter, async |_| {}).await? {
         let described = service.describe_transaction(&listed.id).await?;
         if (described.participants.iter()).any(|it| it.partition == partition) {
             owners.insert(listed.producer.id, listed.id);

@@ -227,7 +227,7 @@ impl Call {
 
     /// Like [`Self::reserve`], for a part of the response and its encoding.
     pub async fn reserve_for<T: Value>(&self, part: T) -> T {
-        self.reserve(2 * part.heap_bytes()).await;
+        self.reserve(2 * (size_of::<T>() + part.heap_bytes())).await;
         part
     }
 

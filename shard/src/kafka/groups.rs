@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use corelog_engine::operation::{DescribeGroup, GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
+use corelog_engine::request::GroupListing;
 use corelog_net::kafka::groups::{self, GroupFilter, JoiningClient, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
 use corelog_runtime::tenants::collect_yielding;
@@ -122,9 +123,10 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
     };
     let filter = GroupFilter::new(&request);
     call.reserve_read().await;
-    let visit = |group| {
+    let visit = async |group: GroupListing| {
         if filter.matches(&group) {
-            response.groups.push(groups::listed_group(group));
+            let listed = call.reserve_for(groups::listed_group(group)).await;
+            response.groups.push(listed);
         }
         ControlFlow::Continue(())
     };

@@ -253,7 +253,8 @@ pub(super) async fn list(
             pattern: pattern.map(|it| Pattern::new(it)).transpose()?,
         };
         call.reserve_read().await;
-        let listed = call.service.list_transactions(filter).await;
+        let reserve = async |bytes: usize| call.reserve(2 * bytes).await;
+        let listed = call.service.list_transactions(filter, reserve).await;
         listed.map_err(|error| match error.rejection {
             // The only error that the Java client retries in this response.
             rejection if rejection.is_retriable() => Rejection::CoordinatorLoading,

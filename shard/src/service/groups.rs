@@ -196,7 +196,7 @@ impl Service {
     pub async fn list_groups(
         &self,
         after: &str,
-        mut visit: impl FnMut(GroupListing) -> ControlFlow<()>,
+        mut visit: impl AsyncFnMut(GroupListing) -> ControlFlow<()>,
     ) -> Result<(), Rejection> {
         // The groups of all coordinators can exceed the memory of one core, so they are read in parts.
         let has_parts = self
@@ -225,7 +225,7 @@ impl Service {
                     consume_budget().await;
                     let describe = Action::Group(GroupAccess::Describe, &listing.group);
                     let is_listed = *listing.group > *after && (sees_all || self.permits(describe));
-                    if is_listed && visit(listing).is_break() {
+                    if is_listed && visit(listing).await.is_break() {
                         continue 'parts;
                     }
                 }

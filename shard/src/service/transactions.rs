@@ -243,16 +243,18 @@ impl Service {
     }
 
     /// Lists the transactional ids that the principal may see, without their participants, from the coordinators that the
-    /// routing policy reaches.
+    /// routing policy reaches. `reserve` is called with the size of each entry in bytes before it is kept.
     ///
     /// # Errors
     /// If a coordinator is unavailable, or more than [`LISTING_MAX`] ids match.
     pub async fn list_transactions(
         &self,
         filter: TransactionFilter,
+        reserve: impl AsyncFn(usize),
     ) -> Result<Vec<TransactionDescription>, DetailedRejection> {
         let mut listed = Vec::new();
-        let visit = |description| {
+        let visit = async |description: TransactionDescription| {
+            reserve(size_of_val(&description) + description.id.len()).await;
             listed.push(description);
             if listed.len() > LISTING_MAX {
                 ControlFlow::Break(())
@@ -277,7 +279,7 @@ impl Service {
         &self,
         mut filter: TransactionFilter,
         start: Option<&str>,
-        mut visit: impl FnMut(TransactionDescription) -> ControlFlow<()>,
+        mut visit: impl AsyncFnMut(TransactionDescription) -> ControlFlow<()>,
     ) -> Result<(), DetailedRejection> {
         let is_local = matches!(self.routing, Routing::Broker | Routing::VirtualNode(_));
         let broker = self.shard.settings().broker;
@@ -301,7 +303,7 @@ impl Service {
                         TransactionAccess::Describe,
                         &description.id,
                     )) && filter.matches(self, &description, now_ms).await
-                        && visit(description).is_break()
+                        && visit(description).await.is_break()
                     {
                         continue 'coordinators;
                     }

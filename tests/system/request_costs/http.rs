@@ -15,6 +15,7 @@ use corelog_net::http::{JsonBody, ROUTES, RouteSpec, openapi_response};
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::http::{Connection, Response};
 use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
 use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
 use corelog_wire::{
     JoinGroupRequest, JoinGroupRequestProtocol, ListGroupsRequest, SyncGroupRequest,
@@ -708,12 +709,12 @@ fn pages(fixture: &Fixture, list: &str, field: &str, page_size: usize) -> Vec<Ve
 
 #[test]
 fn listing_of_groups_holds_only_its_page() {
-    const GROUPS: usize = 2_000;
+    let groups = if is_long() { 12_000 } else { 2_000 };
     let fixture = Fixture::start();
     let name = |number| format!("{number:0>NAME_BYTES_MAX$}");
-    let mut names = Vec::from_iter((0..GROUPS).map(name));
+    let mut names = Vec::from_iter((0..groups).map(name));
     std::thread::scope(|scope| {
-        for names in names.chunks(GROUPS / 10) {
+        for names in names.chunks(groups / 10) {
             let mut kafka = fixture.secured.kafka(0, &fixture.admin());
             scope.spawn(move || {
                 for name in names {
@@ -727,16 +728,28 @@ fn listing_of_groups_holds_only_its_page() {
     for user in [NOBODY, ADMIN] {
         let list = || fixture.secured.get(user, "/v1/groups?page_size=1");
         let (_, cost) = fixture.measure(list);
-        let all_bytes = (GROUPS * NAME_BYTES_MAX) as u64;
+        let all_bytes = (groups * NAME_BYTES_MAX) as u64;
         assert!(cost.peak_bytes < all_bytes * 3 / 4, "{user}: {cost:?}");
     }
     let largest = pages(&fixture, "groups", "group", 10_000);
     assert_eq!(largest[0].len(), PAGE_BYTES_MAX / NAME_BYTES_MAX);
     assert!(largest.concat() == names);
     assert!(pages(&fixture, "groups", "group", 300).concat() == names);
-    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
-    let listed = kafka.request(&ListGroupsRequest::default(), 5).unwrap();
-    assert_eq!(listed.groups.len(), names.len());
+
+    // Kafka's listing has no pages, so concurrent ones must wait for their memory.
+    let connections = [(); 8].map(|()| fixture.secured.kafka(0, &fixture.admin()));
+    let count = names.len();
+    let ((), cost) = fixture.measure(|| {
+        std::thread::scope(|scope| {
+            for mut kafka in connections {
+                scope.spawn(move || {
+                    let listed = kafka.request(&ListGroupsRequest::default(), 5).unwrap();
+                    assert_eq!(listed.groups.len(), count);
+                });
+            }
+        });
+    });
+    assert!(cost.peak_bytes < super::BUDGET_BYTES / 2, "{cost:?}");
 }
 
 #[test]
@@ -763,8 +776,8 @@ fn client_that_reads_too_slowly_is_disconnected() {
     let mut http = broker.http().unwrap();
     let topic = json!({ "name": TOPIC, "partitions": 1 });
     http.post("/v1/topics", &topic).unwrap();
-    let messages = json!({ "messages": [{ "payload": "x".repeat(500_000) }] });
-    for _ in 0..32 {
+    let messages = json!({ "messages": [{ "payload": "x".repeat(250_000) }] });
+    for _ in 0..64 {
         let path = format!("/v1/topics/{TOPIC}/messages:publish");
         http.post(&path, &messages).unwrap();
     }
@@ -777,15 +790,12 @@ fn client_that_reads_too_slowly_is_disconnected() {
     let mut socket = TcpStream::connect(broker.http_address()).unwrap();
     socket.write_all(request.as_bytes()).unwrap();
     // At 16 KiB/s, the whole response would take 1,000 reads.
+    let is_counted =
+        || (broker.counter("corelog_connection_errors_total")).is_ok_and(|count| count > 0);
     for _ in 0..500 {
-        if broker
-            .counter("corelog_connection_errors_total")
-            .unwrap_or(0)
-            > 0
-        {
-            return;
+        if is_counted() || socket.read_exact(&mut [0; 16 << 10]).is_err() {
+            return wait::until("the disconnection is counted", is_counted);
         }
-        socket.read_exact(&mut [0; 16 << 10]).unwrap();
         std::thread::sleep(Duration::from_secs(1));
     }
     panic!("the slow client is still connected");
