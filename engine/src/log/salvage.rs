@@ -6,6 +6,7 @@
 //! Invariants:
 //! 1. The state file is written last, and repeating an interrupted rebuild completes it.
 //! 2. The new log ends at or above every offset that a remaining file records.
+//! 3. No placeholder takes an offset that the object store has, because reads prefer the local log.
 
 use alloc::string::ToString;
 use alloc::vec;
@@ -26,6 +27,7 @@ use crate::disk::{DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile
 use crate::effect::{Effect, Effects};
 use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Position};
 use crate::limits::SCAN_READ_BYTES;
+use crate::metadata::RemoteLog;
 use crate::partition::protocol::EpochStart;
 use crate::time::Now;
 
@@ -42,6 +44,8 @@ pub struct OfflineLog<'a> {
     pub creator: IncarnationId,
     /// The offset that the log had reached, according to its [`super::LogFloor`].
     pub floor: Offset,
+    /// The records that the object store has.
+    pub remote: RemoteLog,
     /// A batch of a later epoch cannot belong to this log.
     pub epoch_max: LeaderEpoch,
     /// The current time.
@@ -122,7 +126,7 @@ impl OfflineLog<'_> {
         let mut known_end = old.as_ref().map_or(Offset::ZERO, |old| {
             old.durable_end.max(old.checkpoint.offset).max(old.start)
         });
-        known_end = known_end.max(self.floor);
+        known_end = known_end.max(self.floor).max(self.remote.end);
         for (file, _) in &files {
             match *file {
                 LogFile::Segment(base) => bases.push(base),
@@ -144,7 +148,7 @@ impl OfflineLog<'_> {
             history: Vec::new(),
             ..old.clone().unwrap_or(state)
         };
-        let first = bases
+        let mut first = bases
             .first()
             .map_or(state.start, |base| state.start.min(*base));
         let mut salvaged = Salvaged {
@@ -156,14 +160,20 @@ impl OfflineLog<'_> {
             self.create(LogFile::State)?;
         }
         for (index, &base) in bases.iter().enumerate() {
+            first = first.max(self.skip_remote_gap(base, &mut state, &mut salvaged));
             self.fill(base, &mut state, &mut salvaged)?;
             let next = bases.get(index + 1).copied();
             salvaged.end = self.keep_prefix(base, next, old.as_ref(), &mut state)?;
         }
+        first = first.max(self.skip_remote_gap(known_end, &mut state, &mut salvaged));
         self.fill(known_end, &mut state, &mut salvaged)?;
-        let is_stale = |file: &LogFile| {
-            use LogFile::{Producers, StagedSeal, StagedSegment};
-            matches!(file, Producers(_) | StagedSegment(_) | StagedSeal(_))
+        let is_stale = |file: &LogFile| match *file {
+            LogFile::Producers(_) | LogFile::StagedSegment(_) | LogFile::StagedSeal(_) => true,
+            LogFile::Segment(base)
+            | LogFile::Seal(base)
+            | LogFile::OffsetIndex(base)
+            | LogFile::TimeIndex(base) => base < first,
+            _ => false,
         };
         self.remove(
             files
@@ -305,6 +315,31 @@ impl OfflineLog<'_> {
                 return Ok(None);
             }
         }
+    }
+
+    /// Restarts the local log after the part of a gap up to `end` that the object store has (invariant 3). Returns the
+    /// offset below which local segments must be removed.
+    fn skip_remote_gap(
+        &self,
+        end: Offset,
+        state: &mut DurableState,
+        salvaged: &mut Salvaged,
+    ) -> Offset {
+        let start = end.min(self.remote.end);
+        if start <= salvaged.end {
+            return Offset::ZERO;
+        }
+        if let Some(epoch) = self.remote.end_epoch
+            && start == self.remote.end
+            && Some(epoch) > state.epoch()
+        {
+            state.begin_epoch(epoch, start);
+        }
+        if start > state.start {
+            (state.start, state.start_epoch) = (start, state.epoch());
+        }
+        salvaged.end = start;
+        start
     }
 
     /// Extends the log to `end` with placeholders, each in a segment of its own.

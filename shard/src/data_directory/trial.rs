@@ -56,6 +56,12 @@ impl<'a> ExpectedLog<'a> {
             log_id: self.replica.log_id,
             creator: self.replica.creator,
             floor: self.floor,
+            remote: self
+                .partition
+                .remote
+                .as_deref()
+                .copied()
+                .unwrap_or_default(),
             epoch_max: LeaderEpoch(i32::MAX as u32),
             now: clock::now(),
             disk,

@@ -957,3 +957,39 @@ fn segment_that_ends_in_zeros_is_a_loss_unless_its_records_do() {
     }
     broker.restart().unwrap();
 }
+
+#[test]
+fn accepting_a_loss_keeps_the_tiered_records() {
+    let scratch = Scratch::new("lost-files").unwrap();
+    let root = scratch.path().join("original");
+    let mut fixture = standalone(Broker::start(options(Some(&root))).unwrap());
+    create_topics(&fixture);
+    let tiered = json!({ "settings": { "remote.storage.enable": "true" } });
+    fixture.call("PATCH", "/v1/topics/events", &tiered);
+    // The records must not be in the first epoch, which is also the default for placeholders.
+    restart_cleanly(&mut fixture, 0, || {});
+    append_events(&fixture, END_OFFSET, VALUE_BYTES);
+    wait::for_state(
+        || fixture.get("/v1/topics/events"),
+        |topic| topic["partition_states"][0]["remote"]["end_offset"] == 9,
+    );
+    let directory = Directory::of(&fixture, 0);
+    await_floor(&directory, "events", END_OFFSET);
+    assert!(fixture.cluster.brokers[0].stop().unwrap().success());
+
+    for (pattern, lost) in [
+        ("{events}/0", json!([[9, 11]])),
+        ("{events}/0/00000000000000000000.log", json!([])),
+        ("{events}/0/00000000000000000003.log", json!([])),
+        ("{events}/0/00000000000000000006.log", json!([])),
+        ("{events}/0/00000000000000000009.log", json!([[9, 11]])),
+    ] {
+        let damaged = directory.copy_to(scratch.path().join("data"));
+        inflict(Removed, &damaged.resolve(pattern), || unreachable!());
+        let report = preview_and_accept_loss(&damaged.root);
+        assert_eq!(report["partitions"][0]["lost_offsets"], lost, "{pattern}");
+        let broker = Broker::start(options(Some(&damaged.root))).unwrap();
+        assert_only_reported_records_are_lost(&standalone(broker), &report);
+        fs::remove_dir_all(&damaged.root).unwrap();
+    }
+}

@@ -87,6 +87,7 @@ fn salvage(disk: &mut Disk, mut requests_max: usize) -> Result<Salvaged, DiskErr
         log_id: LOG_ID,
         creator: IncarnationId::ZERO,
         floor: Offset::ZERO,
+        remote: Default::default(),
         epoch_max: LeaderEpoch(9),
         now: Now {
             monotonic: Monotonic(0),
