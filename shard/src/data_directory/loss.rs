@@ -7,7 +7,7 @@
 //! 1. The list is durable before any evidence of the loss is removed.
 //! 2. A broker does not start while the list is pending, and repeating the command completes it.
 //! 3. A segment, state file or journal is kept in `lost/` before it is changed.
-//! 4. A dry run changes nothing, and reports what the command would.
+//! 4. A dry run changes no data, and reports what the command would. It opens the metadata store as a start does.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -22,8 +22,8 @@ use corelog_engine::disk::{
 };
 use corelog_engine::ids::{BrokerId, ClusterId, LeaderEpoch, Offset, PartitionId};
 use corelog_engine::log::{LogError, Salvaged};
-use corelog_engine::metadata::Image;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
+use corelog_engine::metadata::{Image, OFFSETS_TOPIC};
 use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{CoreOptions, clock, run_core};
 use serde::{Deserialize, Serialize};
@@ -166,6 +166,13 @@ pub struct PartitionLoss {
     pub end_offset: u64,
 }
 
+impl PartitionLoss {
+    /// Whether the partition stores the committed offsets of groups.
+    pub fn has_commits(&self) -> bool {
+        self.topic == OFFSETS_TOPIC
+    }
+}
+
 /// Makes the data directory at `root` start with the data that remains, and reports what is lost.
 /// Logs that have another replica are left to the broker, which copies them. The partitions that are `named` as
 /// `TOPIC-PARTITION` are rebuilt if they are damaged. Without another replica they are rebuilt in any case, which also
@@ -176,7 +183,9 @@ pub struct PartitionLoss {
 pub fn accept(root: &Path, named: &[String], is_dry_run: bool) -> io::Result<LossReport> {
     let names = [IDENTITY_NAME, CONTROL_NAME, TOPICS_NAME];
     if !names.iter().any(|name| root.join(name).exists()) {
-        return Err(io::Error::other("it is not a data directory"));
+        return Err(io::Error::other(
+            "it is not the data directory of a broker; with `dev --zones`, name a subdirectory such as zone-a",
+        ));
     }
     let identity = match read_identity(root) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => None,

@@ -48,7 +48,7 @@ fn format_report(report: &LossReport, is_dry_run: bool) -> String {
         ));
     }
     lines.push(String::from(if is_dry_run {
-        "nothing was changed; repeat the command without --dry-run to accept the loss"
+        "no data was changed; repeat the command without --dry-run to accept the loss"
     } else {
         "the loss is accepted; start the broker"
     }));
@@ -65,5 +65,10 @@ fn format_partition(loss: &PartitionLoss) -> String {
         "  continues at offset {}; any later records are lost",
         loss.end_offset
     ));
+    if loss.has_commits() {
+        lines.push(String::from(
+            "  groups may have lost their latest commits; check them with `corelog group describe`",
+        ));
+    }
     lines.join("\n")
 }
