@@ -364,16 +364,19 @@ impl Leadership {
             self.topic_state.on_started(cx.now);
             return Some(Stage::State);
         }
-        if let Some(name) = self.topic_state.take_check() {
-            return Some(Stage::CheckState(name));
-        }
         // Sweeps and other jobs alternate, so that neither a long sweep nor its failures stop the uploads.
         let sweeps = self.sweeps.is_due() && cx.now >= self.next_sweep;
         let other =
             (!sweeps || self.has_swept).then(|| self.next_change(replica, log, attempt, cx));
         let stage = other.flatten();
         self.has_swept = sweeps && stage.is_none();
-        stage.or_else(|| sweeps.then(|| Stage::Sweep(self.sweeps.take_next(), None)))
+        if !self.has_swept {
+            return stage;
+        }
+        Some(match self.topic_state.take_check() {
+            Some(name) => Stage::CheckState(name),
+            None => Stage::Sweep(self.sweeps.take_next(), None),
+        })
     }
 
     fn next_change(
