@@ -63,13 +63,15 @@ fn deletes(api: ApiKey) -> bool {
 }
 
 /// The number of entries in the longest array of a request that is within the limits.
-fn entries(api: ApiKey, path: &[&str]) -> usize {
+fn entries(api: ApiKey, path: &[&str], names: Names) -> usize {
     match (api, path) {
         // The broker paces these changes to the metadata.
         (ApiKey::CreateTopics | ApiKey::AlterUserScramCredentials, [_]) => 32,
         (ApiKey::JoinGroup, _) => PROTOCOLS_MAX,
         (ApiKey::CreateAcls, _) => ACLS_PER_CHANGE_MAX,
         (ApiKey::DeleteAcls, _) => ACL_FILTERS_MAX,
+        // More of the longest names would exceed the size of a frame.
+        _ if is_long() && names == Names::Existing => 16_000,
         // Nested arrays of one entry each count against the total.
         _ if is_long() => LIMITS.array_elements_max - 2,
         _ => 1_500,
@@ -98,7 +100,7 @@ impl Case {
                 });
             }
             for names in [Names::Existing, Names::Repeated, Names::Unique] {
-                let extreme = Extreme::Entries(path.clone(), entries(schema.api, path));
+                let extreme = Extreme::Entries(path.clone(), entries(schema.api, path, names));
                 cases.push(Self { names, extreme });
             }
         }
