@@ -59,10 +59,7 @@ impl Fixture {
 
     fn measure_reader<T>(&self, name: &str, read: impl FnOnce() -> std::io::Result<T>) -> T {
         let (response, cost) = self.measure(read);
-        // Share groups buffer their source batches in `share_bytes_per_core`, which is a separate budget.
-        let is_shared = name.to_lowercase().contains("share");
-        let share_bytes = if is_shared { BUDGET_BYTES / 4 } else { 0 };
-        if let Err(excess) = cost.check_charged(0, BUDGET_BYTES + share_bytes) {
+        if let Err(excess) = cost.check_charged(0, BUDGET_BYTES) {
             panic!("the reader {name:.200} costs too much: {excess}");
         }
         response.unwrap_or_else(|error| panic!("the reader {name:.200} failed: {error}"))

@@ -187,12 +187,7 @@ fn topic_accepts_publishes_immediately_after_creation() {
     let producer = connection.init_producer().unwrap();
     for round in 0..10 {
         let topic = format!("{TOPIC}-{round}");
-        let started_at = Instant::now();
         zones.request_topic_creation(&topic, PARTITIONS, 3).unwrap();
-        // A creation waits only this long for its leaders, which an overloaded machine can exceed.
-        if started_at.elapsed() >= Duration::from_secs(2) {
-            continue;
-        }
         for partition in 0..PARTITIONS {
             let leader = leader(&addresses, &topic, partition).unwrap();
             let connection = connections.get_mut(&leader).unwrap();
