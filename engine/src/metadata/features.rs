@@ -46,6 +46,9 @@ impl FeatureLevel {
 
     /// The `monitor` role.
     pub const HARDENING: Self = Self(9);
+
+    /// Partitioner checks, and share groups that follow a cutover key by key.
+    pub const KEY_ORDER: Self = Self(10);
 }
 
 impl Default for FeatureLevel {
@@ -75,7 +78,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::HARDENING,
+        max: FeatureLevel::KEY_ORDER,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
