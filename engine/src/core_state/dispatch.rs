@@ -157,18 +157,8 @@ impl Subsystems {
                 self.state_logs.on_store(id, result, partitions, cx)
             }
             Event::Store { id, result } => {
-                for id in tier.on_store(id, result, partitions, cx) {
-                    self.lookups.retry_remote(id, partitions, tier, cx);
-                    self.fetches.retry_remote(
-                        id,
-                        &mut Sources {
-                            partitions,
-                            cache,
-                            tier,
-                        },
-                        cx,
-                    );
-                }
+                tier.on_store(id, result, partitions, cx);
+                self.retry_remote_reads(cx);
             }
             // The sender's metadata may be ahead of this core's, or behind it.
             Event::Peer(message) => {
@@ -364,7 +354,26 @@ impl Subsystems {
         }
     }
 
+    /// Repeats the lookups and fetches that wait for the remote tier, if that is due.
+    fn retry_remote_reads(&mut self, cx: &mut Context) {
+        let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
+        let Some(woken) = tier.cache.take_woken(cx.now) else {
+            return;
+        };
+        for id in &woken {
+            self.lookups.retry_remote(*id, partitions, tier, cx);
+        }
+        let sources = &mut Sources {
+            partitions,
+            cache,
+            tier,
+        };
+        let visits = self.fetches.retry_remote(&woken, sources, cx);
+        tier.cache.pace(woken.len() + visits, cx.now);
+    }
+
     fn on_tick(&mut self, cx: &mut Context) {
+        self.retry_remote_reads(cx);
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         partitions.fire_timers(cx);
         self.fetches.expire(
@@ -638,6 +647,7 @@ impl Subsystems {
             self.shares.next_deadline(),
             self.state_logs.next_deadline(),
             self.tier.next_deadline(),
+            self.tier.cache.next_wake(),
             self.lookups.is_searching().then_some(now),
             self.scrubber.next_deadline(),
             self.cleaner.next_deadline(),

@@ -379,18 +379,25 @@ impl Fetches {
         }
     }
 
-    /// Retries the parked fetches that wait for the partition's remote tier.
+    /// Retries, once each, the parked fetches that wait for the remote tier of these partitions. Returns the number
+    /// of partitions that they have visited.
     pub fn retry_remote(
         &mut self,
-        partition: PartitionId,
+        partitions: &[PartitionId],
         sources: &mut Sources,
         cx: &mut Context,
-    ) {
-        for id in self.parked_on(partition) {
-            if self.pending[&id].is_loading {
-                self.retry(id, sources, cx);
+    ) -> usize {
+        let (mut retried, mut visits) = (BTreeSet::new(), 0);
+        for partition in partitions {
+            for id in self.parked_on(*partition) {
+                let state = &self.pending[&id];
+                if state.is_loading && retried.insert(id) {
+                    visits += state.fetch.partitions.len();
+                    self.retry(id, sources, cx);
+                }
             }
         }
+        visits
     }
 
     /// Retries all parked fetches of the partition.

@@ -1,6 +1,6 @@
 //! Loads and caches the objects of the remote tier.
 //!
-//! A caller that gets [`Miss::Loading`] repeats its entire operation when [`Cache::on_store`] returns its partition, so
+//! A caller that gets [`Miss::Loading`] repeats its entire operation when [`Cache::take_woken`] returns its partition, so
 //! operations keep no state between loads.
 //!
 //! Invariants:
@@ -8,6 +8,8 @@
 //!    limit is exceeded only by the newest entries that one read needs: a manifest, a page and an index, or a block.
 //! 2. Loads take at most half of the limit for blocks, unless a tenant has only one.
 //! 3. A block is cached only if it matches the size and the checksum in its index.
+//! 4. Repeated operations visit at most [`VISITS_PER_MS`] partitions per millisecond on average. A fetch visits all of
+//!    its partitions, so repeating it after each of their loads would take quadratic time.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -36,6 +38,8 @@ const ENTRY_BYTES_MIN: usize = 512;
 const FAILURE_MS: u64 = 1_000;
 /// An entry is dropped after this long without a use, in milliseconds.
 const IDLE_MS: u64 = 30_000;
+/// The pace of repeated operations (invariant 4). A visit takes a few microseconds.
+const VISITS_PER_MS: usize = 100;
 
 /// The reason why an operation on the remote tier has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +102,10 @@ pub(crate) struct Cache {
     load_limit: SharedLimit,
     /// The partitions for which a load could not start.
     blocked: BTreeSet<PartitionId>,
+    /// The partitions with a load that has completed since operations were last repeated.
+    loaded: BTreeSet<PartitionId>,
+    /// No operation is repeated before this time.
+    wake_at: Monotonic,
 }
 
 impl Cache {
@@ -113,6 +121,8 @@ impl Cache {
             loading: BTreeSet::new(),
             load_limit: SharedLimit::new(block_bytes_max / 2),
             blocked: BTreeSet::new(),
+            loaded: BTreeSet::new(),
+            wake_at: Monotonic(0),
         }
     }
 
@@ -244,15 +254,10 @@ impl Cache {
         self.loads.contains_key(&id)
     }
 
-    /// Completes a load. Returns the partitions whose operations must be repeated.
-    pub(super) fn on_store(
-        &mut self,
-        id: StoreId,
-        result: StoreResult,
-        cx: &mut Context,
-    ) -> Vec<PartitionId> {
+    /// Completes a load.
+    pub(super) fn on_store(&mut self, id: StoreId, result: StoreResult, cx: &mut Context) {
         let Some(load) = self.loads.remove(&id) else {
-            return Vec::new();
+            return;
         };
         let (partition, name, _) = load.key;
         self.load_limit.release(load.tenant, load.bytes);
@@ -278,10 +283,32 @@ impl Cache {
             (Content::Failure(Rejection::ObjectLost), 0)
         });
         self.insert(load.key, content, bytes, cx.now);
-        let blocked = core::mem::take(&mut self.blocked).into_iter();
-        let others = blocked.filter(|it| *it != partition);
+        self.loaded.insert(partition);
+    }
+
+    /// When [`Self::take_woken`] is due.
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        (!self.loaded.is_empty()).then_some(self.wake_at)
+    }
+
+    /// The partitions whose operations must be repeated now. The caller then calls [`Self::pace`].
+    pub fn take_woken(&mut self, now: Monotonic) -> Option<Vec<PartitionId>> {
+        self.next_wake().filter(|due| *due <= now)?;
+        let loaded = core::mem::take(&mut self.loaded);
+        let blocked = core::mem::take(&mut self.blocked);
         // The partitions that could not start a load go first, so that one reader cannot keep every slot.
-        others.chain([partition]).collect()
+        Some(
+            blocked
+                .difference(&loaded)
+                .chain(&loaded)
+                .copied()
+                .collect(),
+        )
+    }
+
+    /// Delays the next repetition after one that has made this many visits to partitions.
+    pub fn pace(&mut self, visits: usize, now: Monotonic) {
+        self.wake_at = now.plus_ms((visits / VISITS_PER_MS) as u64);
     }
 
     fn insert(&mut self, key: Key, content: Content, bytes: usize, now: Monotonic) {

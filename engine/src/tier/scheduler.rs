@@ -199,17 +199,17 @@ impl Tier {
         }
     }
 
-    /// Completes a request. Returns the partitions whose reads must be repeated.
+    /// Completes a request.
     pub fn on_store(
         &mut self,
         id: StoreId,
         result: StoreResult,
         partitions: &mut Partitions,
         cx: &mut Context,
-    ) -> Vec<PartitionId> {
-        let (jobs, mut woken) = (self.jobs.len(), Vec::new());
+    ) {
+        let jobs = self.jobs.len();
         if self.cache.owns(id) {
-            woken = self.cache.on_store(id, result, cx);
+            self.cache.on_store(id, result, cx);
         } else if let Some(job) = self.jobs.values_mut().find(|it| it.awaits_store(id)) {
             job.on_store(result, cx);
         } else {
@@ -221,7 +221,6 @@ impl Tier {
         if self.jobs.len() < jobs {
             self.advance(partitions, cx);
         }
-        woken
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {

@@ -12,7 +12,7 @@ use crate::effect::Event;
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::RemoteLog;
 use crate::rejection::Rejection;
-use crate::request::{FindOffset, OffsetQuery, Request, Response};
+use crate::request::{Fetch, FetchPartition, FindOffset, OffsetQuery, Request, Response};
 use crate::tier::TopicState;
 use crate::tier::format::{SegmentIndex, decode, deletion_marker};
 
@@ -236,6 +236,35 @@ fn lookups_across_both_tiers_equal_a_linear_scan() {
     assert!(matches!(below, Err(Rejection::OffsetOutOfRange(_))));
     assert_eq!(paths(&broker, ".index").len(), 3);
     assert_eq!(paths(&broker, ".manifest").len(), 1);
+}
+
+#[test]
+fn wide_fetch_is_not_repeated_after_each_load() {
+    let mut broker = tiered();
+    append(&mut broker, 7);
+    // The cache drops the objects that the uploads have left in it.
+    broker.advance_ms(40_000);
+    assert!(local_start(&broker) > 0);
+    let entry = FetchPartition {
+        partition: LOG,
+        offset: Offset::ZERO,
+        bytes_max: 1,
+        leader_epoch: None,
+        last_fetched_epoch: None,
+    };
+    let id = broker.send(Request::Fetch(Fetch {
+        partitions: std::vec![entry; 1_000],
+        bytes_min: 1,
+        bytes_max: 1,
+        wait_until: broker.now().monotonic,
+        client_zone: None,
+        isolation: Default::default(),
+    }));
+    broker.run();
+    assert_eq!(broker.fetched(id), None);
+    assert!(broker.core.next_wake() <= broker.now().monotonic.plus_ms(10));
+    broker.advance_ms(600);
+    assert!(matches!(broker.fetched(id), Some(Ok(1..))));
 }
 
 #[test]
