@@ -191,13 +191,21 @@ impl Buffers {
             window,
         );
 
+        // Only a large batch fills the cache this far. The next one waits until its messages are leased.
+        let is_overfull = source.memory_bytes() > 2 * cx.settings.buffer_bytes;
+        let next = if is_overfull {
+            needs.frontier.filter(|_| ready.is_none())
+        } else {
+            ahead.or(needs.frontier)
+        };
+
         // Messages that are read again may be far apart.
         let reread_bytes = read_bytes.div_ceil(4);
         let reads = [
             (failed, reread_bytes),
             (ready, reread_bytes),
             (needs.rescan, read_bytes),
-            (ahead.or(needs.frontier), read_bytes),
+            (next, read_bytes),
         ];
         for (loader, (offset, bytes_max)) in self.loaders.iter_mut().zip(reads) {
             loader.load(offset.filter(|it| source.needs_read(*it)), bytes_max, cx);
