@@ -237,9 +237,19 @@ impl Service {
         if !description.members.is_empty() {
             return Err(Rejection::NonEmptyGroup);
         }
+        // Boxed, so that the deletion of a plain group does not allocate this large future.
+        Box::pin(self.delete_group_with_metadata(group, is_share_group)).await
+    }
+
+    async fn delete_group_with_metadata(
+        &self,
+        group: &str,
+        is_share_group: bool,
+    ) -> Result<(), Rejection> {
         for (_, retry_topic, _) in self.all_subscriptions(group) {
             self.require_no_leases(retry_topic).await?;
         }
+        let tenant = self.principal.tenant_id;
         let remove = || {
             let group = group.to_owned();
             self.propose(move |image, _, _| Ok(controller::remove_group(image, tenant, &group)))
