@@ -189,7 +189,10 @@ impl<'a> Client<'a> {
         {
             entry_bytes += GROUP_ID_COPIES * size.group_id_bytes as u64;
         }
-        let (response, cost) = self.send(schema, &body);
+        let (response, mut cost) = self.send(schema, &body);
+        if let ApiKey::AppendMirror | ApiKey::EndTxn | ApiKey::ShareGroupHeartbeat = schema.api {
+            cost = cost.without_logs(resources.partitions);
+        }
         cost.check_charged(body.len(), entry_bytes * size.entries as u64)?;
         match response {
             // The frame of a login has a lower limit.

@@ -42,6 +42,10 @@ const FIXED_WORK: u64 = 200_000;
 /// Disk space that any request may use, for preallocation and new files.
 const FIXED_STORED_BYTES: u64 = 32 << 20;
 
+/// The memory and the disk space of a log that is in use, which the tenant's `partitions` quota bounds.
+const LOG_BYTES: u64 = 8 << 10;
+const LOG_STORED_BYTES: u64 = 100 << 10;
+
 /// What the broker used while it handled some requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
@@ -56,6 +60,16 @@ pub struct Cost {
 }
 
 impl Cost {
+    /// Deducts the fixed cost of `count` logs that the request may use for the first time.
+    pub fn without_logs(self, count: usize) -> Self {
+        let count = count as u64;
+        Self {
+            peak_bytes: self.peak_bytes.saturating_sub(count * LOG_BYTES),
+            stored_bytes: self.stored_bytes.saturating_sub(count * LOG_STORED_BYTES),
+            ..self
+        }
+    }
+
     /// Checks that the cost is proportional to the size of the request.
     pub fn check(self, request_bytes: usize) -> Result<(), String> {
         self.check_charged(request_bytes, 0)
