@@ -199,7 +199,7 @@ fn consume_reaches_the_end_of_added_partitions_before_it_exits() {
 fn every_kind_of_group_drains_the_source_first() {
     let fixture = Fixture::standalone();
     let settings =
-        json!({ "corelog.partitioner": "routed", "corelog.on_failure": "converge-by-version" });
+        json!({ "corelog.partitioner": "routed", "corelog.on_failure": "pause-partition" });
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("k", "1"), ("k", "2")]);
     let bootstrap = fixture.cluster.addresses().join(",");
@@ -245,16 +245,9 @@ fn every_kind_of_group_drains_the_source_first() {
         }
     });
 
-    let mut old = Vec::new();
-    wait::until("the old messages are leased", || {
-        old.extend(fixture.fetch(
-            "share",
-            json!({ "topic": "t", "from": "earliest", "lease_ms": 600_000 }),
-        ));
-        old.len() >= 2
-    });
-    assert_eq!(payloads(&old), ["1", "2"]);
-    fixture.ack("share", &old[1..]);
+    fixture.ack("share", &fixture.lease("share", "t", 1));
+    let old = fixture.lease("share", "t", 1);
+    assert_eq!(payloads(&old), ["2"]);
     wait::until("the new partition stalls", || {
         assert!(fixture.poll("share", "t", 10).is_empty());
         fixture
@@ -262,9 +255,8 @@ fn every_kind_of_group_drains_the_source_first() {
             .to_string()
             .contains("draining")
     });
-    fixture.ack("share", &old[..1]);
-    let new = fixture.lease("share", "t", 1);
-    assert_eq!(new[0]["version"], json!({ "epoch": 1, "offset": 0 }));
+    fixture.ack("share", &old);
+    assert_eq!(payloads(&fixture.lease("share", "t", 1)), ["3"]);
 }
 
 const KEYS: u64 = 48;

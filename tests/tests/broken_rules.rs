@@ -172,6 +172,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::RecordsCanceled => (STORED, Scripted("journaled-tail-is-truncated")),
         Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
         Rule::SourcesCommitted => (cutovers::DRAINING, Cutovers),
+        Rule::VersionedCutover => (delivery::KEY_ORDER, Cutovers),
         Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Cutovers),
     }
 }

@@ -314,7 +314,7 @@ fn plan_cutover(
     total: u32,
     moved_slots: &[u32],
 ) -> Result<Option<Arc<SlotTable>>, DetailedRejection> {
-    if topic.slot_map.is_none() && !settings.contract().is_ordered() && moved_slots.is_empty() {
+    if topic.slot_map.is_none() && !settings.contract().needs_cutover() && moved_slots.is_empty() {
         return Ok(None);
     }
     require_cutovers(image, Rejection::InvalidPartitions)?;

@@ -420,7 +420,7 @@ fn owners(table: &SlotTable) -> Vec<u32> {
 impl Topic {
     /// Whether partitions are added with a cutover.
     pub fn keeps_key_order(&self) -> bool {
-        self.slot_map.is_some() || self.settings.contract().is_ordered()
+        self.slot_map.is_some() || self.settings.contract().needs_cutover()
     }
 
     /// The map from which the next cutover starts.

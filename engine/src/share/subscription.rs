@@ -12,6 +12,7 @@ use crate::encoding::bounded;
 use crate::ids::{Offset, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::STRING_BYTES_MAX;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::transaction::Isolation;
 
 /// Maximum redrives that a subscription keeps, including finished ones.
@@ -65,6 +66,11 @@ impl Contract {
     /// Whether a failed message blocks its successors.
     pub const fn is_ordered(self) -> bool {
         matches!(self, Self::PauseKey | Self::PausePartition)
+    }
+
+    /// Whether a key may move only in a cutover, because its messages are ordered or have ascending versions.
+    pub fn needs_cutover(self) -> bool {
+        self.is_ordered() || (self == Self::ConvergeByVersion && holds(Rule::VersionedCutover))
     }
 }
 

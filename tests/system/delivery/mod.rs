@@ -4,6 +4,7 @@ mod cli;
 mod native_client;
 mod kafka;
 mod http;
+mod growth;
 mod tenants;
 mod dead_letters;
 mod subscriptions;

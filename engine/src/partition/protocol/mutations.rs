@@ -206,11 +206,13 @@ pub enum Rule {
     SourcesCommitted,
     /// A share group finishes the messages of a source even if retention has deleted them. If broken, deletion ends the wait.
     DeletedSourceDrained,
+    /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
+    VersionedCutover,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 87] = [
+    pub const ALL: [Self; 88] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -298,6 +300,7 @@ impl Rule {
         Self::MovedKeyRejected,
         Self::SourcesCommitted,
         Self::DeletedSourceDrained,
+        Self::VersionedCutover,
     ];
 
     /// Whether the rule belongs to the replication protocol.

@@ -45,9 +45,11 @@ impl Draining {
             Phase::WaitingUntil(due) if cx.now.monotonic < due => return false,
             Phase::Unchecked | Phase::WaitingUntil(_) => {}
         }
-        // Other kinds deliver only redriven messages, and never read the sources.
+        // Other kinds deliver only redriven messages, and never read the sources. Versions ascend without a wait.
         let map = cx.image.slot_map(cx.subscription.source);
-        let map = map.filter(|_| cx.subscription.kind == SubscriptionKind::Share);
+        let map = map.filter(|_| {
+            cx.subscription.kind == SubscriptionKind::Share && cx.policy.contract.is_ordered()
+        });
         let next = map.and_then(|it| match holds(Rule::DeletedSourceDrained) {
             true => it
                 .original_sources(log.partition.get())
