@@ -8,17 +8,18 @@
 //!    [`VerifiedBatches::from_internal`] (for the broker's own records), or by deserializing
 //!    batches that another broker has validated.
 //! 3. Mirrored batches have consecutive offsets, no producer and no transaction. They are never forwarded.
+//! 4. Other batches of clients have no header that only a broker may set, except for the references to their uploads.
 //!
 //! A compressed batch is decompressed incrementally for validation, because an unreadable batch
 //! would stop every consumer at its offset. It is stored as the producer built it unless the topic
-//! sets `compression.type`.
+//! sets `compression.type`, or it has uploads or headers that must be removed.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
-use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, replace_uploads};
+use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, rewrite_for_storage};
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
     Decompressor, RecordError,
@@ -29,6 +30,7 @@ use crate::ids::TopicId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
 use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
 use crate::share::{DELAY_MS_MAX, Message};
@@ -426,6 +428,8 @@ pub struct BatchValidator {
     decompressed_bytes: usize,
     checked_end: usize,
     has_wrong_max_timestamp: bool,
+    /// The codec of a batch that was decompressed to remove headers.
+    removed_codec: Option<Codec>,
     references: Option<Box<References>>,
     /// The table with which keys are checked, and the target partition.
     routing: Option<(KeyRouting, u32)>,
@@ -443,6 +447,7 @@ impl BatchValidator {
             decompressed_bytes: 0,
             checked_end: 0,
             has_wrong_max_timestamp: false,
+            removed_codec: None,
             references: None,
             routing: None,
             has_foreign_key: false,
@@ -461,6 +466,14 @@ impl BatchValidator {
             epoch: routing.epoch,
             has_foreign_key: self.has_foreign_key,
         })
+    }
+
+    /// The compression that the validated batches must have when they are stored, unless they can stay as they are.
+    pub fn compression(&self) -> Option<Compression> {
+        let restored = self
+            .removed_codec
+            .map(|codec| Compression { codec, level: None });
+        self.rules.compression.or(restored)
     }
 
     /// The bytes decompressed so far, including those of a batch that was rejected.
@@ -595,7 +608,10 @@ impl BatchValidator {
             return Err(Rejection::InvalidRecord.into());
         };
         let scan = corelog_batch::scan_records(&batch.header, body)?;
-        if let Some(error) = scan.header_error {
+        let is_rewritten = self.rules.mirror_source.is_none()
+            && (scan.has_uploads || scan.reserved_header_at.is_some());
+        // Headers that are removed do not count toward the limits.
+        if let Some(error) = scan.header_error.filter(|_| !is_rewritten) {
             return Err(error.into());
         }
         let limit = self.rules.decompressed_record_bytes_max;
@@ -651,20 +667,33 @@ impl BatchValidator {
                     }
                 }
             }
-        } else if let Some(index) = scan.reserved_header_at {
-            let (index, cause) = (index.unsigned_abs(), RecordError::ReservedHeader);
-            return Err(BatchError::Record { index, cause }.into());
-        } else if scan.has_uploads {
-            // The batch grows by its references, and because it is no longer compressed.
-            let bytes_max = (2 * self.rules.batch_bytes_max + (1 << 20)).min(BATCH_BYTES_MAX);
-            let (stored, payloads) = replace_uploads(&batch.header, body, bytes_max)?;
-            let references = &mut self.references.get_or_insert_default().payloads;
-            references.extend(payloads);
-            if references.len() > UPLOADS_PER_BATCH_MAX {
-                return Err(Rejection::InvalidRecord.into());
+        } else if scan.reserved_header_at.is_some() && !holds(Rule::ForwardedHeadersRemoved) {
+            return Err(Rejection::InvalidRecord.into());
+        } else if is_rewritten {
+            let bytes_max = if scan.has_uploads {
+                // The batch grows by its references, and because it is no longer compressed.
+                (2 * self.rules.batch_bytes_max + (1 << 20)).min(BATCH_BYTES_MAX)
+            } else {
+                let codec = batch.header.codec()?;
+                self.removed_codec = self
+                    .removed_codec
+                    .or((codec != Codec::None).then_some(codec));
+                BATCH_BYTES_MAX
+            };
+            let (stored, payloads) = rewrite_for_storage(&batch.header, body, bytes_max)?;
+            if !payloads.is_empty() {
+                let references = &mut self.references.get_or_insert_default().payloads;
+                references.extend(payloads);
+                if references.len() > UPLOADS_PER_BATCH_MAX {
+                    return Err(Rejection::InvalidRecord.into());
+                }
             }
             let (before, after) = (&self.bytes[..batch.start], &self.bytes[batch.end..]);
-            self.bytes = [before, &stored, after].concat().into();
+            self.bytes = if before.is_empty() && after.is_empty() {
+                stored.clone()
+            } else {
+                [before, &stored, after].concat().into()
+            };
             batch.header = BatchHeader::parse(&stored)?;
             batch.end = batch.start + stored.len();
         }

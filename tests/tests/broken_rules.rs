@@ -101,6 +101,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::ExpiryCounted => (delivery::COUNTS, Delivery),
         Rule::ReceiptOfLease => (delivery::RECEIPTS, Delivery),
         Rule::CommittedSettlement => (delivery::DURABILITY, Delivery),
+        Rule::ForwardedHeadersRemoved => (delivery::IDENTITY, Delivery),
         Rule::ParkedBlocksKey => (delivery::KEY_ORDER, Delivery),
         Rule::LeaseSurvivesFailover => (delivery::LEASES, Delivery),
         Rule::LeaseLimit => (delivery::ATTEMPTS, Delivery),

@@ -196,8 +196,8 @@ pub enum RecordError {
     },
     /// A record for a compacted topic has no key.
     NullKey,
-    /// A producer set a header that only a broker may set.
-    ReservedHeader,
+    /// A producer published the reference to a large payload in place of the payload.
+    ForwardedReference,
     /// A header that must be unique occurs more than once.
     RepeatedHeader(&'static str),
     /// The record exceeds [`APPLICATION_HEADERS_MAX`] or [`DEAD_LETTER_HEADERS_MAX`].
@@ -396,8 +396,8 @@ impl fmt::Display for RecordError {
             Self::HeaderCount(count) => write!(f, "header count {count} is out of range"),
             Self::HeaderKey => f.write_str("header key is null"),
             Self::NullKey => f.write_str("a compacted topic requires a key on every record"),
-            Self::ReservedHeader => f.write_str(
-                "only a broker may set corelog.object, corelog.dlq.* and the delivery headers; remove them",
+            Self::ForwardedReference => f.write_str(
+                "the record has corelog.object but not the payload; download the payload and publish or upload it again",
             ),
             Self::RepeatedHeader(name) => {
                 write!(f, "the header {name} may occur only once; remove the others")

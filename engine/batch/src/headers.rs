@@ -1,8 +1,8 @@
 //! The record headers that corelog defines. Numbers are decimal text, and times are milliseconds
 //! since the Unix epoch.
 //!
-//! A share group sets the *delivery headers* when it re-encodes a record. A broker rejects them in a
-//! publish, and removes those that an earlier version accepted.
+//! A share group sets the *delivery headers* when it re-encodes a record. A broker removes them from a
+//! publish ([`without_forwarded`]), and from the deliveries of records that an earlier version stored with them.
 //!
 //! Invariants:
 //!
@@ -25,14 +25,12 @@ pub const APPLICATION_HEADERS_MAX: usize = 4_096;
 /// group has one set of them for each failure.
 pub const DEAD_LETTER_HEADERS_MAX: usize = 1_024;
 /// The most headers of a record that passes [`check`].
-pub const HEADERS_MAX: usize = APPLICATION_HEADERS_MAX + DEAD_LETTER_HEADERS_MAX + UNIQUE.len();
+pub const HEADERS_MAX: usize = APPLICATION_HEADERS_MAX + DEAD_LETTER_HEADERS_MAX + UNIQUE_COUNT;
 
-/// The names that occur at most once in a record.
-const UNIQUE: [&str; 10] = [
-    MESSAGE_ID,
-    DELIVER_AT,
-    UPLOAD_ID,
-    OBJECT,
+/// The headers that describe a message.
+const MESSAGE_HEADERS: [&str; 4] = [MESSAGE_ID, DELIVER_AT, UPLOAD_ID, OBJECT];
+/// The headers that describe one delivery of a message.
+const DELIVERY_HEADERS: [&str; 6] = [
     ATTEMPT,
     FIRST_SEEN_MS,
     LAST_ERROR,
@@ -40,6 +38,7 @@ const UNIQUE: [&str; 10] = [
     REDRIVES,
     VERSION,
 ];
+const UNIQUE_COUNT: usize = MESSAGE_HEADERS.len() + DELIVERY_HEADERS.len();
 
 /// The id of a message, which retries, dead letters and redrives keep.
 pub const MESSAGE_ID: &str = "corelog.message-id";
@@ -99,16 +98,9 @@ pub mod dead_letter {
 
 /// Whether `name` is a delivery header.
 pub fn is_delivery_header(name: &[u8]) -> bool {
-    [
-        ATTEMPT,
-        FIRST_SEEN_MS,
-        LAST_ERROR,
-        LAST_ERROR_CLASS,
-        REDRIVES,
-        VERSION,
-    ]
-    .iter()
-    .any(|it| it.as_bytes() == name)
+    DELIVERY_HEADERS
+        .iter()
+        .any(|known| known.as_bytes() == name)
 }
 
 /// Whether `name` is one of the [`dead_letter`] headers.
@@ -122,11 +114,38 @@ pub fn is_reserved(name: &[u8]) -> bool {
         && (name == OBJECT.as_bytes() || is_dead_letter_header(name) || is_delivery_header(name))
 }
 
-fn unique_index(name: &[u8]) -> Option<usize> {
+/// The headers without those that a share group or a dead letter added to a record that is now published again.
+///
+/// That includes an accompanying [`derived_message_id`]. It names the position of the original, and a first delivery
+/// does not have it. [`OBJECT`] is kept, because its removal depends on the value of the record.
+pub fn without_forwarded<'a>(
+    headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
+) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
+    let is_history = |name: &[u8]| is_delivery_header(name) || is_dead_letter_header(name);
+    let has_history = headers.clone().any(|header| is_history(header.key));
+    headers.filter(move |header| {
+        let is_added_id = has_history
+            && header.key == MESSAGE_ID.as_bytes()
+            && header.value.is_some_and(is_derived_message_id);
+        !is_added_id && !is_history(header.key)
+    })
+}
+
+/// The names that occur at most once in a record.
+fn unique_names() -> impl Iterator<Item = &'static str> + Clone {
+    MESSAGE_HEADERS.into_iter().chain(DELIVERY_HEADERS)
+}
+
+fn find_unique(name: &[u8]) -> Option<(usize, &'static str)> {
     if !name.starts_with(b"corelog.") {
         return None;
     }
-    UNIQUE.iter().position(|unique| unique.as_bytes() == name)
+    let mut names = unique_names().enumerate();
+    names.find(|(_, unique)| unique.as_bytes() == name)
+}
+
+fn unique_index(name: &[u8]) -> Option<usize> {
+    find_unique(name).map(|(index, _)| index)
 }
 
 /// Checks the headers of a record that is about to be stored. Stops at the first violation.
@@ -135,12 +154,12 @@ fn unique_index(name: &[u8]) -> Option<usize> {
 ///
 /// [`RecordError::RepeatedHeader`] or [`RecordError::TooManyHeaders`].
 pub fn check<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Result<(), RecordError> {
-    let mut is_present = [false; UNIQUE.len()];
+    let mut is_present = [false; UNIQUE_COUNT];
     let (mut application_headers, mut dead_letter_headers) = (0, 0);
     for header in headers {
-        if let Some(index) = unique_index(header.key) {
+        if let Some((index, name)) = find_unique(header.key) {
             if std::mem::replace(&mut is_present[index], true) {
-                return Err(RecordError::RepeatedHeader(UNIQUE[index]));
+                return Err(RecordError::RepeatedHeader(name));
             }
         } else if is_dead_letter_header(header.key) {
             dead_letter_headers += 1;
@@ -160,7 +179,7 @@ pub fn check<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Result<(),
 pub fn without_repeats<'a>(
     headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
 ) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
-    let mut remaining = [0_usize; UNIQUE.len()];
+    let mut remaining = [0_usize; UNIQUE_COUNT];
     for index in headers
         .clone()
         .filter_map(|header| unique_index(header.key))
@@ -262,6 +281,14 @@ pub fn derived_message_id(topic_id: &[u8; 16], partition: u32, offset: u64) -> S
     )
 }
 
+fn is_derived_message_id(id: &[u8]) -> bool {
+    let mut fields = id.splitn(3, |byte| *byte == b'-');
+    let is_topic_id = |field: &[u8]| field.len() == 32 && field.iter().all(u8::is_ascii_hexdigit);
+    fields.next().is_some_and(is_topic_id)
+        && fields.next().and_then(number::<u32>).is_some()
+        && fields.next().and_then(number::<u64>).is_some()
+}
+
 /// The value of the last header with this name.
 pub fn last<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>, name: &str) -> Option<&'a [u8]> {
     let matching = headers.into_iter().filter(|it| it.key == name.as_bytes());
@@ -298,7 +325,7 @@ mod tests {
         let failures = repeat_n(header(dead_letter::FAILURE, ""), DEAD_LETTER_HEADERS_MAX);
         let full = own
             .chain(failures)
-            .chain(UNIQUE.map(|name| header(name, "")));
+            .chain(unique_names().map(|name| header(name, "")));
         assert_eq!(full.clone().count(), HEADERS_MAX);
         assert_eq!(check(full.clone()), Ok(()));
         for name in ["", "corelog.unknown", dead_letter::MAC] {
@@ -331,7 +358,7 @@ mod tests {
 
     #[test]
     fn repeated_name_is_rejected_and_its_last_value_is_read() {
-        for name in UNIQUE {
+        for name in unique_names() {
             let other = header("a", "");
             let headers = [
                 header(name, "forged"),

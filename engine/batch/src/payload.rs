@@ -83,6 +83,11 @@ impl PayloadRef {
         Self::from_upload_id(headers::last(headers, OBJECT)?)
     }
 
+    /// Whether a record with this value has no content other than the reference.
+    pub fn is_only_content(&self, value: Option<&[u8]>) -> bool {
+        value.is_none_or(|value| value == self.to_json().as_bytes())
+    }
+
     /// The value of a stored record: `{"id", "size", "sha256", "encryption"}`. The last is null if
     /// the store does not encrypt.
     pub fn to_json(&self) -> String {
@@ -119,12 +124,13 @@ pub fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     (pairs.len() == N).then_some(bytes)
 }
 
-/// Re-encodes a producer's batch, without compression, so that its uploads become references.
-/// `body` is the decompressed body. Returns the batch and the references.
+/// Re-encodes a producer's batch, without compression, so that it has no header that only a broker may set, and its
+/// uploads become references. `body` is the decompressed body. Returns the batch and the references.
 ///
 /// # Errors
-/// [`RecordError::Upload`] for an invalid upload, and [`BatchError::TooLarge`] above `batch_bytes_max`.
-pub fn replace_uploads(
+/// [`RecordError::Upload`] for an invalid upload, [`RecordError::ForwardedReference`] for a record that would lose its
+/// payload, the errors of [`headers::check`], and [`BatchError::TooLarge`] above `batch_bytes_max`.
+pub fn rewrite_for_storage(
     header: &BatchHeader,
     body: &[u8],
     batch_bytes_max: usize,
@@ -146,6 +152,10 @@ pub fn replace_uploads(
     for (index, record) in (0..).zip(record_refs(header, body)) {
         let record = record?;
         let mut stored = None;
+        let rejected = |cause| BatchError::Record { index, cause };
+        let own = headers::without_forwarded(record.headers.clone())
+            .filter(|header| header.key != OBJECT.as_bytes());
+        headers::check(own.clone()).map_err(rejected)?;
         if record.headers.clone().any(|header| is_upload(&header)) {
             let is_valid = record.value.is_none_or(<[u8]>::is_empty)
                 && references.len() < UPLOADS_PER_BATCH_MAX;
@@ -154,13 +164,17 @@ pub fn replace_uploads(
             let reference = reference.filter(|_| is_valid).ok_or(invalid(index))?;
             stored = Some((reference.to_json(), reference.upload_id()));
             references.push(reference);
+        } else if PayloadRef::from_headers(record.headers.clone())
+            .is_some_and(|reference| reference.is_only_content(record.value))
+        {
+            return Err(rejected(RecordError::ForwardedReference));
         }
         let value = stored.as_ref().map(|it| it.0.as_bytes()).or(record.value);
         let added = stored.as_ref().map(|it| HeaderRef {
             key: OBJECT.as_bytes(),
             value: Some(it.1.as_bytes()),
         });
-        let kept = record.headers.clone().filter(|it| !is_upload(it));
+        let kept = own.filter(|header| !is_upload(header));
         let timestamp_ms = record.timestamp_ms(header);
         let appended = builder.append_with(timestamp_ms, record.key, value, kept.chain(added));
         appended.map_err(|error| match error {

@@ -22,7 +22,7 @@
 //! 3. Valid UTF-8 is returned as a JSON string, and other bytes as base64 in a separate field, so
 //!    published data is returned byte for byte.
 //! 4. Record header names that start with [`RESERVED_HEADER_PREFIX`] are reserved for the broker. A
-//!    publish request must not contain them.
+//!    publish request may contain only those that a response lists, and those of deliveries and dead letters are not stored.
 
 mod response;
 mod body;

@@ -14,9 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use corelog_batch::headers::{DELIVER_AT, UPLOAD_ID};
+use corelog_batch::headers::{DELIVER_AT, OBJECT, PACKED_HEADERS, UPLOAD_ID, is_reserved, number};
 use corelog_batch::payload::PayloadRef;
-use corelog_batch::{BatchBuilder, BatchOptions, BuildError, HeaderRef, partition_for_key};
+use corelog_batch::{
+    BatchBuilder, BatchOptions, BuildError, HeaderRef, RecordError, partition_for_key,
+};
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::rejection::Rejection;
@@ -245,24 +247,35 @@ fn decode_message<'m>(
         }
         (_, false) => return Err("upload_id and a payload are mutually exclusive".into()),
     }
+    let mut forwarded_deliver_at_ms = None;
     for header in &message.headers.0 {
         let name = header.name.0.as_ref();
-        if name.starts_with(RESERVED_HEADER_PREFIX) {
+        let value = decode_field(&header.value, &header.value_base64, "value")?;
+        if name == DELIVER_AT {
+            let time_ms = value.as_deref().and_then(number::<u64>);
+            forwarded_deliver_at_ms =
+                Some(time_ms.ok_or("corelog.deliver-at must be a Unix time in milliseconds")?);
+        } else if name == OBJECT {
+            let reference = value.as_deref().and_then(PayloadRef::from_upload_id);
+            if payload != DecodedField::Absent
+                && reference.is_some_and(|reference| reference.is_only_content(payload.as_deref()))
+            {
+                return Err(RecordError::ForwardedReference.to_string());
+            }
+        } else if !name.starts_with(RESERVED_HEADER_PREFIX) || name == PACKED_HEADERS {
+            headers.push((name, value));
+        } else if !is_reserved(name.as_bytes()) {
             return Err(format!(
                 "header names that start with `{RESERVED_HEADER_PREFIX}` are reserved for the broker"
             ));
         }
-        headers.push((
-            name,
-            decode_field(&header.value, &header.value_base64, "value")?,
-        ));
     }
     let deliver_at_ms = match (message.delay_ms, message.deliver_at_ms) {
         (Some(_), Some(_)) => {
             return Err("delay_ms and deliver_at_ms are mutually exclusive".into());
         }
         (Some(delay_ms), None) => Some(context.now.0.saturating_add(delay_ms)),
-        (None, time_ms) => time_ms,
+        (None, time_ms) => time_ms.or(forwarded_deliver_at_ms),
     };
     if let Some(time_ms) = deliver_at_ms {
         headers.push((

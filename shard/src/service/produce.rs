@@ -262,7 +262,7 @@ impl Produce {
                 break batches;
             }
         };
-        if let Some(compression) = rules.compression
+        if let Some(compression) = validator.compression()
             && !batches.uses_codec(compression.codec)
         {
             let _permit = self.service.shard.validation_permits.acquire().await;

@@ -241,7 +241,7 @@ fn invalid_bodies_publish_nothing_and_leave_nothing_behind() {
     for message in [
         json!({ "upload_id": "x" }),
         json!({ "upload_id": id, "payload": "x" }),
-        json!({ "payload": "x", "headers": { "corelog.object": id } }),
+        json!({ "payload": null, "headers": { "corelog.object": id } }),
     ] {
         assert_eq!(
             error(&fixture.post(

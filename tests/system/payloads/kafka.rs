@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
-use corelog_batch::headers::{self, dead_letter};
+use corelog_batch::headers;
 use corelog_batch::payload::{PayloadRef, parse_hex};
 use corelog_batch::{
     BatchBuilder, BatchOptions, Codec, DecompressStatus, Decompressor, HeaderRef, batches, records,
@@ -66,8 +66,6 @@ fn producers_publish_uploads_but_cannot_forge_references() {
     for codec in [Codec::None, Codec::Zstd] {
         for (value, name, header) in [
             (None, headers::OBJECT, id),
-            (None, headers::ATTEMPT, "2"),
-            (None, dead_letter::OFFSET, "0"),
             (None, headers::UPLOAD_ID, "malformed"),
             (None, headers::UPLOAD_ID, &unknown),
             (Some(&b"value"[..]), headers::UPLOAD_ID, id),

@@ -227,10 +227,15 @@ fn headers_are_bounded_with_every_codec() {
         let excessive = vec![EMPTY_HEADER; APPLICATION_HEADERS_MAX + 1];
         writer.check(&batch(codec, 1, 0, &excessive), Some("limit of 4096"));
     }
-    for name in [MESSAGE_ID, DELIVER_AT, OBJECT] {
+    for name in [MESSAGE_ID, DELIVER_AT] {
         let repeated = batch(Codec::Zstd, 1, 0, &[header(name, "1"); 2]);
         writer.check(&repeated, Some("only once"));
     }
+    // The broker removes this header from a publish, but a mirror stores it.
+    let repeated = batch(Codec::Zstd, 1, 0, &[header(OBJECT, "1"); 2]);
+    let [published, mirrored] = writer.write(&writer.0.admin(), &repeated, VALIDATION_BYTES);
+    assert!(published.code.is_none(), "{published:?}");
+    assert!(mirrored.message.contains("only once"), "{mirrored:?}");
     writer.0.read_back();
 }
 
@@ -262,13 +267,14 @@ fn decompressed_size_is_bounded() {
 fn many_small_batches_yield_whether_or_not_they_are_valid() {
     let fixture = Fixture::start();
     let mut kafka = fixture.secured.kafka(0, &fixture.admin());
-    for headers in [&[][..], &[header(OBJECT, "")]] {
+    let (removed, repeated) = ([header(OBJECT, "")], [header(MESSAGE_ID, "1"); 2]);
+    for (headers, is_valid) in [(&[][..], true), (&removed, true), (&repeated, false)] {
         let small = batch(Codec::Zstd, 1, 120_000, headers);
         let (outcomes, cost) = fixture.measure(|| produce(&mut kafka, TOPIC, &small, 500));
         assert!(
             outcomes
                 .iter()
-                .all(|outcome| outcome.code.is_none() == headers.is_empty())
+                .all(|outcome| outcome.code.is_none() == is_valid)
         );
         // One poll may decompress a few of them, not hundreds.
         assert!(

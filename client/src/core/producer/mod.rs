@@ -36,6 +36,7 @@ mod transaction;
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 
+use corelog_batch::headers::without_forwarded;
 use corelog_batch::{HEADER_BYTES, HeaderRef};
 use corelog_wire::{
     ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, Records,
@@ -310,8 +311,9 @@ impl ProducerCore {
             }
             None => {
                 // A forwarded record already has a message id header.
-                let has_id = |header: &HeaderRef<'_>| header.key == MESSAGE_ID_HEADER.as_bytes();
-                has_generated_id = self.settings.message_ids && !record.headers.iter().any(has_id);
+                let has_id = |header: HeaderRef<'_>| header.key == MESSAGE_ID_HEADER.as_bytes();
+                has_generated_id = self.settings.message_ids
+                    && !without_forwarded(record.headers.iter().copied()).any(has_id);
                 id_text = MessageId(self.first_message_id.wrapping_add(id.0.into())).to_hex();
                 has_generated_id.then_some(id_text.as_slice())
             }

@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use corelog_batch::headers::{DELIVER_AT, without_repeats};
+use corelog_batch::headers::{DELIVER_AT, without_forwarded, without_repeats};
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BuildError, HeaderRef, decompress, record_refs,
 };
@@ -538,10 +538,7 @@ fn append_to(
         key: DELIVER_AT.as_bytes(),
         value: Some(text.as_bytes()),
     });
-    let headers = record
-        .headers
-        .iter()
-        .copied()
+    let headers = without_forwarded(record.headers.iter().copied())
         .chain(deliver_at)
         .chain(id_header);
     // A forwarded record may have these headers already, and a broker rejects a repeated one.

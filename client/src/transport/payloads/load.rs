@@ -65,8 +65,7 @@ impl<R: Runtime> fmt::Debug for PayloadLoad<R> {
     }
 }
 
-/// Removes the `corelog.object` header of a record whose payload was loaded. Brokers reject that header,
-/// so an application could otherwise not forward the record.
+/// Removes the `corelog.object` header of a record whose payload was loaded, so that it is not loaded again.
 pub(in crate::transport) fn remove_reference(record_headers: &mut RecordHeaders) {
     *record_headers = record_headers.without(headers::OBJECT);
 }

@@ -6,7 +6,7 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
 
 use super::harness::{BILLS, Broker, ORDERS, partition};
 use crate::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
-use crate::ids::{PartitionId, TenantId};
+use crate::ids::{Offset, PartitionId, TenantId};
 use crate::objects::{OpenUpload, PayloadRef, catalog_for, payload_path};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
@@ -69,16 +69,18 @@ fn publish(broker: &mut Broker, to: PartitionId, upload: &PayloadRef) -> Result<
 }
 
 #[test]
-fn clients_cannot_set_reserved_headers() {
+fn clients_cannot_store_reserved_headers() {
+    let reference = PayloadRef::default().upload_id();
     for codec in [Codec::None, Codec::Gzip] {
-        for name in [
-            headers::OBJECT,
-            headers::ATTEMPT,
-            headers::dead_letter::MAC,
-            headers::UPLOAD_ID,
-        ] {
+        for name in [headers::OBJECT, headers::ATTEMPT, headers::dead_letter::MAC] {
+            let stored = validate(codec, name, "1").unwrap();
+            let message = crate::share::Message::find(stored.bytes(), Offset::ZERO).unwrap();
+            assert_eq!(message.headers.refs().len(), 0);
+            assert!(stored.references().is_empty());
+        }
+        for (name, value) in [(headers::UPLOAD_ID, "1"), (headers::OBJECT, &reference)] {
             assert_eq!(
-                validate(codec, name, "1").err(),
+                validate(codec, name, value).err(),
                 Some(Rejection::InvalidRecord)
             );
         }

@@ -104,6 +104,8 @@ pub enum Rule {
     ReceiptOfLease,
     /// A settlement is confirmed after its commit. If broken, it is confirmed at once.
     CommittedSettlement,
+    /// The broker's headers are removed from a publish. If broken, the publish is rejected.
+    ForwardedHeadersRemoved,
     /// A parked message blocks its key. If broken, its successors are delivered.
     ParkedBlocksKey,
     /// A new leader waits for existing leases. If broken, they expire at once.
@@ -249,6 +251,7 @@ impl Rule {
         Self::ExpiryCounted,
         Self::ReceiptOfLease,
         Self::CommittedSettlement,
+        Self::ForwardedHeadersRemoved,
         Self::ParkedBlocksKey,
         Self::LeaseSurvivesFailover,
         Self::LeaseLimit,
