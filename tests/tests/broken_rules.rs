@@ -102,6 +102,8 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::ReceiptOfLease => (delivery::RECEIPTS, Delivery),
         Rule::CommittedSettlement => (delivery::DURABILITY, Delivery),
         Rule::ForwardedHeadersRemoved => (delivery::IDENTITY, Delivery),
+        Rule::SuspectsSplit => (delivery::STARVATION, Delivery),
+        Rule::WorkerReserved => (delivery::ATTEMPTS, Delivery),
         Rule::ParkedBlocksKey => (delivery::KEY_ORDER, Delivery),
         Rule::LeaseSurvivesFailover => (delivery::LEASES, Delivery),
         Rule::LeaseLimit => (delivery::ATTEMPTS, Delivery),

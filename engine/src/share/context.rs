@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{RetryPolicy, Subscription};
+use super::{RetryPolicy, Subscription, WorkerId};
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::Image;
 use crate::request::Request;
@@ -137,11 +137,26 @@ pub enum ShareEffect {
     CreateDeadLetterTopic,
 }
 
+/// The fetch that a lease is part of.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Recipient {
+    /// The client, if it may also hold the messages of other fetches.
+    pub worker: Option<WorkerId>,
+    /// The number of the fetch's other retry logs on this core.
+    pub other_logs: u32,
+    /// The fetch's limit on this core, in messages.
+    pub messages_max: u32,
+    /// Whether the response also has messages of other cores.
+    pub spans_cores: bool,
+}
+
 /// Whether a share partition has messages to lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Availability {
     /// About this many messages can be leased now.
     Ready(u32),
+    /// Suspects can be leased now, in a response of at most this many messages.
+    Suspects(u32),
     /// The next message can be leased now, but must be delivered alone.
     Isolated,
     /// A read that does not wait for new records is in progress, and may provide messages.

@@ -8,6 +8,7 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::num::{NonZeroU8, NonZeroU16};
 
 use bytes::Bytes;
 use corelog_batch::headers::dead_letter;
@@ -93,6 +94,12 @@ pub struct History {
     /// Whether the content was too large to be copied into the retry log.
     #[cbor(n(6), default)]
     pub is_content_omitted: bool,
+    /// The attempts since the last redrive that expired while the worker may have held other messages.
+    #[n(7)]
+    pub shared_expiries: Option<NonZeroU8>,
+    /// After an expired lease, the most messages that the next response may have. `None` isolates the message.
+    #[n(8)]
+    pub response_limit: Option<NonZeroU16>,
 }
 
 impl History {
@@ -129,6 +136,7 @@ impl History {
         self.redrives = self.redrives.saturating_add(1);
         self.attempts_before_redrive = self.attempts;
         self.budget_start_ms = at_ms;
+        self.shared_expiries = None;
         if !holds(Rule::RedriveKeepsHistory) {
             self.first_seen_ms = at_ms;
         }
@@ -137,6 +145,12 @@ impl History {
     /// The number of failed attempts that count toward the attempt limit.
     pub fn attempts_used(&self) -> u32 {
         self.attempts.saturating_sub(self.attempts_before_redrive)
+    }
+
+    /// Like [`Self::attempts_used`], without the attempts that another message may have spoiled.
+    pub fn own_failures(&self) -> u32 {
+        let shared = self.shared_expiries.map_or(0, NonZeroU8::get);
+        self.attempts_used().saturating_sub(shared.into())
     }
 
     /// The time from which the retry deadline is measured.

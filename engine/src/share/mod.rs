@@ -16,6 +16,7 @@
 //! 6. A failure produces exactly one dead letter, which is redriven at most once to its own group.
 //! 7. Memory is bounded, and the backlog of one key does not delay other keys.
 //! 8. A settlement is never rejected for a quota. Lag includes parked messages.
+//! 9. An expired lease dead-letters a message only if its worker held no other.
 
 mod context;
 mod dead_letters;

@@ -33,6 +33,33 @@ pub struct LeaseId(pub u64);
 #[cbor(transparent)]
 pub struct SessionId(pub u64);
 
+/// Identifies a client across all its connections. Two clients with the same id only delay each other's suspects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
+pub struct WorkerId(pub u32);
+
+impl WorkerId {
+    /// The id of the group member `member_id`, or `None` if that is empty.
+    pub fn of_member(member_id: &str) -> Option<Self> {
+        (!member_id.is_empty()).then(|| Self(crc32c::crc32c(member_id.as_bytes())))
+    }
+}
+
+/// The state of a reserved worker in one retry log. The state in several logs is the maximum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum WorkerState {
+    /// It holds no message.
+    #[n(0)]
+    Idle,
+    /// It holds messages.
+    #[n(1)]
+    Busy,
+    /// A log with a lower id has also reserved it.
+    #[n(2)]
+    Claimed,
+}
+
 /// Leases messages from retry logs of one core, optionally waiting for them.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ShareFetch {
@@ -45,6 +72,9 @@ pub struct ShareFetch {
     /// When the fetch completes without messages. A read in progress may delay it briefly.
     #[n(2)]
     pub wait_until: Monotonic,
+    /// The client, if it may also hold the messages of other fetches. Requires feature level 10.
+    #[n(3)]
+    pub worker: Option<WorkerId>,
 }
 
 /// The limits and the holder of a lease.
@@ -95,7 +125,7 @@ pub struct Leased {
     /// The leased offsets, ascending and without overlap.
     #[n(2)]
     pub ranges: Vec<LeasedRange>,
-    /// Whether this is one message whose previous lease expired. It may have crashed its worker, so the
+    /// Whether this is one message that is suspected of crashing its workers. The
     /// client's response must contain no other message.
     #[n(3)]
     pub is_isolated: bool,
@@ -155,6 +185,10 @@ pub enum ShareAction {
     /// Whether all messages below this offset are finished, including those in the partition's own sources. Only for brokers.
     #[n(9)]
     IsDrained(#[n(0)] Offset),
+    /// Leases nothing to a worker for a few seconds, because another retry log of the group has a suspect for it. `None`
+    /// cancels that log's reservation. Only for brokers, from feature level 10.
+    #[n(16)]
+    Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerId>),
 }
 
 /// Why a share session ended.
@@ -285,6 +319,9 @@ pub enum ShareResponse {
     /// Response to [`ShareAction::IsDrained`].
     #[n(7)]
     Drained(#[n(0)] bool),
+    /// Response to [`ShareAction::Reserve`].
+    #[n(16)]
+    Reserved(#[n(0)] WorkerState),
 }
 
 /// The effect of a successful settlement.

@@ -11,7 +11,7 @@ use corelog_engine::ids::PartitionId;
 use corelog_engine::limits::FETCH_WAIT_MS_MAX;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::{Receipt, ShareFetched, SubscriptionKind};
+use corelog_engine::share::{Receipt, ShareFetched, SubscriptionKind, WorkerId};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::share_fetch::{
     PartitionKey, ShareFetchBuilder, has_acknowledgments, lease_request, requested_partitions,
@@ -84,6 +84,7 @@ async fn respond(
         request,
         parameters: ShareFetchParameters {
             lease: lease_request(request, call.service.lease_ms(&request.group_id))?,
+            worker: WorkerId::of_member(&request.member_id),
             wait_until: call.shard.now().monotonic.plus_ms(wait_ms),
             rotation,
             delivery: Delivery::ZeroCopy,
@@ -185,11 +186,7 @@ impl Fetch<'_> {
             self.back_off().await;
         } else {
             let logs = Vec::from_iter(self.logs.keys().copied());
-            let available = self
-                .call
-                .service
-                .share_probe(&logs, self.parameters.wait_until)
-                .await;
+            let available = self.call.service.share_probe(&logs, &self.parameters).await;
             self.add_results(available);
         }
         Ok(())

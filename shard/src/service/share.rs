@@ -250,7 +250,7 @@ impl Service {
             | ShareAction::Reset(_)
             | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
             // Brokers send these actions without a principal.
-            ShareAction::FindHeld(_) | ShareAction::IsDrained(_) => {
+            ShareAction::FindHeld(_) | ShareAction::Reserve(..) | ShareAction::IsDrained(_) => {
                 return Err(Rejection::ClusterAuthorizationFailed(None));
             }
         };

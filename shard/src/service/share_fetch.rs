@@ -20,10 +20,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionId};
+use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
     Holder, LeaseRequest, Leased, Outcome, Settlement, ShareAction, ShareFetch, ShareFetched,
+    WorkerId,
 };
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{sleep, spawn_local, timeout, yield_now};
@@ -59,6 +61,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ShareFetchParameters {
     /// The limits over all logs, and the holder.
     pub lease: LeaseRequest,
+    /// The client, if it may also hold the messages of other fetches.
+    pub worker: Option<WorkerId>,
     /// When the fetch completes without messages.
     pub wait_until: Monotonic,
     /// The position of the log that is served first, modulo their number. Callers vary it.
@@ -225,7 +229,7 @@ impl Service {
                 .min(shard.settings().resources.memory_bytes / 16);
             let wait_until = if may_wait { parameters.wait_until } else { now };
             let leases = service
-                .wait_for_messages(&logs, Some(lease), wait_until)
+                .wait_for_messages(&logs, Some(lease), parameters.worker, wait_until)
                 .await;
             let bytes = leases.bytes();
             let reservation = match parameters.delivery {
@@ -249,10 +253,10 @@ impl Service {
     pub async fn share_probe(
         &self,
         logs: &[PartitionId],
-        wait_until: Monotonic,
+        parameters: &ShareFetchParameters,
     ) -> Vec<ShareFetched> {
         self.across_cluster()
-            .wait_for_messages(logs, None, wait_until)
+            .wait_for_messages(logs, None, parameters.worker, parameters.wait_until)
             .await
             .deliver()
     }
@@ -261,10 +265,13 @@ impl Service {
         &self,
         logs: &[PartitionId],
         lease: Option<LeaseRequest>,
+        worker: Option<WorkerId>,
         wait_until: Monotonic,
     ) -> Leases {
         let now = || self.shard.now().monotonic;
         let started = now();
+        let level = self.shard.image(|image| image.feature_level());
+        let worker = worker.filter(|_| level >= FeatureLevel::KEY_ORDER);
         // The logs that failed, which are left out until `retry_at`.
         let (mut errors, mut retry_at) = (BTreeMap::new(), started);
         loop {
@@ -280,7 +287,7 @@ impl Service {
                 (false, true) => wait_until,
                 (false, false) => retry_at,
             };
-            let (mut leases, was_available) = self.fetch_from(&owners, lease, until).await;
+            let (mut leases, was_available) = self.fetch_from(&owners, lease, worker, until).await;
             leases.authorize();
             errors.extend(
                 leases
@@ -345,13 +352,14 @@ impl Service {
         &self,
         owners: &Owners,
         lease: Option<LeaseRequest>,
+        worker: Option<WorkerId>,
         wait_until: Monotonic,
     ) -> (Leases, bool) {
         let direct = lease.filter(|_| owners.len() == 1);
         let requests = owners
             .iter()
             .map(|(owner, logs)| (*owner, logs.clone(), direct));
-        let mut responses = self.exchange(requests.collect(), wait_until).await;
+        let mut responses = self.exchange(requests.collect(), worker, wait_until).await;
         let mut merged = Leases::new(self, Vec::new());
         let Some(lease) = lease.filter(|_| direct.is_none()) else {
             merged
@@ -369,7 +377,10 @@ impl Service {
         );
         let was_available = !requests.is_empty();
         let is_isolated = |leases: &Leases| leases.results().any(|it| it.is_isolated);
-        for mut leases in self.exchange(requests, self.shard.now().monotonic).await {
+        for mut leases in self
+            .exchange(requests, worker, self.shard.now().monotonic)
+            .await
+        {
             errors.extend(leases.take_errors());
             if !merged.has_messages() || is_isolated(&leases) {
                 merged = leases;
@@ -383,7 +394,12 @@ impl Service {
 
     /// Sends the requests concurrently and returns their results in order. A core that does not respond
     /// soon after another has an empty result.
-    async fn exchange(&self, requests: Vec<CoreFetch>, wait_until: Monotonic) -> Vec<Leases> {
+    async fn exchange(
+        &self,
+        requests: Vec<CoreFetch>,
+        worker: Option<WorkerId>,
+        wait_until: Monotonic,
+    ) -> Vec<Leases> {
         let watched = Vec::from_iter(
             requests
                 .iter()
@@ -394,6 +410,7 @@ impl Service {
                 logs: logs.clone(),
                 lease,
                 wait_until,
+                worker,
             });
             PendingFetch {
                 logs,

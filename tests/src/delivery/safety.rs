@@ -1,6 +1,6 @@
 //! Checks that hold at any point of a history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use super::inference::ROUNDING_US;
@@ -123,12 +123,15 @@ impl History {
         if self.may_restart(offset) {
             return Ok(());
         }
-        // The expiry of a lease on several messages grants each of them one more attempt.
-        let extra = u32::from(message.last_error == Some(Cause::LeaseExpired));
-        let used = message
-            .attempt
-            .saturating_sub(self.attempts_before_redrive(message));
-        let is_permitted = (1..=policy.attempts_max + extra).contains(&used);
+        // An expiry does not count toward the limit if the worker may have held other messages.
+        let nacked = self.deliveries_of(offset).filter(|earlier| {
+            earlier.message.redrives == message.redrives
+                && earlier.message.attempt < message.attempt
+                && matches!(earlier.outcome(), Some(Action::Nack(..)))
+        });
+        let nacked = BTreeSet::from_iter(nacked.map(|earlier| earlier.message.attempt));
+        let is_permitted = message.attempt > self.attempts_before_redrive(message)
+            && nacked.len() < policy.attempts_max as usize;
         ensure(
             is_permitted && offset >= self.start_offset,
             ATTEMPTS,

@@ -348,19 +348,25 @@ fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
     fixture.ack("spread", &leased);
 }
 
-fn expired_leases_are_redelivered_singly(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "expiry", 3, "dead-letter");
-    publish_to_each(fixture, "expiry", 3, 2);
-    let leased = queue.expect(&["x"; 6]);
+fn expired_batch_is_retried_in_parts(fixture: &Fixture) {
+    let queue = Queue::create(fixture, "expiry", 8, "dead-letter");
+    publish_to_each(fixture, "expiry", 8, 50);
+    let leased = fixture.lease("expiry", "expiry", 400);
     fixture.settle("expiry", "extend", &leased, json!({ "lease_ms": 100 }));
-    queue.await_metric("share_events_total", ",event=\"lease_expired\"", 6..=6);
-    for _ in 0..6 {
-        let again = wait::for_value("a redelivery", || {
-            Some(fixture.poll("expiry", "expiry", 10)).filter(|it| !it.is_empty())
-        });
-        assert_eq!(again.len(), 1);
-        assert_eq!(again[0]["last_error"]["error_class"], "lease_expired");
-    }
+    queue.await_metric("share_events_total", ",event=\"lease_expired\"", 400..=400);
+    let mut sizes = Vec::new();
+    wait::until("all messages are delivered again", || {
+        let again = fixture.poll("expiry", "expiry", 400);
+        for message in &again {
+            assert_eq!(message["last_error"]["error_class"], "lease_expired");
+        }
+        sizes.extend(Some(again.len()).filter(|size| *size > 0));
+        sizes.iter().sum::<usize>() == 400
+    });
+    assert!(
+        sizes.len() < 100 && sizes.iter().all(|size| *size <= 200),
+        "{sizes:?}"
+    );
 }
 
 fn messages_of_one_response_get_an_isolated_attempt(fixture: &Fixture) {
@@ -449,7 +455,7 @@ fn run_cases(fixture: &Fixture) {
         failed_partition_waits_for_a_skip,
         delayed_messages_wait_until_they_are_due,
         limits_hold_and_no_partition_starves,
-        expired_leases_are_redelivered_singly,
+        expired_batch_is_retried_in_parts,
         messages_of_one_response_get_an_isolated_attempt,
         unsent_messages_lose_no_attempt,
         lag_is_reported_for_both_group_types,

@@ -7,6 +7,7 @@ mod http;
 mod growth;
 mod tenants;
 mod dead_letters;
+mod forwarding;
 mod subscriptions;
 pub mod transactions;
 mod sqlite_examples;

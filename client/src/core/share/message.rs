@@ -37,7 +37,7 @@ pub struct Message {
     pub attempt: u32,
     /// The time of the first delivery, in milliseconds since the Unix epoch.
     pub first_seen_ms: i64,
-    /// Whether the previous lease expired, so that this message may have crashed its worker.
+    /// Whether this message is suspected of crashing workers, and is therefore the only one that the consumer holds.
     pub is_isolated: bool,
     pub(super) topic_id: Uuid,
     pub(crate) delivery: DeliveryId,

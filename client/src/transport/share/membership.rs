@@ -40,6 +40,10 @@ pub(super) struct Membership<R: Runtime> {
 }
 
 impl<R: Runtime> Membership<R> {
+    pub fn member_id(&self) -> &WireString {
+        &self.member_id
+    }
+
     pub fn new() -> Self {
         Self {
             connection: LookupConnection::new(),

@@ -271,12 +271,16 @@ impl<R: Runtime> ShareConsumer<R> {
             }
         }
         // Leases are timed from the request, so a fetch must not wait in a throttled connection.
-        while let Some((pending, request)) = self.fetcher.next_request(capacity, now_ms, |broker| {
-            // The settlement connection advances only while the consumer is polled, so it is opened first.
-            self.settlements.is_ready(&self.client, broker)
-                & can_send(&mut self.fetches, &self.client, broker)
-                && !self.fetches.is_throttled(broker)
-        }) {
+        while let Some((pending, mut request)) =
+            self.fetcher.next_request(capacity, now_ms, |broker| {
+                // The settlement connection advances only while the consumer is polled, so it is opened first.
+                self.settlements.is_ready(&self.client, broker)
+                    & can_send(&mut self.fetches, &self.client, broker)
+                    && !self.fetches.is_throttled(broker)
+            })
+        {
+            // The brokers then deliver a suspected poison message only while this consumer holds no other.
+            request.member_id = self.membership.member_id().clone();
             let deadline_ms = deadline_ms.saturating_add(PROBE_WAIT_MS);
             if let Err((pending, error)) =
                 self.fetches

@@ -3,8 +3,6 @@
 //! Invariants:
 //! 1. The worker requests only as many messages as it can start immediately.
 //! 2. A handler is dropped as soon as its lease is lost, before any handler is started or polled.
-//! 3. At most one message whose previous lease expired is in progress. A message that crashes the
-//!    process therefore cannot use up the attempts of the messages that were leased with it.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -132,8 +130,6 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         let mut shutdown = pin!(shutdown);
         let mut running = Handlers {
             futures: BTreeMap::new(),
-            isolated: None,
-            is_blocked: false,
         };
         let (mut result, mut is_stopping, mut is_stalled) = (Ok(()), false, false);
         let (mut active_at_ms, mut cancel_at_ms) = (self.consumer.now_ms(), u64::MAX);
@@ -208,9 +204,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             messages,
             ..
         } = self.limits;
-        if running.is_blocked
-            || self.consumer.leases.count() >= concurrency.saturating_mul(LEASES_PER_SLOT_MAX)
-        {
+        if self.consumer.leases.count() >= concurrency.saturating_mul(LEASES_PER_SLOT_MAX) {
             return 0;
         }
         (concurrency - running.futures.len()).min(messages.try_into().unwrap_or(usize::MAX))
@@ -222,21 +216,11 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         handler: &mut impl FnMut(Message) -> F,
     ) {
         let consumer = &mut self.consumer;
-        running.isolated = running.isolated.filter(|id| consumer.leases.contains(*id));
-        running.is_blocked &= running.isolated.is_some();
         while let Some(message) = consumer.next_message() {
             let id = message.delivery;
-            let is_second_isolated = message.is_isolated && running.isolated.is_some();
-            running.is_blocked |= is_second_isolated;
-            if is_second_isolated
-                || self.limits.messages == 0
-                || running.futures.len() == self.limits.concurrency
-            {
+            if self.limits.messages == 0 || running.futures.len() == self.limits.concurrency {
                 consumer.settle(id, Err(Nack::unprocessed()));
                 continue;
-            }
-            if message.is_isolated {
-                running.isolated = Some(id);
             }
             self.limits.messages -= 1;
             running.futures.insert(
@@ -265,10 +249,6 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
 /// The running handlers.
 struct Handlers<F> {
     futures: BTreeMap<DeliveryId, Handler<F>>,
-    /// The message of invariant 3, until its settlement is confirmed.
-    isolated: Option<DeliveryId>,
-    /// Whether a second such message was returned. A fetch would lease it again.
-    is_blocked: bool,
 }
 
 /// A future with its own waker, so that one event does not poll all handlers.

@@ -28,7 +28,8 @@ use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
 use crate::share::{
-    Availability, Content, LEASE_MS, Leased, ShareAction, ShareFetch, ShareFetched, ShareStatus,
+    Availability, Content, LEASE_MS, Leased, Recipient, ShareAction, ShareFetch, ShareFetched,
+    ShareStatus, WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -60,6 +61,7 @@ struct Logs {
 struct Pass {
     logs: Vec<ShareFetched>,
     leases: usize,
+    messages: u32,
     /// The number of logs that were examined before the limits were reached.
     reached: usize,
     /// Whether there are messages, or an error after which the caller must route the fetch again.
@@ -100,22 +102,25 @@ impl Logs {
     fn availability(
         &mut self,
         id: PartitionId,
+        worker: Option<WorkerId>,
         partitions: &mut Partitions,
         env: &Environment,
     ) -> Result<Availability, Rejection> {
-        self.writable(id, partitions, env)?.availability(env)
+        self.writable(id, partitions, env)?
+            .availability(worker, env)
     }
 
     fn any_is_ready(
         &mut self,
         logs: &[PartitionId],
+        worker: Option<WorkerId>,
         partitions: &mut Partitions,
         env: &Environment,
     ) -> bool {
         logs.iter().any(|&log| {
             matches!(
-                self.availability(log, partitions, env),
-                Ok(Availability::Ready(_))
+                self.availability(log, worker, partitions, env),
+                Ok(Availability::Ready(_) | Availability::Suspects(_))
             )
         })
     }
@@ -129,9 +134,16 @@ impl Logs {
         env: &Environment,
     ) -> Pass {
         let (mut pass, mut remaining) = (Pass::default(), fetch.lease);
+        let worker = fetch.worker;
+        let recipient = Recipient {
+            worker,
+            other_logs: fetch.logs.len().saturating_sub(1) as u32,
+            messages_max: fetch.lease.map_or(0, |lease| lease.messages_max),
+            spans_cores: fetch.lease.is_some_and(|lease| lease.is_combined),
+        };
         for &log in &fetch.logs {
             pass.reached += 1;
-            let state = self.availability(log, partitions, env);
+            let state = self.availability(log, worker, partitions, env);
             let result = match (state, &mut remaining) {
                 (Err(rejection), _) => Err(rejection),
                 (Ok(Availability::Reading), _) => {
@@ -140,26 +152,37 @@ impl Logs {
                 }
                 (Ok(Availability::Empty), _) => continue,
                 (Ok(Availability::Isolated), _) if pass.leases > 0 => continue,
+                (Ok(Availability::Suspects(limit)), _) if pass.messages >= limit => continue,
                 (Ok(Availability::Isolated), None) => Ok(Leased {
                     available: 1,
                     is_isolated: true,
                     ..Leased::default()
                 }),
-                (Ok(Availability::Ready(available)), None) => Ok(Leased {
-                    available,
-                    ..Leased::default()
-                }),
+                (Ok(Availability::Ready(available) | Availability::Suspects(available)), None) => {
+                    Ok(Leased {
+                        available,
+                        ..Leased::default()
+                    })
+                }
                 (Ok(availability), Some(limits)) => {
+                    if let Availability::Suspects(limit) = availability {
+                        limits.messages_max = limits.messages_max.min(limit - pass.messages);
+                        limits.messages_extra = 0;
+                    }
                     let later = &fetch.logs[pass.reached..];
-                    let is_alone =
-                        availability == Availability::Ready(1) && limits.messages_max > 1;
-                    limits.is_combined |=
-                        pass.leases > 0 || (is_alone && self.any_is_ready(later, partitions, env));
+                    let may_be_alone = limits.messages_max > 1
+                        && matches!(
+                            availability,
+                            Availability::Ready(1) | Availability::Suspects(_)
+                        );
+                    limits.is_combined |= pass.leases > 0
+                        || (may_be_alone && self.any_is_ready(later, worker, partitions, env));
                     let Some(state) = self.loaded.get_mut(&log) else {
                         continue;
                     };
-                    let Some(leased) = state.lease(id, limits, env) else {
-                        pass.is_reading |= state.availability(env) == Ok(Availability::Reading);
+                    let Some(leased) = state.lease(id, limits, recipient, env) else {
+                        pass.is_reading |=
+                            state.availability(worker, env) == Ok(Availability::Reading);
                         continue;
                     };
                     self.changed.insert(log);
@@ -167,11 +190,12 @@ impl Logs {
                     limits.bytes_max = limits
                         .bytes_max
                         .saturating_sub(leased.batches.iter().map(Bytes::len).sum());
-                    limits.messages_max = match leased.is_isolated || limits.bytes_max == 0 {
-                        true => 0,
-                        false => limits
-                            .messages_max
-                            .saturating_sub(leased.ranges.iter().map(|it| it.count).sum()),
+                    let count: u32 = leased.ranges.iter().map(|range| range.count).sum();
+                    pass.messages = pass.messages.saturating_add(count);
+                    limits.messages_max = if leased.is_isolated || limits.bytes_max == 0 {
+                        0
+                    } else {
+                        limits.messages_max.saturating_sub(count)
                     };
                     Ok(leased)
                 }
@@ -217,9 +241,10 @@ impl Shares {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         let state = match action {
-            ShareAction::Describe | ShareAction::ListPaused(..) | ShareAction::IsDrained(_) => {
-                self.logs.readable(log, partitions, cx.env)?
-            }
+            ShareAction::Describe
+            | ShareAction::ListPaused(..)
+            | ShareAction::Reserve(..)
+            | ShareAction::IsDrained(_) => self.logs.readable(log, partitions, cx.env)?,
             _ => self.logs.writable(log, partitions, cx.env)?,
         };
         state.handle(id, action, cx);
@@ -328,11 +353,18 @@ impl Shares {
             }
             log.charge(&mut self.memory, &mut self.content);
             // The second poll may have made more messages available.
-            let has_more = self.fetches.waiting_for(id).next().is_some()
-                && matches!(
-                    log.availability(cx.env),
-                    Ok(Availability::Ready(_) | Availability::Isolated)
-                );
+            let examined = if log.distinguishes_workers() {
+                usize::MAX
+            } else {
+                1
+            };
+            let has_more = self.fetches.waiting_for(id).take(examined).any(|fetch| {
+                let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
+                matches!(
+                    log.availability(worker, cx.env),
+                    Ok(Availability::Ready(_) | Availability::Suspects(_) | Availability::Isolated)
+                )
+            });
             let wake = log
                 .next_wake()
                 .into_iter()
@@ -352,9 +384,17 @@ impl Shares {
 
     /// Wakes at most one fetch per available message, since the others would find nothing to lease.
     fn serve_waiting(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        let fetches_max = match self.logs.availability(id, partitions, cx.env) {
+        let log = self.logs.loaded.get(&id);
+        if log.is_some_and(RetryLog::distinguishes_workers) {
+            // The oldest fetch may be that of a reserved worker, which must not delay the others.
+            for fetch in Vec::from_iter(self.fetches.waiting_for(id)) {
+                self.retry_fetch(fetch, partitions, cx);
+            }
+            return;
+        }
+        let fetches_max = match self.logs.availability(id, None, partitions, cx.env) {
             Ok(Availability::Ready(messages)) => messages,
-            Ok(Availability::Isolated) => 1,
+            Ok(Availability::Suspects(_) | Availability::Isolated) => 1,
             Ok(Availability::Reading) | Err(Rejection::CoordinatorLoading) => return,
             Ok(Availability::Empty) => 0,
             Err(_) => u32::MAX,

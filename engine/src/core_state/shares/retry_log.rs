@@ -27,8 +27,9 @@ use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Request, RequestId, RequestResult, Response};
 use crate::share::{
-    Availability, CallToken, Content, LeaseRequest, Leased, RetryPolicy, Settled, ShareAction,
-    ShareContext, ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
+    Availability, CallToken, Content, LeaseRequest, Leased, Recipient, RetryPolicy, Settled,
+    ShareAction, ShareContext, ShareEffect, SharePartition, ShareResponse, ShareStatus, Stall,
+    WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -162,6 +163,11 @@ impl RetryLog {
             .map_or(Content::Loaded, SharePartition::content)
     }
 
+    pub fn distinguishes_workers(&self) -> bool {
+        self.active()
+            .is_some_and(SharePartition::distinguishes_workers)
+    }
+
     pub fn charged_bytes(&self) -> usize {
         self.charged_bytes
     }
@@ -177,9 +183,13 @@ impl RetryLog {
         }
     }
 
-    pub fn availability(&mut self, env: &Environment) -> Result<Availability, Rejection> {
+    pub fn availability(
+        &mut self,
+        worker: Option<WorkerId>,
+        env: &Environment,
+    ) -> Result<Availability, Rejection> {
         self.check_active()?;
-        self.run(env, SharePartition::availability)
+        self.run(env, |partition, cx| partition.availability(worker, cx))
             .ok_or(Rejection::UnknownTopicOrPartition)
     }
 
@@ -188,9 +198,10 @@ impl RetryLog {
         &mut self,
         fetch: RequestId,
         request: &LeaseRequest,
+        recipient: Recipient,
         env: &Environment,
     ) -> Option<Leased> {
-        let leased = self.run(env, |it, cx| it.lease(request, cx))??;
+        let leased = self.run(env, |partition, cx| partition.lease(request, recipient, cx))??;
         self.writer.withhold(Output::Lease(fetch));
         Some(leased)
     }

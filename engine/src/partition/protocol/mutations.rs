@@ -106,6 +106,10 @@ pub enum Rule {
     CommittedSettlement,
     /// The broker's headers are removed from a publish. If broken, the publish is rejected.
     ForwardedHeadersRemoved,
+    /// The messages of an expired lease are retried in parts, between other leases. If broken, they come first, one at a time.
+    SuspectsSplit,
+    /// An isolated message is the only one that its worker holds. If broken, it is only alone in its response.
+    WorkerReserved,
     /// A parked message blocks its key. If broken, its successors are delivered.
     ParkedBlocksKey,
     /// A new leader waits for existing leases. If broken, they expire at once.
@@ -214,7 +218,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 88] = [
+    pub const ALL: [Self; 90] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -252,6 +256,8 @@ impl Rule {
         Self::ReceiptOfLease,
         Self::CommittedSettlement,
         Self::ForwardedHeadersRemoved,
+        Self::SuspectsSplit,
+        Self::WorkerReserved,
         Self::ParkedBlocksKey,
         Self::LeaseSurvivesFailover,
         Self::LeaseLimit,

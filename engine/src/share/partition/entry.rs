@@ -7,12 +7,13 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::num::NonZeroU16;
 
 use minicbor::{Decode, Encode};
 
 use crate::encoding;
 use crate::share::message::Message;
-use crate::share::{Failure, LeaseId, PausedKey, SessionId, ShareTotals};
+use crate::share::{ErrorClass, Failure, LeaseId, PausedKey, SessionId, ShareTotals, WorkerId};
 use crate::share::{OutboxEntry, OutboxState};
 use crate::share::{RedriveEntry, RedrivesState};
 use crate::time::Monotonic;
@@ -177,9 +178,14 @@ pub(super) struct Lease {
     /// The time from the grant to the deadline.
     #[n(5)]
     pub total_ms: u64,
-    /// Whether the lease was granted for more than one message.
+    /// Whether the worker may hold other messages too.
     #[n(6)]
     pub is_shared: bool,
+    #[n(7)]
+    pub worker: Option<WorkerId>,
+    /// The [`crate::share::History::response_limit`] of the messages if the lease expires.
+    #[n(8)]
+    pub response_limit: Option<NonZeroU16>,
     /// Each leader has its own clock.
     #[cbor(skip)]
     pub deadline: Monotonic,
@@ -193,6 +199,13 @@ pub(super) struct FailedDelivery {
     pub at_ms: u64,
     #[n(2)]
     pub failure: Failure,
+}
+
+impl FailedDelivery {
+    /// Whether another message of the worker may have caused the failure.
+    pub fn is_shared_expiry(&self) -> bool {
+        self.failure.class == ErrorClass::LeaseExpired && self.lease.is_shared
+    }
 }
 
 /// Why a message is parked.

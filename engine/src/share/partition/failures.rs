@@ -2,6 +2,8 @@
 //!
 //! Invariant 1: a failed message leaves the window in the same append that stores its copy.
 
+use core::num::NonZeroU8;
+
 use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef, headers};
 use minicbor::bytes::ByteVec;
 
@@ -15,6 +17,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
+use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::Message;
@@ -80,6 +83,14 @@ fn park(
         failure.class,
         &failure.error,
     );
+    let history = &mut message.history;
+    history.response_limit = lease
+        .response_limit
+        .filter(|_| failure.class == ErrorClass::LeaseExpired);
+    if delivery.is_shared_expiry() && cx.image.feature_level() >= FeatureLevel::KEY_ORDER {
+        let earlier = history.shared_expiries.map_or(0, NonZeroU8::get);
+        history.shared_expiries = NonZeroU8::new(earlier.saturating_add(1));
+    }
     let retry_at_ms = retry_time(&message, delivery, cx);
     if key.is_ordered() {
         state.write(Entry::LastFailure(PausedKey {
@@ -117,37 +128,47 @@ pub(super) fn listed_key(key: &[u8]) -> ByteVec {
 /// The time of the next attempt, or `None` if the message must be dead-lettered.
 fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -> Option<u64> {
     let (failure, history) = (&delivery.failure, &message.history);
-    let delay_ms = failure.delay_ms.unwrap_or_else(|| backoff_ms(message, cx));
+    let delay_ms = failure
+        .delay_ms
+        .unwrap_or_else(|| backoff_ms(message, delivery, cx));
     let due_ms = delivery.at_ms.saturating_add(delay_ms);
     let age_ms = due_ms.saturating_sub(history.deadline_start_ms());
+    let is_within_limits = |attempts: u32| {
+        attempts < cx.policy.attempts_max
+            && cx.policy.deadline_ms.is_none_or(|limit| age_ms <= limit)
+    };
     let is_retried = match failure.class {
         _ if message.bytes() > COPY_BYTES_MAX => false,
         ErrorClass::Permanent => false,
-        // Another message of the lease may have crashed the worker. The next attempt is isolated.
+        // Another message may have crashed the worker. The next attempt has fewer companions.
         ErrorClass::LeaseExpired if delivery.lease.is_shared => true,
-        _ => {
-            history.attempts_used() < cx.policy.attempts_max
-                && cx.policy.deadline_ms.is_none_or(|it| age_ms <= it)
-        }
+        // The message crashes workers by itself, so it has probably caused its earlier expiries too.
+        ErrorClass::LeaseExpired => is_within_limits(history.attempts_used()),
+        ErrorClass::Transient => is_within_limits(history.own_failures()),
     };
     is_retried.then_some(due_ms)
 }
 
 /// An exponential backoff, jittered between half and all of it.
-fn backoff_ms(message: &Message, cx: &ShareContext) -> u64 {
+fn backoff_ms(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -> u64 {
     let history = &message.history;
-    let factor = 2_u64.saturating_pow(history.attempts_used().saturating_sub(1));
+    let factor = 2_u64.saturating_pow(history.own_failures().saturating_sub(1));
     let full_ms = cx
         .policy
         .backoff_ms
         .saturating_mul(factor)
         .min(cx.policy.backoff_max_ms);
-    let seed = [
-        message.offset.0,
-        history.attempts.into(),
-        history.first_seen_ms,
-    ]
-    .map(u64::to_le_bytes);
+    let seed = if delivery.is_shared_expiry() {
+        // The suspects of one lease become due together, so that few fetches take them all.
+        [delivery.lease.id.0, 0, 0]
+    } else {
+        [
+            message.offset.0,
+            history.attempts.into(),
+            history.first_seen_ms,
+        ]
+    };
+    let seed = seed.map(u64::to_le_bytes);
     full_ms - keyed_hash(seed.as_flattened(), cx) % (full_ms / 2 + 1)
 }
 

@@ -25,6 +25,7 @@ mod admission;
 mod rescan;
 mod retention;
 mod selection;
+mod isolation;
 mod settlement;
 mod failures;
 mod admin;
@@ -43,19 +44,21 @@ use bytes::Bytes;
 use self::buffers::{Buffers, Needs};
 use self::draining::Draining;
 use self::entry::{Entry, KeyHash};
+use self::isolation::{Isolation, Standing};
 use self::parked::CopyRef;
 use self::reads::Reader;
 use self::rescan::Rescan;
-use self::selection::Selection;
+use self::selection::{Offer, Selection};
 use self::snapshot::Snapshots;
 use self::state::State;
 use super::Redrives;
 use super::{
-    Availability, CallToken, Content, LeaseRequest, Leased, ShareAction, ShareContext,
-    ShareResponse, ShareStatus, Stall, SubscriptionKind,
+    Availability, CallToken, Content, LeaseRequest, Leased, Recipient, ShareAction, ShareContext,
+    ShareResponse, ShareStatus, Stall, SubscriptionKind, WorkerId,
 };
 use super::{OUTBOX_BATCH_BYTES, Outbox};
 use crate::ids::{Offset, PartitionId};
+use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::RequestResult;
@@ -99,6 +102,7 @@ pub struct SharePartition {
     outbox: Outbox,
     redrives: Redrives,
     draining: Draining,
+    isolation: Isolation,
     /// The dead letters that the outbox is waiting for.
     outbox_batch: Vec<CopyRef>,
     /// Messages are read ahead until this time.
@@ -139,6 +143,7 @@ impl SharePartition {
             outbox: Outbox::new(log),
             redrives: Redrives::new(log),
             draining: Draining::default(),
+            isolation: Isolation::new(log),
             outbox_batch: Vec::new(),
             demand_until: Monotonic(0),
             lease_messages: 0,
@@ -187,7 +192,11 @@ impl SharePartition {
 
     /// Whether messages can be leased. A call also signals demand, which starts reads. It is repeated
     /// at least once a second while a fetch waits.
-    pub fn availability(&mut self, cx: &mut ShareContext) -> Availability {
+    pub fn availability(
+        &mut self,
+        worker: Option<WorkerId>,
+        cx: &mut ShareContext,
+    ) -> Availability {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
         if self.exceeds_dead_letter_rate(cx) {
             return Availability::Empty;
@@ -202,18 +211,18 @@ impl SharePartition {
             };
         }
         let has_more_work = self.fill_window(cx);
-        let Buffers { source, copies, .. } = &self.buffers;
-        match Selection::new((1, 0, 0), &self.state, source, copies, cx) {
-            Some(next) if next.is_isolated() => return Availability::Isolated,
-            Some(_) => return Availability::Ready(selection::available(&self.state, cx)),
-            None => {}
+        let offer = self.offer(known_worker(worker, cx), cx);
+        if let Ok(offer) = offer
+            && let Some(next) = Selection::new((1, 0, 0), offer, &self.state, &self.buffers, cx)
+        {
+            return next.availability(&self.state, cx);
         }
         self.state.flush(cx);
         self.update_buffers(cx);
         if has_more_work || !cx.effects.is_empty() {
             self.next_wake = Some(cx.now.monotonic);
         }
-        if has_more_work || self.buffers.is_loading() {
+        if has_more_work || self.buffers.is_loading() || offer == Err(Standing::Asking) {
             Availability::Reading
         } else {
             Availability::Empty
@@ -221,23 +230,70 @@ impl SharePartition {
     }
 
     /// Leases available messages.
-    pub fn lease(&mut self, request: &LeaseRequest, cx: &mut ShareContext) -> Option<Leased> {
+    pub fn lease(
+        &mut self,
+        request: &LeaseRequest,
+        mut recipient: Recipient,
+        cx: &mut ShareContext,
+    ) -> Option<Leased> {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
         self.lease_messages = request.messages_max;
         if self.exceeds_dead_letter_rate(cx) || !self.draining.check(self.log, cx) {
             return None;
         }
         self.fill_window(cx);
-        let Buffers { source, copies, .. } = &self.buffers;
+        recipient.worker = known_worker(recipient.worker, cx);
+        let offer = self.offer(recipient.worker, cx).ok()?;
         let limits = (
             request.messages_max,
             request.messages_extra,
             request.bytes_max,
         );
-        let selection = Selection::new(limits, &self.state, source, copies, cx)?;
+        let selection = Selection::new(limits, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
         progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));
-        Some(selection.grant(request, self.source, &mut self.state, cx))
+        let leased = selection.grant(request, &recipient, self.source, &mut self.state, cx);
+        if offer == Offer::OnlyIsolated {
+            self.isolation.on_leased(leased.ranges[0].first.0);
+        }
+        Some(leased)
+    }
+
+    /// Whether [`Self::availability`] depends on the worker, because one is reserved for a suspect.
+    pub fn distinguishes_workers(&self) -> bool {
+        self.isolation.is_active()
+    }
+
+    /// The messages that a worker may lease, or why it may lease none. Claims the worker if a suspect is next.
+    fn offer(&mut self, worker: Option<WorkerId>, cx: &ShareContext) -> Result<Offer, Standing> {
+        let Some(worker) = worker else {
+            return Ok(Offer::All);
+        };
+        let (state, buffers, now) = (&self.state, &self.buffers, cx.now.monotonic);
+        let is_next = |offer| {
+            Selection::new((1, 0, 0), offer, state, buffers, cx)
+                .is_some_and(|next| next.is_isolated())
+        };
+        match self.isolation.on_fetch(worker, now) {
+            Standing::Unclaimed => {
+                if is_next(Offer::OnlyIsolated)
+                    && is_next(Offer::All)
+                    && self.isolation.claim(worker, now)
+                {
+                    self.next_wake = Some(now);
+                    return Err(Standing::Asking);
+                }
+                Ok(Offer::NotIsolated)
+            }
+            Standing::Ready if is_next(Offer::OnlyIsolated) => Ok(Offer::OnlyIsolated),
+            Standing::Ready if copies_are_missing(state, buffers, cx) => Err(Standing::Asking),
+            Standing::Ready => {
+                self.isolation.cancel();
+                self.next_wake = Some(now);
+                Ok(Offer::NotIsolated)
+            }
+            standing => Err(standing),
+        }
     }
 
     /// Performs an operation.
@@ -299,6 +355,10 @@ impl SharePartition {
                 let is_finished = admin::status(state).start_offset >= offset;
                 ShareResponse::Drained(self.draining.check(self.log, cx) && is_finished)
             }
+            ShareAction::Reserve(claimant, worker) => {
+                let now = cx.now.monotonic;
+                ShareResponse::Reserved(self.isolation.reserve(claimant, worker, state, now))
+            }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::Redriven(self.redrives.find_redriven(sequences))
             }
@@ -327,6 +387,8 @@ impl SharePartition {
             self.redrives.on_response(result, cx);
         } else if token == Draining::TOKEN {
             self.draining.on_response(&result, cx.now.monotonic);
+        } else if token == Isolation::TOKEN {
+            self.isolation.on_response(&result);
         } else if self.snapshots.reader.owns(token) {
             self.snapshots.on_response(result, state, cx);
         } else {
@@ -369,6 +431,7 @@ impl SharePartition {
         // Publishes and reads of the retry log must follow the appends that they depend on.
         self.state.flush(cx);
         self.outbox.poll(cx);
+        self.isolation.poll(&self.state, cx);
         self.update_buffers(cx);
         self.stall = self.find_stall(cx);
         self.next_wake = if has_more_work || budgets.iter().any(Budget::is_spent) {
@@ -390,6 +453,7 @@ impl SharePartition {
             + self.snapshots.reader.memory_bytes()
             + self.outbox.memory_bytes()
             + self.redrives.memory_bytes()
+            + self.isolation.memory_bytes()
     }
 
     /// The part of [`Self::memory_bytes`] that can be released and read again.
@@ -555,9 +619,23 @@ impl SharePartition {
                 due,
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),
+                self.isolation.next_wake(now),
                 self.draining.next_wake().filter(|_| self.reads_source(cx)),
             ])
             .flatten()
             .min()
     }
+}
+
+/// The worker, if the cluster can reserve it.
+fn known_worker(worker: Option<WorkerId>, cx: &ShareContext) -> Option<WorkerId> {
+    worker.filter(|_| {
+        cx.image.feature_level() >= FeatureLevel::KEY_ORDER && holds(Rule::WorkerReserved)
+    })
+}
+
+/// Whether the next due message has yet to be read from the retry log.
+fn copies_are_missing(state: &State, buffers: &Buffers, cx: &ShareContext) -> bool {
+    let next = state.parked.due(cx.now.wall.0).next();
+    next.is_some_and(|parked| buffers.copies.get(parked.copy).is_none())
 }

@@ -1,18 +1,22 @@
 //! Chooses the messages of a lease and encodes them.
 //!
-//! Due messages come first, then new messages, then redriven ones.
+//! Due messages come first, then new messages, then redriven ones. A *suspect*, a message whose previous lease
+//! expired, may have crashed its worker. Leases of suspects alternate with those of other messages.
 //!
 //! Invariants:
 //! 1. The batches and ranges of a lease ascend without overlap.
-//! 2. A message whose previous lease expired is the only message of its lease.
+//! 2. A lease that has a suspect has only suspects with the same response limit. Each expiry lowers that limit, until
+//!    the suspect is isolated.
 
 use alloc::vec::Vec;
+use core::num::NonZeroU16;
 use core::ops::Range;
 use core::{mem, ptr};
 
 use bytes::Bytes;
 use corelog_batch::HEADER_BYTES;
 
+use super::buffers::Buffers;
 use super::copies::Copies;
 use super::entry::{Entry, Lease, Phase, Reason, Run};
 use super::parked::ParkedMessage;
@@ -20,9 +24,12 @@ use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::{Offset, PartitionId};
+use crate::metadata::FeatureLevel;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::message::{DeliveryEncoder, Message};
 use crate::share::{
-    Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, ShareContext,
+    Availability, Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, Recipient,
+    ShareContext,
 };
 
 /// Bounds the work and the log entries of one lease.
@@ -37,12 +44,47 @@ const REDRIVE_INTERVAL_LEASES: u64 = 8;
 /// An upper estimate of the size of the headers that the broker adds, without the error text.
 const ADDED_HEADER_BYTES: usize = 256;
 
+/// The suspects of an expired lease are delivered again in this many parts. A poison message among 500 is then isolated
+/// after three crashes and 24 fetches. Halving would need about as many fetches, but nine crashes.
+const SPLIT_FACTOR: u32 = 8;
+
+/// The selection passes over at most this many due messages of another kind.
+const PASSED_MESSAGES_MAX: usize = 64;
+
+/// How a message may be combined with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ordinary,
+    /// A suspect, with the most messages that its response may have.
+    Suspect(u32),
+    Isolated,
+}
+
+impl Kind {
+    fn of(parked: &ParkedMessage, message: &Message) -> Self {
+        let class = message.history.last_failure().map(|failure| failure.class);
+        if parked.reason != Reason::Retry || class != Some(ErrorClass::LeaseExpired) {
+            return Self::Ordinary;
+        }
+        let limit = message.history.response_limit;
+        limit.map_or(Self::Isolated, |limit| Self::Suspect(limit.get().into()))
+    }
+}
+
+/// The messages among which a lease is chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Offer {
+    All,
+    NotIsolated,
+    OnlyIsolated,
+}
+
 pub(super) struct Selection<'a> {
     parts: Vec<Part<'a>>,
     messages_left: u32,
     messages_extra: u32,
     bytes_left: usize,
-    is_isolated: bool,
+    kind: Kind,
     contract: Contract,
 }
 
@@ -73,17 +115,18 @@ impl<'a> Selection<'a> {
     /// Returns `None` if no message is both ready and cached.
     pub fn new(
         (messages_max, messages_extra, bytes_max): (u32, u32, usize),
+        offer: Offer,
         state: &State,
-        source: &'a SourceCache,
-        copies: &'a Copies,
+        buffers: &'a Buffers,
         cx: &ShareContext,
     ) -> Option<Self> {
+        let Buffers { source, copies, .. } = buffers;
         let mut selection = Self {
             parts: Vec::new(),
             messages_left: messages_max,
             messages_extra,
             bytes_left: bytes_max,
-            is_isolated: false,
+            kind: Kind::Ordinary,
             contract: cx.policy.contract,
         };
         let leased = state.window.counts().parked as usize;
@@ -91,25 +134,70 @@ impl<'a> Selection<'a> {
         if leased > 0 && state.window.memory_bytes() > cx.memory_bytes_max {
             capacity = 0;
         }
-        let prefers_redriven =
-            (state.progress.last_lease + 1).is_multiple_of(REDRIVE_INTERVAL_LEASES);
-        if prefers_redriven {
-            selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+        let suspects = next_suspects(offer, state, copies, cx).filter(|_| capacity > 0);
+        let prefers_suspects =
+            suspects.is_some() && (!state.has_leased_suspects || !holds(Rule::SuspectsSplit));
+        if offer != Offer::OnlyIsolated && !prefers_suspects {
+            let prefers_redriven =
+                (state.progress.last_lease + 1).is_multiple_of(REDRIVE_INTERVAL_LEASES);
+            if prefers_redriven {
+                selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+            }
+            selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
+            selection.add_ready(state, source);
+            if !prefers_redriven {
+                selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+            }
         }
-        selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
-        selection.add_ready(state, source);
-        if !prefers_redriven {
-            selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+        if let Some(kind) = suspects.filter(|_| selection.parts.is_empty()) {
+            selection.kind = kind;
+            selection.messages_left = messages_max.min(selection.response_limit());
+            selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
         }
         (!selection.parts.is_empty()).then_some(selection)
     }
 
     pub fn is_isolated(&self) -> bool {
-        self.is_isolated
+        self.kind == Kind::Isolated
+    }
+
+    pub fn availability(&self, state: &State, cx: &ShareContext) -> Availability {
+        match self.kind {
+            Kind::Ordinary => Availability::Ready(available(state, cx)),
+            Kind::Suspect(limit) => Availability::Suspects(limit),
+            Kind::Isolated => Availability::Isolated,
+        }
+    }
+
+    fn response_limit(&self) -> u32 {
+        match self.kind {
+            Kind::Ordinary => u32::MAX,
+            Kind::Suspect(limit) => limit,
+            Kind::Isolated => 1,
+        }
+    }
+
+    /// The response limit of the `count` selected messages if their lease expires.
+    fn next_response_limit(
+        &self,
+        count: u32,
+        recipient: &Recipient,
+        cx: &ShareContext,
+    ) -> Option<NonZeroU16> {
+        if cx.image.feature_level() < FeatureLevel::KEY_ORDER || !holds(Rule::SuspectsSplit) {
+            return None;
+        }
+        // The later logs of the fetch have not been served yet, so their part is an estimate.
+        let estimate = count.saturating_mul(recipient.other_logs.saturating_add(1));
+        let response = estimate.min(recipient.messages_max).max(count);
+        let limit = response.min(self.response_limit()).div_ceil(SPLIT_FACTOR);
+        // The limit applies to each core, so a response of many cores can be large with one message of each.
+        let is_split = limit > 1 || (recipient.spans_cores && self.response_limit() > 1);
+        NonZeroU16::new(u16::try_from(limit).unwrap_or(u16::MAX)).filter(|_| is_split)
     }
 
     fn is_full(&self) -> bool {
-        self.messages_left == 0 || self.is_isolated || self.parts.len() >= PARTS_MAX
+        self.messages_left == 0 || self.parts.len() >= PARTS_MAX
     }
 
     fn add(&mut self, part: Part<'a>, bytes: usize) {
@@ -128,17 +216,16 @@ impl<'a> Selection<'a> {
         copies: &'a Copies,
         capacity: &mut usize,
     ) {
+        let mut passed = 0;
         while !self.is_full()
             && *capacity > 0
+            && passed < PASSED_MESSAGES_MAX
             && let Some(parked) = queue.next()
             && let Some(message) = copies.get(parked.copy)
         {
-            let class = message.history.last_failure().map(|it| it.class);
-            if parked.reason == Reason::Retry && class == Some(ErrorClass::LeaseExpired) {
-                if !self.parts.is_empty() {
-                    return;
-                }
-                self.is_isolated = true;
+            if Kind::of(&parked, message) != self.kind {
+                passed += 1;
+                continue;
             }
             let run = Run {
                 count: 1,
@@ -219,6 +306,7 @@ impl<'a> Selection<'a> {
     pub fn grant(
         mut self,
         request: &LeaseRequest,
+        recipient: &Recipient,
         source: PartitionId,
         state: &mut State,
         cx: &mut ShareContext,
@@ -239,8 +327,12 @@ impl<'a> Selection<'a> {
         state.progress.last_lease += 1;
         let id = LeaseId(state.progress.last_lease);
         let duration_ms = cx.policy.lease_total_ms_max.min(request.lease_ms.into());
-        let is_shared = self.parts.iter().map(|it| it.run.count).sum::<u32>() > 1
-            || (request.is_combined && !self.is_isolated);
+        let total: u32 = self.parts.iter().map(|part| part.run.count).sum();
+        let response_limit = self.next_response_limit(total, recipient, cx);
+        let is_isolated = self.is_isolated();
+        let is_shared =
+            !is_isolated && (total > 1 || request.is_combined || recipient.worker.is_some());
+        state.has_leased_suspects = self.kind != Kind::Ordinary;
         let mut ranges: Vec<LeasedRange> = Vec::new();
         for Part {
             first,
@@ -265,6 +357,8 @@ impl<'a> Selection<'a> {
                 duration_ms: duration_ms as u32,
                 total_ms: duration_ms,
                 is_shared,
+                worker: recipient.worker,
+                response_limit,
                 deadline: cx.now.monotonic.plus_ms(duration_ms),
             };
             state.write(Entry::Run(first, run.with(count, Phase::Leased(lease))));
@@ -287,7 +381,7 @@ impl<'a> Selection<'a> {
             lease: id,
             batches,
             ranges,
-            is_isolated: self.is_isolated,
+            is_isolated,
             available: available(state, cx),
         }
     }
@@ -345,8 +439,19 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// The kind of the first suspect that is due, cached and part of the offer.
+fn next_suspects(offer: Offer, state: &State, copies: &Copies, cx: &ShareContext) -> Option<Kind> {
+    let due = state.parked.due(cx.now.wall.0).take(PASSED_MESSAGES_MAX);
+    due.map_while(|parked| Some(Kind::of(&parked, copies.get(parked.copy)?)))
+        .find(|kind| match kind {
+            Kind::Ordinary => false,
+            Kind::Suspect(_) => offer != Offer::OnlyIsolated,
+            Kind::Isolated => offer != Offer::NotIsolated,
+        })
+}
+
 /// A lower estimate of the number of ready messages.
-pub(super) fn available(state: &State, cx: &ShareContext) -> u32 {
+fn available(state: &State, cx: &ShareContext) -> u32 {
     let parked = state.parked.due(cx.now.wall.0).take(64).count() + state.parked.redriven_ready();
     u32::try_from(state.window.counts().ready + parked as u64).unwrap_or(u32::MAX)
 }

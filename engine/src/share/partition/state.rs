@@ -37,6 +37,8 @@ pub(super) struct State {
     pub journal: Journal,
     /// Whether [`Self::admits_copy`] has refused a message since the start of the last poll. It is not logged.
     pub awaits_quota: bool,
+    /// Whether the latest lease was one of suspects. It is not logged.
+    pub has_leased_suspects: bool,
     logged_progress: Progress,
     settlements_max: usize,
     /// A backlog is rescanned once its key has at most this many pending messages.

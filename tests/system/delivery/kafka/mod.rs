@@ -2,6 +2,7 @@
 
 mod conformance;
 mod sessions;
+mod suspects;
 
 use corelog_tests::{kafka, wait};
 use corelog_wire::*;

@@ -2,6 +2,7 @@
 
 mod world;
 mod leases;
+mod suspects;
 mod ordering;
 mod limits;
 mod replay;

@@ -163,7 +163,7 @@ fn retention_during_a_rescan_does_not_drop_retained_messages_of_another_key() {
     world.drain(reject());
     world.fail_over();
     world.skip("b").unwrap();
-    world.call(SharePartition::availability);
+    world.availability();
     // The pass for `b` starts after the cursor of `a`, and so ignores offset 4.
     while world.partition.as_ref().unwrap().rescan.position() != Some(5) {
         let (token, target, request) = world.calls.remove(0);

@@ -352,7 +352,7 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
             ..world.request
         };
         for _ in 0..30 {
-            world.call(|it, cx| (it.lease(&request, cx), it.status()));
+            world.call(|it, cx| (it.lease(&request, Recipient::default(), cx), it.status()));
             for (token, target, request) in core::mem::take(&mut world.calls) {
                 let result = world
                     .execute(target, &request)

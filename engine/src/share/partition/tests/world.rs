@@ -121,6 +121,7 @@ pub struct World {
     pub is_over_quota: bool,
     pub is_congested: bool,
     pub request: LeaseRequest,
+    pub recipient: Recipient,
     pub batch_options: BatchOptions,
     pub source: Log,
     pub log: Log,
@@ -180,6 +181,7 @@ impl World {
                 is_combined: false,
                 messages_extra: 0,
             },
+            recipient: Recipient::default(),
             batch_options: BatchOptions {
                 batch_bytes_max: usize::MAX,
                 ..BatchOptions::default()
@@ -375,8 +377,9 @@ impl World {
             messages_max,
             ..self.request
         };
+        let recipient = self.recipient;
         let leased = self
-            .call(|it, cx| it.lease(&request, cx))
+            .call(|partition, cx| partition.lease(&request, recipient, cx))
             .unwrap_or_default();
         let headers = Vec::from_iter(
             leased
@@ -418,8 +421,13 @@ impl World {
         deliveries
     }
 
+    pub fn availability(&mut self) -> Availability {
+        let worker = self.recipient.worker;
+        self.call(|partition, cx| partition.availability(worker, cx))
+    }
+
     pub fn fetch(&mut self, messages_max: u32) -> Vec<Delivery> {
-        self.call(SharePartition::availability);
+        self.availability();
         self.run();
         self.lease(messages_max)
     }

@@ -201,6 +201,7 @@ impl World {
         let request = Request::ShareFetch(ShareFetch {
             logs,
             lease: (!self.rng.one_in(10)).then_some(lease),
+            worker: None,
             // The broker's clock is added on arrival.
             wait_until: Monotonic(self.rng.pick(&[0, 200_000, 1_000_000])),
         });
