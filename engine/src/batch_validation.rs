@@ -22,12 +22,13 @@ use bytes::Bytes;
 use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, rewrite_for_storage};
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
-    Decompressor, RecordError,
+    Decompressor, KeyHash, RecordError,
 };
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::ids::TopicId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
+use crate::metadata::placement::KeyChecker;
 use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::partition::protocol::mutations::{Rule, holds};
@@ -431,9 +432,7 @@ pub struct BatchValidator {
     /// The codec of a batch that was decompressed to remove headers.
     removed_codec: Option<Codec>,
     references: Option<Box<References>>,
-    /// The table with which keys are checked, and the target partition.
-    routing: Option<(KeyRouting, u32)>,
-    has_foreign_key: bool,
+    keys: Option<KeyChecker>,
 }
 
 impl BatchValidator {
@@ -449,23 +448,25 @@ impl BatchValidator {
             has_wrong_max_timestamp: false,
             removed_codec: None,
             references: None,
-            routing: None,
-            has_foreign_key: false,
+            keys: None,
         }
     }
 
     /// Also checks whether `routing` maps every key to `partition`. A foreign key is not a validation error, because only
-    /// the leader knows whether the batch was stored before the key moved.
-    pub fn check_keys(&mut self, routing: KeyRouting, partition: u32) {
-        self.routing = Some((routing, partition));
+    /// the leader knows whether the batch was stored before the key moved. `client_default` is the default hash of the
+    /// producer's client library, if that is known.
+    pub fn check_keys(
+        &mut self,
+        routing: KeyRouting,
+        partition: u32,
+        client_default: Option<KeyHash>,
+    ) {
+        self.keys = Some(KeyChecker::new(routing, partition, client_default));
     }
 
     /// The result of [`Self::check_keys`], once the validation is done.
     pub fn key_check(&self) -> Option<KeyCheck> {
-        self.routing.as_ref().map(|(routing, _)| KeyCheck {
-            epoch: routing.epoch,
-            has_foreign_key: self.has_foreign_key,
-        })
+        self.keys.as_ref().map(KeyChecker::result)
     }
 
     /// The compression that the validated batches must have when they are stored, unless they can stay as they are.
@@ -631,10 +632,9 @@ impl BatchValidator {
             let cause = RecordError::NullKey;
             return Err(BatchError::Record { index, cause }.into());
         }
-        if let Some((routing, partition)) = &self.routing {
+        if let Some(checker) = &mut self.keys {
             let records = corelog_batch::record_refs(&batch.header, body).flatten();
-            let mut keys = records.filter_map(|it| it.key);
-            self.has_foreign_key |= keys.any(|it| routing.table.partition_of(it) != *partition);
+            checker.observe(records.filter_map(|record| record.key));
         }
         let valid_ms = self.rules.timestamps_ms;
         let too_early = Some(scan.min_timestamp_ms).filter(|ms| *ms < valid_ms.0);

@@ -175,6 +175,12 @@ pub enum Report {
     ScrubFailed(PartitionId, alloc::string::String),
     /// A compaction pass failed or skipped a batch, for the given reason.
     CompactionFailed(PartitionId, alloc::string::String),
+    /// A partition of the topic with this name rejected a producer's partitioner. A core reports a topic at most once a minute.
+    PartitionerConflict(
+        PartitionId,
+        alloc::string::String,
+        crate::metadata::placement::PartitionerConflict,
+    ),
     /// A consumer group started or completed a rebalance.
     Rebalance(RebalanceEvent),
     /// Recovery of a partition completed.

@@ -12,6 +12,8 @@ use core::fmt;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
+use crate::metadata::placement::PartitionerConflict;
+
 pub use values::{
     CommitBound, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap, StaleEpoch,
     StaleGeneration,
@@ -329,8 +331,12 @@ rejections! {
     TopicCompacted, 44, 409, "topic_compacted", Never, "records cannot be deleted from a topic with cleanup.policy=compact; publish tombstones, or set it to compact,delete";
     /// A cutover is moving slots to or from the partition. Nothing was appended.
     SlotPaused, 19, 503, "slot_paused", Later, "the topic is moving key slots to new partitions; retry after a backoff";
-    /// A key belongs to another partition. No other error of a publish has this Kafka code, which clients do not retry.
+    /// A key belongs to another partition. Of the errors of a publish, only this and the next have its Kafka code, which clients do not retry.
     WrongPartition, 37, 409, "wrong_partition", Never, "a key belongs to another partition, so the batch was not stored; refresh the metadata, and use the topic's corelog.partitioner";
+    /// The producer places keys with another partitioner than the topic. Nothing was appended.
+    PartitionerConflict(PartitionerConflict), 37, 409, "partitioner_conflict", Never, "the producer places keys with another partitioner than the topic, so the batch was not stored; use the partitioner that `corelog topic describe` shows";
+    /// The topic's candidate partitioners could not be narrowed in time. Nothing was appended.
+    PartitionerUndecided, 19, 503, "partitioner_undecided", Later, "the topic could not record which partitioner its producers use, because the controller is unavailable; retry after a backoff";
     /// The topic is a mirror, or is frozen for a switchover. Nothing was appended.
     TopicReadOnly, 44, 409, "topic_read_only", Never, "the topic is read-only because corelog.mirror.source is set; use the primary cluster, or promote the topic with corelog mirror";
     /// A mirror's request names another source than the topic's, or does not continue its log.

@@ -177,7 +177,7 @@ pub struct Publish {
     /// Set by the partition's core once the coordinator has confirmed the transaction.
     #[cbor(skip)]
     pub serial: Option<crate::ids::TransactionSerial>,
-    /// `None` if the topic had no slot table on the core that received the publish.
+    /// `None` if the topic had no key routing on the core that received the publish.
     #[n(5)]
     pub key_check: Option<crate::metadata::slots::KeyCheck>,
 }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
 use crate::table::{Severity, Table, bytes_text, cell, comma_separated, optional_cell};
-use crate::units::parse_setting;
+use crate::units::{format_time, parse_setting};
 
 /// Exceeds the duration of a normal leader election. A partition that remains leaderless is still
 /// described.
@@ -118,6 +118,8 @@ struct TopicDescription {
     partitions: Vec<PartitionDescription>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     cutovers: Vec<CutoverDescription>,
+    /// `None` unless the topic checks keys with the hashes of Kafka clients.
+    placement: Option<PlacementDescription>,
     settings: Vec<SettingDescription>,
 }
 
@@ -178,6 +180,22 @@ struct HttpTopic {
     id: String,
     partition_states: Vec<HttpPartition>,
     slots: Option<HttpSlots>,
+    placement: Option<PlacementDescription>,
+}
+
+/// The partitioners that agree with every stored key.
+#[derive(Clone, Serialize, Deserialize)]
+struct PlacementDescription {
+    partitioners: Vec<String>,
+    conflict: Option<ConflictDescription>,
+}
+
+/// The latest publish that was rejected for its partitioner.
+#[derive(Clone, Serialize, Deserialize)]
+struct ConflictDescription {
+    partitioner: String,
+    rejected_at_ms: u64,
+    detail: String,
 }
 
 #[derive(Deserialize)]
@@ -358,6 +376,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         cutovers: (http_topic.slots.iter().filter(|_| is_same_topic))
             .flat_map(|it| it.cutovers.clone())
             .collect(),
+        placement: http_topic.placement.clone().filter(|_| is_same_topic),
         settings: settings
             .into_iter()
             .map(|(name, value)| SettingDescription { name, value })
@@ -505,6 +524,16 @@ fn format_description(description: &TopicDescription) -> String {
         });
         let columns = ["PARTITION", "SLOT EPOCH", "SOURCE", "CUTOVER OFFSET"];
         text += &format!("\n\n{}", Table::new(columns, rows));
+    }
+    if let Some(placement) = &description.placement {
+        text += &format!(
+            "\n\nkeys are placed with {}",
+            placement.partitioners.join(" or ")
+        );
+        if let Some(conflict) = &placement.conflict {
+            let time = format_time(conflict.rejected_at_ms / 1_000);
+            text += &format!("\nrejected a publish at {time}: {}", conflict.detail);
+        }
     }
     if !description.settings.is_empty() {
         text += &format!("\n\n{settings}");

@@ -82,6 +82,7 @@ pub struct Topic {
     pub settings: BTreeMap<String, (String, bool)>,
     pub slot_version: i64,
     pub slot_map: Bytes,
+    pub key_placement: i8,
     /// `None` for a partition whose leader has not responded.
     pub partitions: Vec<Option<Partition>>,
 }
@@ -126,6 +127,7 @@ impl Topic {
             settings,
             slot_version: described.slot_version,
             slot_map: Bytes::copy_from_slice(&described.slot_map),
+            key_placement: described.key_placement,
             partitions: partitions.collect(),
         })
     }

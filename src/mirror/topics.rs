@@ -13,6 +13,8 @@ use crate::failure::Failure;
 
 /// Settings that describe the cluster and not the topic.
 const LOCAL_SETTINGS: [&str; 2] = [SOURCE_SETTING, "corelog.durability"];
+/// After the creation, this setting is copied with the partitions, together with the candidates that remain.
+const PARTITIONER_SETTING: &str = "corelog.partitioner";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
 
 fn copied_settings<'a>(
@@ -59,6 +61,7 @@ pub async fn sync(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failur
 async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
     // Effective values are compared, because the clusters may have different defaults.
     let changes = copied_settings(mirror, &pair.source)
+        .filter(|(name, _)| *name != PARTITIONER_SETTING)
         .filter(|(name, (value, _))| {
             pair.target
                 .settings
@@ -77,6 +80,7 @@ async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), F
 /// Whether the mirror maps keys to partitions as its source does.
 pub fn has_same_partitions(Pair { source, target }: &Pair) -> bool {
     (source.partitions.len(), source.slot_version) == (target.partitions.len(), target.slot_version)
+        && source.key_placement == target.key_placement
 }
 
 async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
@@ -90,6 +94,7 @@ async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
         source_id: source.id,
         partitions: source.partitions.len() as i32,
         slot_map: source.slot_map.clone(),
+        key_placement: source.key_placement,
     };
     let response = mirror.target.client().await.call(&request).await?;
     let operation = || "adding partitions".into();

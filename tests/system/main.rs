@@ -32,6 +32,7 @@ mod openapi;
 mod packaging;
 mod partitions;
 mod payloads;
+mod placement;
 mod planning;
 mod power_cut;
 mod readme;

@@ -24,12 +24,12 @@ fn items(array: &Value) -> &[Value] {
     array.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().build().unwrap().block_on(future)
 }
 
-async fn connect(bootstrap: &str) -> Client {
+pub async fn connect(bootstrap: &str) -> Client {
     loop {
         match Client::connect(bootstrap, ClientSettings::default()).await {
             Ok(client) => return client,
@@ -59,7 +59,7 @@ fn key_of(partition: u32, count: u32) -> String {
 }
 
 /// Requests `total` partitions until the topic has them.
-fn grow(fixture: &Fixture, total: u64) {
+pub fn grow(fixture: &Fixture, total: u64) {
     wait::until("the partitions are added", || {
         fixture.request("PATCH", "/v1/topics/t", &json!({ "partitions": total }));
         fixture.get("/v1/topics/t")["partitions"] == total

@@ -397,6 +397,35 @@ fn wait_for_topic_state(directory: &Path, condition: impl Fn(&TopicState) -> boo
 }
 
 #[test]
+fn restore_keeps_the_partitioner_that_placed_the_keys() {
+    let scratch = Scratch::new("corelog-restore").unwrap();
+    let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));
+    let mut source = start(arguments.clone(), &[]);
+    let settings = json!({
+        "remote.storage.enable": "true",
+        "segment.bytes": "65536",
+        "corelog.key_order": "strict",
+    });
+    source.create_topic("events", 6, settings);
+    // CRC-32 and FNV-1a choose this partition, and murmur2 does not.
+    let message = json!({ "partition": 5, "message_key": "alice", "payload": "x".repeat(40_000) });
+    for _ in 0..4 {
+        source.publish_json("events", json!([message]));
+    }
+    wait_for_topic_state(directory, |state| state.logs[5].manifest.is_some());
+    let original = source.get(TOPIC)["placement"].take();
+    source.cluster.brokers[0].kill9().unwrap();
+
+    let target = start(arguments, &[]);
+    succeed(&target, "restore events");
+    assert_eq!(target.get(TOPIC)["placement"], original);
+    let message = json!({ "message_key": "alice", "payload": "next" });
+    let path = format!("{TOPIC}/messages:publish");
+    let published = target.post(&path, json!({ "messages": [message] }));
+    assert_eq!(published["messages"][0]["partition"], 5);
+}
+
+#[test]
 fn restore_has_the_last_state_of_an_idle_topic() {
     let scratch = Scratch::new("corelog-restore").unwrap();
     let (directory, arguments) = (scratch.path(), directory_arguments(scratch.path()));

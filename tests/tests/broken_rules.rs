@@ -173,7 +173,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::PlaceholderOfEpoch => (transactions::COMPACTED_COPIES, Transactions),
         Rule::TailFlushedFirst | Rule::FlushedBeforeRetired => (STORED, Replicated),
         Rule::RecordsCanceled => (STORED, Scripted("journaled-tail-is-truncated")),
-        Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
+        Rule::MovedKeyRejected | Rule::NarrowedBeforeAppend => (cutovers::MOVED_KEYS, Cutovers),
         Rule::SourcesCommitted => (cutovers::DRAINING, Cutovers),
         Rule::VersionedCutover => (delivery::KEY_ORDER, Cutovers),
         Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Cutovers),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_batch::SlotTable;
+use corelog_batch::{KeyHash, SlotTable};
 use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, Uuid};
 
 /// The advertised address of a broker.
@@ -55,7 +55,7 @@ pub struct TopicMetadata {
     pub is_internal: bool,
     /// The partitions by index.
     pub partitions: BTreeMap<i32, PartitionMetadata>,
-    /// The table that producers must use, if the topic has the `routed` partitioner or has grown with a cutover.
+    /// The table that producers must use, if the topic has chosen a partitioner or has grown with a cutover.
     pub slot_table: Option<SlotTable>,
 }
 
@@ -65,8 +65,10 @@ fn slot_table(topic: &corelog_wire::MetadataResponseTopic) -> Option<SlotTable> 
     let count = table.partition_count.cast_unsigned();
     let ranges = table.first_slots.iter().zip(&table.partitions);
     let ranges = ranges.map(|it| (it.0.cast_unsigned(), it.1.cast_unsigned()));
+    let hash = *KeyHash::ALL.get(usize::try_from(table.key_hash).ok()?)?;
     SlotTable::from_parts(count, table.hash_seed.cast_unsigned(), ranges.collect())
         .filter(|_| count as usize == topic.partitions.len())
+        .map(|table| table.with_hash(hash))
 }
 
 /// Cached cluster metadata.

@@ -60,7 +60,7 @@ pub use header::{
     NO_LEADER_EPOCH, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
     peek_batch_bytes,
 };
-pub use partitioner::{murmur2, partition_for_key, to_positive};
+pub use partitioner::{KeyHash, murmur2, partition_for_key, to_positive};
 pub use records::{
     Header, HeaderRef, HeaderRefs, OversizeRecord, Record, RecordHeaders, RecordRef, RecordRefs,
     RecordScan, Records, first_oversize_record, largest_record_bytes, record_lengths, record_refs,

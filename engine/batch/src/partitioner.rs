@@ -1,7 +1,83 @@
-//! The murmur2 partitioner of Kafka's Java client. It maps a key to the same partition for every
-//! client and protocol.
+//! The default partitioners of Kafka clients.
 
 use std::num::NonZeroU32;
+
+/// The hash of a client's default partitioner. A key belongs to the partition `hash % partitions`.
+/// The numbers are stored in the metadata and sent to clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum KeyHash {
+    /// The hash of Kafka's Java client: [`murmur2`] without its sign bit.
+    #[default]
+    Murmur2 = 0,
+    /// The hash of librdkafka: the unsigned CRC-32 of zlib.
+    Crc32 = 1,
+    /// The hash of sarama: the absolute value of the 32-bit FNV-1a, read as a signed number.
+    Fnv1a = 2,
+}
+
+impl KeyHash {
+    /// All hashes, ordered by their numbers.
+    pub const ALL: [Self; 3] = [Self::Murmur2, Self::Crc32, Self::Fnv1a];
+
+    /// The value of the topic setting `corelog.partitioner`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "murmur2",
+            Self::Crc32 => "crc32",
+            Self::Fnv1a => "fnv1a",
+        }
+    }
+
+    /// The client that uses the hash by default.
+    pub const fn client(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "the Java client",
+            Self::Crc32 => "librdkafka",
+            Self::Fnv1a => "sarama",
+        }
+    }
+
+    /// The value of librdkafka's `partitioner` setting that selects the hash.
+    pub const fn librdkafka_name(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "murmur2_random",
+            Self::Crc32 => "consistent_random",
+            Self::Fnv1a => "fnv1a_random",
+        }
+    }
+
+    /// The default of a client with this software name (KIP-511) or default client id, unless it is murmur2 or unknown.
+    pub fn default_of(client: &str) -> Option<Self> {
+        if client.ends_with("rdkafka") || client.starts_with("confluent-kafka") {
+            Some(Self::Crc32)
+        } else {
+            client.starts_with("sarama").then_some(Self::Fnv1a)
+        }
+    }
+
+    /// The hash of `key`.
+    pub fn of(self, key: &[u8]) -> u32 {
+        match self {
+            Self::Murmur2 => to_positive(murmur2(key)),
+            Self::Crc32 => crc32fast::hash(key),
+            // sarama negates a negative remainder, which gives the same partition.
+            Self::Fnv1a => fnv1a(key).cast_signed().unsigned_abs(),
+        }
+    }
+
+    /// Whether the client sends `key` to a random partition. librdkafka treats an empty key like a missing one.
+    pub fn scatters(self, key: &[u8]) -> bool {
+        self == Self::Crc32 && key.is_empty()
+    }
+}
+
+/// The 32-bit FNV-1a hash. The `fnv` crate has only the 64-bit one.
+fn fnv1a(key: &[u8]) -> u32 {
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const PRIME: u32 = 0x0100_0193;
+    let mix = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(PRIME);
+    key.iter().fold(OFFSET_BASIS, mix)
+}
 
 /// Kafka's variant of MurmurHash2 (32 bits, seed `0x9747b28c`), as in `org.apache.kafka.common.utils.Utils`.
 pub fn murmur2(key: &[u8]) -> i32 {
@@ -66,6 +142,13 @@ mod tests {
         for (key, hash) in TEST_VECTORS {
             assert_eq!(murmur2(key.as_bytes()), hash, "{key}");
         }
+    }
+
+    #[test]
+    fn crc32_is_unsigned_and_fnv1a_is_an_absolute_value() {
+        assert_eq!(KeyHash::Crc32.of(b"123456789"), 0xcbf4_3926);
+        assert_eq!(fnv1a(b"foobar"), 0xbf9c_f968);
+        assert_eq!(KeyHash::Fnv1a.of(b"foobar"), 0x4063_0698);
     }
 
     #[test]

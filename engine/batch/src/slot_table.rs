@@ -6,7 +6,7 @@
 
 use std::num::NonZeroU32;
 
-use crate::partitioner::{murmur2, murmur2_with_seed, partition_for_key, to_positive};
+use crate::partitioner::{KeyHash, murmur2, murmur2_with_seed, to_positive};
 
 /// The number of key slots of a topic with the `routed` partitioner.
 pub const ROUTED_SLOTS: u32 = 1 << 16;
@@ -17,6 +17,7 @@ pub struct SlotTable {
     partitions: NonZeroU32,
     seed: u32,
     ranges: Vec<(u32, u32)>,
+    hash: KeyHash,
 }
 
 impl SlotTable {
@@ -26,7 +27,19 @@ impl SlotTable {
             partitions,
             seed: 0,
             ranges: Vec::new(),
+            hash: KeyHash::Murmur2,
         }
+    }
+
+    /// Replaces the hash of a table without ranges. It has no effect on the keys of a `routed` table.
+    #[must_use]
+    pub fn with_hash(self, hash: KeyHash) -> Self {
+        Self { hash, ..self }
+    }
+
+    /// The hash that places keys if the table has no ranges.
+    pub const fn hash(&self) -> KeyHash {
+        self.hash
     }
 
     /// The first table of a topic with the `routed` partitioner. Each partition has an equal range of slots.
@@ -37,6 +50,7 @@ impl SlotTable {
             partitions,
             seed: murmur2(format!("{tenant}/{topic}").as_bytes()).cast_unsigned(),
             ranges: (0..count).map(|index| (first_slot(index), index)).collect(),
+            hash: KeyHash::Murmur2,
         }
     }
 
@@ -49,6 +63,7 @@ impl SlotTable {
             partitions: NonZeroU32::new(partitions)?,
             seed,
             ranges,
+            hash: KeyHash::Murmur2,
         })
     }
 
@@ -77,7 +92,7 @@ impl SlotTable {
     pub fn partition_of(&self, key: &[u8]) -> u32 {
         match self.slot_of(key) {
             Some(slot) => self.ranges[self.ranges.partition_point(|it| it.0 <= slot) - 1].1,
-            None => partition_for_key(key, self.partitions),
+            None => self.hash.of(key) % self.partitions,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Per-core counters. They are plain integers because only the owning core writes them.
 
 use super::latency::LatencyHistogram;
+use crate::metadata::placement::PartitionerConflict;
 use crate::rejection::Rejection;
 
 /// The counters of one core since it started.
@@ -38,6 +39,8 @@ pub struct Counters {
     pub members_evicted: u64,
     /// Cutover offsets that leaders have proposed.
     pub cutover_proposals: u64,
+    /// Publishes rejected for their partitioner, indexed like [`PartitionerConflict::SUSPECTS`].
+    pub partitioner_conflicts: [u64; PartitionerConflict::SUSPECTS.len()],
     /// Replicas that have moved from this core to another.
     pub core_moves: u64,
     /// Logs stopped by an error.
@@ -111,6 +114,7 @@ impl Default for Counters {
             peer_messages_rejected: 0,
             stray_completions: 0,
             cutover_proposals: 0,
+            partitioner_conflicts: [0; PartitionerConflict::SUSPECTS.len()],
             core_moves: 0,
             journal: Default::default(),
             compaction: Default::default(),

@@ -51,10 +51,13 @@ impl RestoreRequest {
     /// [`Rejection::InvalidConfig`] for an invalid override.
     pub fn outcome(&self, image: &Image) -> Result<RestoreOutcome, DetailedRejection> {
         let original = &self.original;
-        let (settings, chosen) = original
+        let (mut settings, chosen) = original
             .description
             .settings
             .with_configs(&self.topic.configs)?;
+        let is_hashed = |map: &SlotMap| map.partitioner() != Partitioner::Routed;
+        let has_cutovers = original.slot_map.as_ref().is_some_and(is_hashed);
+        settings.keep_hashes(original.description.settings.enforced_hashes(has_cutovers))?;
         let stored_logs = self.logs.iter().enumerate();
         let logs =
             Vec::from_iter(stored_logs.map(|(index, log)| original.restored_log(index, *log)));
@@ -142,6 +145,8 @@ pub fn restore_topic(
         return Ok(Vec::new());
     };
     topic.topic = request.id;
+    // The topic is not empty, so it continues the checks of the original instead of starting its own.
+    topic.settings.placement = outcome.settings.placement;
     // A leader deletes only objects of earlier epochs, and the copied ones include those of deleted records.
     let logs = request.logs.iter().chain(&outcome.logs);
     let epochs = logs.flat_map(|log| [log.end_epoch, log.manifest.map(|manifest| manifest.epoch)]);

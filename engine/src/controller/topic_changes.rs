@@ -17,11 +17,12 @@ use super::topics::{
 use crate::disk::DiskLevel;
 use crate::ids::TopicId;
 use crate::limits::TOPIC_PARTITIONS_MAX;
+use crate::metadata::placement::KeyPlacement;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
 use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
 use crate::metadata::slots::{SlotMap, SlotsMirrored, SlotsMoved};
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, Image, Partition, Topic, TopicTag, VoterSet,
+    DetailedRejection, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag, VoterSet,
 };
 use crate::rejection::Rejection;
 use crate::request::Durability;
@@ -59,6 +60,8 @@ pub struct MirroredPartitions {
     pub source: TopicId,
     /// The slot map of the source, if it has one.
     pub slots: Option<Box<SlotMap>>,
+    /// The placement of the source, if it has one.
+    pub placement: Option<KeyPlacement>,
 }
 
 /// Plans an atomic change to a topic.
@@ -132,8 +135,18 @@ pub fn change_topic(
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {
-        let (expected, settings) = (topic.tag(), settings.clone());
+        let (mut expected, settings) = (topic.tag(), settings.clone());
         let slots = change.mirrored.as_ref().and_then(|it| it.slots.as_deref());
+        // The record with the slot map has no settings.
+        if slots.is_some() && settings != topic.settings {
+            records.push(MetadataRecord::TopicChanged {
+                topic: change.topic,
+                expected,
+                settings: settings.clone(),
+                added: Vec::new(),
+            });
+            expected = TopicTag::compute(topic.id, topic.partition_count(), &settings);
+        }
         records.push(match (table, slots) {
             (None, Some(map)) => MetadataRecord::SlotsMirrored(Box::new(SlotsMirrored {
                 topic: change.topic,
@@ -199,8 +212,9 @@ fn changed_settings(
     let is_listed =
         |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
     if change.replaces_settings {
-        // Omitting the source of a mirror must not promote it.
-        let is_reset = |it: &&Setting| !it.read_only() && **it != Setting::MirrorSource;
+        // Omitting the source of a mirror must not promote it, and omitting the partitioner must not change it.
+        let is_reset =
+            |setting: &&Setting| !matches!(setting, Setting::Partitioner | Setting::MirrorSource);
         let others = Setting::ALL.iter().filter(is_reset);
         for setting in others.filter(|setting| !is_listed(setting)) {
             settings.reset(*setting, &defaults.topic)?;
@@ -216,14 +230,19 @@ fn changed_settings(
     }
     for (key, _) in &resets {
         match Setting::named(key) {
-            Some(setting) if setting.read_only() => return read_only_error(key),
+            Some(Setting::Partitioner) if topic.partitioner == Partitioner::Routed => {
+                return Err(routed_is_fixed());
+            }
             Some(setting) => settings.reset(setting, &defaults.topic)?,
             None => return Err(crate::metadata::settings::unknown_setting(key)),
         }
     }
     let (mut settings, partitioner) = settings.with_configs(&values)?;
     if partitioner.is_some_and(|requested| requested != topic.partitioner) {
-        return read_only_error(Setting::Partitioner.name());
+        return Err(routed_is_fixed());
+    }
+    if topic.partitioner != Partitioner::Routed {
+        update_placement(image, topic, change, &mut settings)?;
     }
     if topic.settings.is_tiered()
         && !settings.is_tiered()
@@ -266,9 +285,48 @@ fn changed_settings(
     Ok(settings)
 }
 
-fn read_only_error<T>(key: &str) -> Result<T, DetailedRejection> {
-    let detail = format!("{key} cannot be changed after the topic is created");
-    Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
+fn routed_is_fixed() -> DetailedRejection {
+    let detail =
+        "corelog.partitioner cannot be changed to or from routed after the topic is created";
+    DetailedRejection::new(Rejection::InvalidConfig, detail)
+}
+
+/// Starts the key checks of a topic that gets a contract, and keeps those of a topic that has them.
+fn update_placement(
+    image: &Image,
+    topic: &Topic,
+    change: &TopicChange,
+    settings: &mut TopicSettings,
+) -> Result<(), DetailedRejection> {
+    if let Some(mirrored) = &change.mirrored {
+        settings.placement = mirrored.placement;
+    } else {
+        if !topic.settings.has_key_contract() && image.feature_level() >= FeatureLevel::KEY_ORDER {
+            settings.start_key_checks();
+        }
+        settings.keep_hashes(topic.settings.enforced_hashes(topic.slot_map.is_some()))?;
+    }
+    require_placement(image, settings)
+}
+
+/// Checks that all brokers support the partitioner of `settings`.
+pub(super) fn require_placement(
+    image: &Image,
+    settings: &TopicSettings,
+) -> Result<(), DetailedRejection> {
+    match (
+        settings.placement,
+        image.require_feature_level(FeatureLevel::KEY_ORDER),
+    ) {
+        (Some(placement), Err(reason)) => {
+            let detail = format!(
+                "cannot set corelog.partitioner={}: {reason}",
+                placement.name()
+            );
+            Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that every partition and retry log has the two voters that two-zone durability requires.
@@ -314,7 +372,7 @@ fn plan_cutover(
     total: u32,
     moved_slots: &[u32],
 ) -> Result<Option<Arc<SlotTable>>, DetailedRejection> {
-    if topic.slot_map.is_none() && !settings.contract().needs_cutover() && moved_slots.is_empty() {
+    if topic.slot_map.is_none() && !settings.needs_cutover() && moved_slots.is_empty() {
         return Ok(None);
     }
     require_cutovers(image, Rejection::InvalidPartitions)?;

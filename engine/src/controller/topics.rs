@@ -17,7 +17,9 @@ use crate::limits::{
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
-use crate::metadata::{DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag};
+use crate::metadata::{
+    DetailedRejection, FeatureLevel, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
+};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 use crate::tenant::DEFAULT_TENANT;
@@ -173,7 +175,10 @@ pub fn create_topic(
     let partitioner = partitioner.unwrap_or_default();
     if partitioner == Partitioner::Routed {
         super::topic_changes::require_cutovers(image, Rejection::InvalidConfig)?;
+    } else if image.feature_level() >= FeatureLevel::KEY_ORDER {
+        settings.start_key_checks();
     }
+    super::topic_changes::require_placement(image, &settings)?;
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
     let mut loads = BrokerLoads::new(

@@ -14,6 +14,8 @@ use crate::context::Context;
 use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use crate::log::LogPhase;
+use crate::metadata::placement::Verdict;
+use crate::metadata::slots::SlotMap;
 use crate::metadata::{Image, MetadataRecord, Topic};
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica};
@@ -115,27 +117,55 @@ fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Contex
     }));
 }
 
+/// Decides whether a partition of `topic` owns the keys of a publish.
+pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
+    let check = publish.key_check.unwrap_or_default();
+    let (map, candidates) = (topic.slot_map.as_deref(), topic.checked_hashes());
+    if map.is_none() && candidates.is_none() {
+        // The receiving core may know of a cutover or a contract that this core has not applied yet.
+        return if check.has_foreign_key {
+            Verdict::Undecided
+        } else {
+            Verdict::Accept
+        };
+    }
+    // Dead letters go to a fixed partition, whatever their keys.
+    if (publish.batches.start()).is_some_and(|start| start.producer.id.is_outbox()) {
+        return Verdict::Accept;
+    }
+    let epoch = map.map_or(0, SlotMap::epoch);
+    let is_paused = map.is_some_and(|map| map.is_paused(publish.partition.partition.get()));
+    let verdict = match (candidates, check.hashes) {
+        _ if check.epoch < epoch || is_paused => Verdict::Undecided,
+        (Some(candidates), Some(hashes)) => hashes.verdict(candidates),
+        (Some(_), None) => Verdict::Undecided,
+        (None, _) if !check.has_foreign_key => Verdict::Accept,
+        (None, Some(_)) => Verdict::Undecided,
+        (None, None) => Verdict::Moved,
+    };
+    match verdict {
+        Verdict::Accept => verdict,
+        Verdict::Narrow(_) if !holds(Rule::NarrowedBeforeAppend) => Verdict::Accept,
+        _ if !holds(Rule::MovedKeyRejected) => Verdict::Accept,
+        _ if check.epoch > epoch => Verdict::Undecided,
+        _ => verdict,
+    }
+}
+
 /// Checks that the partition owns the keys of a publish, and is not paused.
 pub(super) fn check_keys(
     publish: &Publish,
     leader: &Replica,
     image: &Image,
 ) -> Result<(), Rejection> {
-    let Some(map) = image.slot_map(publish.partition.topic) else {
-        return match publish.key_check {
-            // The receiving core knows of a cutover that this core has not applied yet.
-            Some(check) if check.has_foreign_key => Err(Rejection::SlotPaused),
-            _ => Ok(()),
-        };
+    let topic = image.topic(publish.partition.topic);
+    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic)) {
+        Verdict::Accept => return Ok(()),
+        Verdict::Undecided => Rejection::SlotPaused,
+        Verdict::Narrow(_) => Rejection::PartitionerUndecided,
+        Verdict::Moved => Rejection::WrongPartition,
+        Verdict::Conflict(conflict) => Rejection::PartitionerConflict(Some(conflict)),
     };
-    let check = publish.key_check.unwrap_or_default();
-    let is_undecided =
-        check.epoch < map.epoch() || map.is_paused(publish.partition.partition.get());
-    // Dead letters go to a fixed partition, whatever their keys.
-    let is_outbox = (publish.batches.start()).is_some_and(|it| it.producer.id.is_outbox());
-    if is_outbox || !(is_undecided || check.has_foreign_key) || !holds(Rule::MovedKeyRejected) {
-        return Ok(());
-    }
     if !is_ready(leader) {
         return Err(Rejection::SlotPaused);
     }
@@ -148,8 +178,5 @@ pub(super) fn check_keys(
     {
         return Ok(());
     }
-    match is_undecided || check.epoch > map.epoch() {
-        true => Err(Rejection::SlotPaused),
-        false => Err(Rejection::WrongPartition),
-    }
+    Err(rejection)
 }

@@ -14,6 +14,7 @@ use super::cutovers::Cutovers;
 use super::fetch::{Fetches, Sources};
 use super::lookups::Lookups;
 use super::pins::{Appenders, Pins};
+use super::placements::{Placements, Released};
 use super::producers::ProducerAdmission;
 use super::scrubber::Scrubber;
 use super::shares::Shares;
@@ -48,6 +49,7 @@ pub(super) struct Subsystems {
     pub shares: Shares,
     pub state_logs: StateLogs,
     pins: Pins,
+    placements: Placements,
     verifications: Verifications,
     tier: Tier,
     scrubber: Scrubber,
@@ -70,6 +72,7 @@ impl Subsystems {
             shares: Shares::new(&env.settings),
             state_logs: StateLogs::default(),
             pins: Pins::new(&env.settings),
+            placements: Placements::new(&env.settings),
             verifications: Verifications::new(&env.settings),
             tier: Tier::new(&env.settings),
             scrubber: Scrubber::default(),
@@ -120,6 +123,14 @@ impl Subsystems {
     fn on_event(&mut self, event: Event, cx: &mut Context) {
         let (partitions, cache, tier) = (&mut self.partitions, &mut self.cache, &mut self.tier);
         match event {
+            Event::Request {
+                id,
+                request: Request::Publish(publish),
+            } if self.placements.concerns(&publish) => {
+                if let Some(released) = self.placements.admit(id, publish, partitions, cx) {
+                    self.on_placed(released, cx);
+                }
+            }
             Event::Request { id, request } => self.admit(id, request, cx),
             Event::Response { id, result } if self.verifications.owns_call(id) => {
                 self.on_verified(id, result, cx)
@@ -199,6 +210,7 @@ impl Subsystems {
                     cx,
                 );
                 partitions.stop(cx);
+                self.release_placed(cx);
                 self.expire_verifications(cx);
             }
             // Handled by `Environment::update` and by the journal.
@@ -206,6 +218,21 @@ impl Subsystems {
             | Event::MetadataCurrent(_)
             | Event::ControllerResponded(_)
             | Event::Disk { .. } => {}
+        }
+    }
+
+    fn on_placed(&mut self, released: Released, cx: &mut Context) {
+        let request = Request::Publish(released.publish);
+        match released.rejection {
+            None => self.admit(released.id, request, cx),
+            Some(rejection) => self.reject(released.id, &request, rejection, cx),
+        }
+    }
+
+    fn release_placed(&mut self, cx: &mut Context) {
+        for released in self.placements.release(&mut self.partitions, cx) {
+            self.on_placed(released, cx);
+            self.deliver_events(cx);
         }
     }
 
@@ -352,6 +379,7 @@ impl Subsystems {
                     .purge_topic(topic.id, &mut self.partitions, cx);
             }
         }
+        self.release_placed(cx);
     }
 
     /// Repeats the lookups and fetches that wait for the remote tier, if that is due.
@@ -405,6 +433,8 @@ impl Subsystems {
             self.coordinators.retry_loads(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
             self.cutovers.maintain(&self.partitions, cx);
+            self.placements.maintain(cx.now);
+            self.release_placed(cx);
             self.expire_verifications(cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);

@@ -34,6 +34,7 @@ mod dispatch;
 mod fetch;
 mod lookups;
 mod pins;
+mod placements;
 mod producers;
 mod readahead;
 mod scrubber;

@@ -154,7 +154,12 @@ impl ProducerAdmission {
         now: Monotonic,
     ) {
         // The native client publishes the records of a batch with a moved key again.
-        if rejection.is_retriable() || rejection == Rejection::WrongPartition {
+        if rejection.is_retriable()
+            || matches!(
+                rejection,
+                Rejection::WrongPartition | Rejection::PartitionerConflict(_)
+            )
+        {
             self.rejected.record(id, start, now);
         }
     }

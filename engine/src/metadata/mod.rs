@@ -25,6 +25,7 @@ mod features;
 mod frame;
 pub mod identity_file;
 pub mod image;
+pub mod placement;
 mod producers;
 pub mod record;
 pub mod recovery;

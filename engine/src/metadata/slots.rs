@@ -24,6 +24,7 @@ use core::num::NonZeroU32;
 use corelog_batch::{ROUTED_SLOTS, SlotTable};
 use minicbor::{Decode, Encode};
 
+use super::placement::{HashCheck, KeyRule};
 use super::record::PARTITIONS_MAX;
 use super::{
     Applied, ApplyError, DetailedRejection, Image, PartitionAssignment, Partitioner, RemoteLog,
@@ -104,8 +105,10 @@ pub struct SlotsMirrored {
 pub struct KeyRouting {
     /// The slot epoch.
     pub epoch: u32,
-    /// The table.
+    /// The table with which the broker places keys.
     pub table: Arc<SlotTable>,
+    /// Where producers may place them.
+    pub rule: KeyRule,
 }
 
 /// The result of comparing the keys of a publish with a slot table, on the core that received the publish.
@@ -117,6 +120,9 @@ pub struct KeyCheck {
     /// Whether a key belongs to another partition.
     #[n(1)]
     pub has_foreign_key: bool,
+    /// Set if the topic has candidate partitioners.
+    #[n(2)]
+    pub hashes: Option<HashCheck>,
 }
 
 impl SlotMap {
@@ -141,7 +147,7 @@ impl SlotMap {
         self.cutovers.len() as u32
     }
 
-    /// The current table.
+    /// The current table. Unless it is `routed`, its hash may not be the topic's, so place keys with [`Topic::key_routing`].
     pub fn table(&self) -> &SlotTable {
         &self.table
     }
@@ -151,7 +157,13 @@ impl SlotMap {
         KeyRouting {
             epoch: self.epoch(),
             table: self.table.clone(),
+            rule: KeyRule::Table,
         }
+    }
+
+    /// The partition count before each cutover.
+    pub(super) fn earlier_counts(&self) -> impl Iterator<Item = u32> {
+        self.cutovers.iter().map(|cutover| cutover.first)
     }
 
     /// The slot epoch in which `partition` was added. It increases whenever a key moves.
@@ -182,9 +194,9 @@ impl SlotMap {
         })
     }
 
-    /// The partitions that may have messages of `key`, newest first.
-    pub fn lineage(&self, key: &[u8]) -> Vec<u32> {
-        let mut remaining = BTreeSet::from([self.table.partition_of(key)]);
+    /// The partitions that may have messages of a key that now belongs to `owner`, newest first.
+    pub fn lineage(&self, owner: u32) -> Vec<u32> {
+        let mut remaining = BTreeSet::from([owner]);
         let mut lineage = Vec::new();
         while let Some(partition) = remaining.pop_last() {
             remaining.extend(self.sources(partition).map(|it| it.0));
@@ -366,7 +378,7 @@ impl SlotMap {
             if !total.is_multiple_of(first) {
                 return Err(invalid(format!(
                     "cannot grow from {first} to {total} partitions without reordering keys; \
-                     with the murmur2 partitioner, choose a multiple of {first}"
+                     unless the partitioner is routed, choose a multiple of {first}"
                 )));
             }
             for (partition, sources) in (first..).zip(&mut sources) {

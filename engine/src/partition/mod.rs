@@ -110,6 +110,8 @@ pub struct Replica {
     leadership_epochs: LeadershipEpochs,
     /// The time of the last fetch.
     last_read_at: Option<Monotonic>,
+    /// The latest publish that the replica rejected for its partitioner.
+    pub(crate) recent_conflict: Option<crate::metadata::placement::RecentConflict>,
     /// Whether the current role may differ from the one in the metadata.
     is_role_stale: bool,
     /// The deadline of the replica's timer, if armed.
@@ -204,6 +206,7 @@ impl Replica {
             segment_repair: None,
             compaction: Compaction::default(),
             last_read_at: None,
+            recent_conflict: None,
             is_role_stale: !is_unreplicated,
             wake_at: None,
             reserved_bytes: 0,

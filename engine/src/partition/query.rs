@@ -87,4 +87,7 @@ queries! {
     /// The offsets and the mirrored source, or `None` until the leader knows its high watermark. Requires feature level 8.
     DescribeMirror = 3 => Option<super::mirror::MirrorPosition>, Describe,
         |leader| leader.mirror_position();
+    /// The latest publish that was rejected for its partitioner. Requires feature level 10.
+    DescribeConflict = 4 => Option<crate::metadata::placement::RecentConflict>, Describe,
+        |leader| leader.recent_conflict;
 }

@@ -39,6 +39,7 @@ mod json_body;
 pub mod limits;
 mod messages;
 pub mod offsets;
+pub mod partitioner;
 pub mod paused;
 pub mod payloads;
 pub mod placement;

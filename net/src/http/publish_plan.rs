@@ -37,7 +37,7 @@ use super::{MESSAGE_ID_HEADER, RESERVED_HEADER_PREFIX};
 pub struct PublishContext {
     /// The topic's partition count.
     pub partitions: NonZeroU32,
-    /// The topic's slot table, if it has one.
+    /// How the topic places and checks keys, unless it only places them with murmur2.
     pub routing: Option<KeyRouting>,
     /// The topic's maximum batch size, in bytes.
     pub batch_bytes_max: usize,
@@ -354,12 +354,11 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
     // With a sequence, the message may be the retry of one that was stored before its key moved.
     if let (Some(routing), Some(key), None) =
         (&context.routing, record.key.as_deref(), record.sequence)
+        && !routing.permits(key, record.partition)
     {
         let owner = routing.table.partition_of(key);
-        if owner != record.partition {
-            let detail = format!("the key belongs to partition {owner}; omit partition");
-            return rejection(Rejection::WrongPartition, detail);
-        }
+        let detail = format!("the key belongs to partition {owner}; omit partition");
+        return rejection(Rejection::WrongPartition, detail);
     }
     if context.requires_keys && record.key.as_deref().is_none() {
         let detail = "message_key is required, because the topic is compacted";

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::body::BASE64;
 #[cfg(test)]
 use super::openapi::schema;
+use super::partitioner::PlacementView;
 use super::problem::{ItemProblem, Problem};
 use super::response::HttpResponse;
 use super::slots::SlotsView;
@@ -139,6 +140,8 @@ pub struct TopicInfo {
     pub tag: TopicTag,
     /// The slot table and the cutovers, for a description.
     pub slots: Option<SlotsView>,
+    /// The partitioner and its conflicts, for a description.
+    pub placement: Option<PlacementView>,
 }
 
 impl TopicInfo {
@@ -197,6 +200,9 @@ pub(super) struct TopicDescription<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(inline, nullable = false))]
     slots: Option<SlotsView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline, nullable = false))]
+    placement: Option<PlacementView>,
 }
 
 #[derive(Serialize)]
@@ -364,6 +370,7 @@ pub fn describe_topic_response(
         topic: TopicView::new(topic_info),
         partition_states: states.collect(),
         slots: topic_info.slots.clone(),
+        placement: topic_info.placement.clone(),
     };
     topic_info.response(200, &view)
 }
@@ -405,6 +412,7 @@ mod tests {
             settings: BTreeMap::from([("retention.ms".into(), "1000".into())]),
             tag: TopicTag(0xab),
             slots: None,
+            placement: None,
         }
     }
 

@@ -58,7 +58,7 @@ pub fn metadata_topic(
             .collect(),
         ..MetadataResponseTopic::default()
     };
-    if let Some(table) = topic.slot_map.as_ref().map(|it| it.table()) {
+    if let Some(table) = topic.key_routing().map(|routing| routing.table) {
         let ranges = table.ranges().iter();
         let (first_slots, partitions) = ranges
             .map(|it| (it.0.cast_signed(), it.1.cast_signed()))
@@ -68,6 +68,7 @@ pub fn metadata_topic(
             hash_seed: table.seed().cast_signed(),
             first_slots,
             partitions,
+            key_hash: table.hash() as i8,
         };
     }
     if include_authorized_operations {

@@ -93,8 +93,9 @@ pub(super) async fn publish(
         content,
         parameters: parameters.clone(),
     };
-    // Only a topic that may have a cutover needs the body again.
-    let retained = service.keeps_key_order(topic).then(|| source.clone());
+    // Only a topic whose keys may move needs the body again.
+    let may_replan = current.routing.is_some() || service.keeps_key_order(topic);
+    let retained = may_replan.then(|| source.clone());
     let first = current.clone();
     let planned = offload_if_large(service, source.work(), move || {
         plan_publish(&source.parse()?, &first)
@@ -224,7 +225,12 @@ async fn send(
             let outcome = outcome.map_err(|error| error.rejection);
             outcomes[index] = outcome;
             if awaits_cutover(&outcome, planned)
-                || matches!(outcome, Err(Rejection::WrongPartition))
+                || matches!(
+                    outcome,
+                    Err(Rejection::WrongPartition
+                        | Rejection::PartitionerConflict(_)
+                        | Rejection::PartitionerUndecided)
+                )
             {
                 let follows = |it: &mut usize| batches[*it].partition == batches[index].partition;
                 (unsent.extract_if(.., follows)).for_each(|it| outcomes[it] = outcome);

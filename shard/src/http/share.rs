@@ -244,8 +244,10 @@ pub(super) async fn skip(
     let (topic, partitions) = find_subscription(service, group, &body.topic).await?;
     let (index, key) = body.target(partitions)?;
     let by_key = key.as_deref().filter(|_| !body.has_partition());
-    let candidates = service.topic(&body.topic, |it| {
-        Some(it.slot_map.as_ref()?.lineage(by_key?))
+    let candidates = service.topic(&body.topic, |topic| {
+        let owner = topic.key_routing()?.table.partition_of(by_key?);
+        let map = topic.slot_map.as_ref();
+        Some(map.map_or_else(|| vec![owner], |map| map.lineage(owner)))
     })?;
     for index in candidates.unwrap_or_else(|| vec![index]) {
         let log = PartitionId {

@@ -10,9 +10,10 @@ use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::settings::SettingDescription;
 use corelog_engine::metadata::{Replica, Topic, Votes};
 use corelog_engine::operation::DescribeReplicas;
-use corelog_engine::partition::query::DescribeHotKeys;
+use corelog_engine::partition::query::{DescribeConflict, DescribeHotKeys};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{Action, TopicAccess};
+use corelog_net::http::partitioner::PlacementView;
 use corelog_net::http::slots::SlotsView;
 use corelog_net::http::topics::{
     ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicInfo,
@@ -113,10 +114,11 @@ pub(super) async fn describe(
     context: &RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let info = context
+    let mut info = context
         .service
         .administered_topic(topic, |found| TopicInfo {
             slots: found.slot_map.as_deref().map(SlotsView::new),
+            placement: found.checked_hashes().map(PlacementView::new),
             ..topic_info(context, topic, found)
         })?;
     let entries = PARTITION_ENTRIES * info.partitions as usize;
@@ -137,7 +139,15 @@ pub(super) async fn describe(
     let hot_keys = context
         .service
         .call_each(queried.map(|id| Ok(DescribeHotKeys(*id))));
-    let ((described, responses), hot_keys) = zip(zip(described, match_offsets), hot_keys).await;
+    let checked = partitions.iter().filter(|_| info.placement.is_some());
+    let conflicts = context
+        .service
+        .call_each(checked.map(|id| Ok(DescribeConflict(*id))));
+    let ((described, responses), (hot_keys, conflicts)) =
+        zip(zip(described, match_offsets), zip(hot_keys, conflicts)).await;
+    if let Some(placement) = &mut info.placement {
+        placement.add_latest(conflicts.into_iter().flatten().flatten());
+    }
     let states: Vec<PartitionState> = partitions
         .iter()
         .map(|id| id.partition)
@@ -212,6 +222,7 @@ fn info_from_plan(context: &RequestContext, name: &str, plan: &TopicPlan) -> Top
         settings: explicit_settings(context, name, plan.settings.describe(plan.partitioner)),
         tag: plan.tag(),
         slots: None,
+        placement: None,
     }
 }
 
@@ -224,6 +235,7 @@ fn topic_info(context: &RequestContext, name: &str, topic: &Topic) -> TopicInfo 
         settings: explicit_settings(context, name, topic.settings.describe(topic.partitioner)),
         tag: topic.tag(),
         slots: None,
+        placement: None,
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) struct Connection {
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
+    /// The default partitioner of the client library, if the client has identified itself.
+    pub default_hash: Cell<Option<corelog_batch::KeyHash>>,
     /// Delays the requests that exceed the tenant's quotas.
     pub throttle: ConnectionThrottle,
     response_memory: Rc<ResponseMemory>,
@@ -88,6 +90,7 @@ pub(super) async fn serve(
         share_sessions: Rc::default(),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
+        default_hash: Cell::new(None),
         response_memory: Rc::default(),
         throttle,
         addressing,

@@ -5,6 +5,7 @@
 //! [`Pending`] response themselves.
 
 use bytes::Bytes;
+use corelog_batch::KeyHash;
 use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
     ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, Reader, Request,
@@ -67,6 +68,12 @@ pub(super) async fn handle_request(
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {
+            // Older versions of sarama do not send their software name.
+            if connection.default_hash.get().is_none() {
+                connection
+                    .default_hash
+                    .set(client_id.as_deref().and_then(KeyHash::default_of));
+            }
             // Only the records may keep a reference to the frame's buffer.
             drop(client_id);
             return produce::produce(connection, call, body).await;
@@ -90,6 +97,9 @@ pub(super) async fn handle_request(
         ApiKey::DeleteGroups => deferred(call, body, groups::delete)?,
         ApiKey::ApiVersions => {
             let request: ApiVersionsRequest = decode(body, version)?;
+            connection
+                .default_hash
+                .set(KeyHash::default_of(&request.client_software_name));
             call.ready(&cluster::api_versions(&call.shard, &request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,

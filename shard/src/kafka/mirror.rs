@@ -6,6 +6,7 @@ use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::controller::{MirroredPartitions, TopicChange};
 use corelog_engine::encoding;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::placement::KeyPlacement;
 use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::partition::mirror::MirrorPosition;
 use corelog_engine::partition::query::DescribeMirror;
@@ -102,6 +103,7 @@ fn describe_topic(topic: &Topic) -> DescribedMirrorTopic {
             .map(|it| encoding::encode(it, 0).into())
             .unwrap_or_default(),
         partitions: partitions.collect(),
+        key_placement: topic.settings.placement.map_or(0, KeyPlacement::code),
         ..DescribedMirrorTopic::default()
     }
 }
@@ -136,12 +138,18 @@ pub(super) async fn grow(call: &Call, request: GrowMirrorRequest) -> GrowMirrorR
             }
             _ => return Err(invalid()),
         };
+        let placement = KeyPlacement::from_code(request.key_placement);
+        if placement.is_none() && request.key_placement != 0 {
+            let detail = "the source has a partitioner that this cluster does not support";
+            return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
+        }
         let change = TopicChange {
             topic,
             partitions: Some(request.partitions.max(0).unsigned_abs()),
             mirrored: Some(MirroredPartitions {
                 source: TopicId(request.source_id.0),
                 slots,
+                placement,
             }),
             ..TopicChange::default()
         };

@@ -67,6 +67,7 @@ pub(super) async fn produce(
         let outcome = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
             let target = produce.target(key, index)?;
+            let target = target.with_client_default(connection.default_hash.get());
             may_reorder = target.is_ordered() && !submission.is_idempotent();
             check_records(&planned.records, call.version)?;
             produce

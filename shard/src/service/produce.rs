@@ -10,6 +10,7 @@
 //!    later ones of the request are rejected without being decompressed.
 
 use bytes::Bytes;
+use corelog_batch::KeyHash;
 use corelog_engine::admission::RequestClass;
 use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatch, VerifiedBatches,
@@ -82,6 +83,7 @@ pub struct ProduceTarget {
     partition: PartitionId,
     rules: PublishRules,
     routing: Option<KeyRouting>,
+    client_default: Option<KeyHash>,
     is_ordered: bool,
 }
 
@@ -95,6 +97,14 @@ impl ProduceTarget {
     /// batch fails with [`Rejection::SlotPaused`], as do all later ones of the same table.
     pub fn routed_by(self, routing: Option<KeyRouting>) -> Self {
         Self { routing, ..self }
+    }
+
+    /// Names the default hash of the producer's client library, if that is known.
+    pub fn with_client_default(self, client_default: Option<KeyHash>) -> Self {
+        Self {
+            client_default,
+            ..self
+        }
     }
 
     /// Lifts `max.message.bytes` for a batch that the broker itself filled up to that limit. The overhead
@@ -146,7 +156,8 @@ impl Produce {
             Ok(ProduceTarget {
                 partition: resolve_partition(topic, index)?,
                 rules: PublishRules::for_topic(&topic.settings, self.received),
-                routing: topic.slot_map.as_ref().map(|it| it.routing()),
+                routing: topic.key_routing(),
+                client_default: None,
                 is_ordered: topic.settings.contract().is_ordered(),
             })
         })
@@ -248,7 +259,11 @@ impl Produce {
         };
         let mut validator = BatchValidator::new(bytes, rules);
         if let Some(routing) = target.routing {
-            validator.check_keys(routing, target.partition.partition.get());
+            validator.check_keys(
+                routing,
+                target.partition.partition.get(),
+                target.client_default,
+            );
         }
         let mut batches = loop {
             let progress;
@@ -353,10 +368,9 @@ impl Service {
         })
     }
 
-    /// The slot table of a topic for which [`Self::publish_rules`] has succeeded.
+    /// The key routing of a topic for which [`Self::publish_rules`] has succeeded.
     pub fn key_routing(&self, topic: TopicId) -> Option<KeyRouting> {
-        self.shard
-            .image(|image| Some(image.slot_map(topic)?.routing()))
+        self.shard.image(|image| image.topic(topic)?.key_routing())
     }
 
     /// Whether a cutover may move the keys of such a topic.

@@ -34,6 +34,9 @@ fn log_report(report: &Report) {
              (docs/operations.md)");
         }
         Report::DataLost(..) => {}
+        Report::PartitionerConflict(partition, topic, conflict) => {
+            tracing::warn!(%partition, topic, "rejected a publish: {conflict}");
+        }
         Report::CompactionFailed(partition, reason) => {
             tracing::warn!(%partition, %reason, "compaction failed");
         }

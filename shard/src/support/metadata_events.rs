@@ -64,7 +64,8 @@ fn log_topic(image: &Image, id: TopicId, change: &str) {
         .map(|setting| format!("{}={}", setting.name, setting.value))
         .collect();
     let partitions = topic.partition_count();
-    tracing::info!(%id, partitions, ?settings, "topic {} {change}", topic.name);
+    let partitioner = topic.checked_hashes().map(|hashes| hashes.to_string());
+    tracing::info!(%id, partitions, ?settings, partitioner, "topic {} {change}", topic.name);
 }
 
 /// A partition with its name in Kafka's notation, such as `orders-0`.

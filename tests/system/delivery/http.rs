@@ -469,7 +469,14 @@ fn run_cases(fixture: &Fixture) {
 
 /// Checks that acknowledgments, pauses, backoffs and leases are intact after `fault`. Leaves three retries pending.
 fn state_survives(fixture: &mut Fixture, fault: impl FnOnce(&mut Fixture)) {
-    let queue = Queue::create(fixture, "fault", 3, "pause-key");
+    // Every partition gets the same keys.
+    let settings = json!({
+        "corelog.on_failure": "pause-key",
+        "corelog.partitioner": "client",
+        "corelog.retry.backoff.ms": "10",
+    });
+    fixture.create_topic("fault", 3, settings);
+    let queue = Queue(fixture, "fault");
     let names = ["a1", "a2", "b1", "b2", "c1", "c2", "d1", "d2"];
     let messages = (0..3).flat_map(|partition| {
         names.map(

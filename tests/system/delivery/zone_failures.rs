@@ -85,6 +85,8 @@ impl Workload {
     fn create(fixture: &Fixture, name: &'static str, order: Order) -> Self {
         let settings = json!({
             "corelog.on_failure": name,
+            // Every partition gets the same keys.
+            "corelog.partitioner": "client",
             "corelog.retry.max.attempts": "3",
             "corelog.retry.backoff.ms": "200",
         });

@@ -12,9 +12,9 @@ use super::settings::ProducerSettings;
 use crate::core::Rng;
 
 /// The topic setting that selects the partitioner. Without a slot table, this client supports only
-/// murmur2, Kafka's default.
+/// murmur2, Kafka's default. It may start with that under `auto` and `client`.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
-const SUPPORTED_PARTITIONER: &str = "murmur2";
+const SUPPORTED_PARTITIONERS: [&str; 3] = ["murmur2", "auto", "client"];
 
 /// The topic setting that defines the guarantee of an acknowledgment.
 const DURABILITY_SETTING: &str = "corelog.durability";
@@ -66,10 +66,14 @@ impl TopicQueues {
         }
     }
 
-    /// Schedules the switch to `table`, if it is newer. Every cutover raises the partition count.
+    /// Schedules the switch to `table`, if it is newer. Every cutover raises the partition count. Another hash counts as
+    /// newer, because the broker rejects the keys that an older one misplaces.
     pub fn offer_table(&mut self, table: &SlotTable) {
         let newest = self.next_table.as_ref().or(self.table.as_ref());
         let is_newer = match newest {
+            Some(newest) if table.partitions() == newest.partitions() => {
+                table.hash() != newest.hash()
+            }
             Some(newest) => table.partitions() > newest.partitions(),
             None => table.partitions() >= self.partition_count,
         };
@@ -128,7 +132,7 @@ impl TopicQueues {
                 INLINE_SETTING => {
                     self.inline_bytes_max = value.parse().unwrap_or(INLINE_BYTES_DEFAULT);
                 }
-                PARTITIONER_SETTING if value != SUPPORTED_PARTITIONER => {
+                PARTITIONER_SETTING if !SUPPORTED_PARTITIONERS.contains(&value) => {
                     self.unsupported_partitioner = Some(value.into());
                 }
                 _ => {}

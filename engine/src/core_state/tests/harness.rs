@@ -67,7 +67,7 @@ pub struct Broker {
     pub objects: BTreeMap<String, Vec<u8>>,
     pub is_store_down: bool,
     pub rejects_deletions: bool,
-    /// Whether changes of the remote tier are lost.
+    /// Whether changes of the remote tier and of topics are lost.
     pub drops_proposals: bool,
     /// The requests and results of calls and of the store, which wait for the disks to be idle.
     events: VecDeque<Event>,
@@ -233,8 +233,9 @@ impl Broker {
                     let result = self.perform(request);
                     self.events.push_back(Event::Store { id, result });
                 }
-                Effect::Propose(MetadataRecord::RemoteLogChanged { .. })
-                    if self.drops_proposals => {}
+                Effect::Propose(
+                    MetadataRecord::RemoteLogChanged { .. } | MetadataRecord::TopicChanged { .. },
+                ) if self.drops_proposals => {}
                 Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,
@@ -354,7 +355,7 @@ impl Broker {
             .unwrap();
     }
 
-    fn commit(&mut self, record: MetadataRecord) {
+    pub fn commit(&mut self, record: MetadataRecord) {
         self.image.apply(&record).unwrap();
         self.step(Event::Metadata(record));
     }

@@ -18,6 +18,7 @@ mod lookups;
 mod repair;
 mod min_insync;
 mod mirror;
+mod placements;
 mod producers;
 mod random_cluster;
 mod readahead;

@@ -120,8 +120,8 @@ settings! {
         "Where an acknowledged record is stored: one-disk (one broker) or two-zones. Defaults to two-zones for a replicated topic.";
     KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
         "strict keeps the order of each key across retries and added partitions; relaxed allows both to reorder a key.";
-    Partitioner, "corelog.partitioner", Choice(&["murmur2", "routed"]),
-        "Maps keys to partitions: murmur2 like Kafka's Java client, or routed, with a table of movable slots. Fixed at creation.";
+    Partitioner, "corelog.partitioner", Choice(&["murmur2", "crc32", "fnv1a", "auto", "client", "routed"]),
+        "Maps keys to partitions: murmur2 (Java), crc32 (librdkafka), fnv1a (sarama), auto (whichever of these the producers use), client (unchecked) or routed (movable slots, fixed at creation). Defaults to auto with an order or version contract.";
     MaxMessageBytes, "max.message.bytes", int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64),
         "Largest record batch in bytes, after compression. At most 32 MiB.";
     TimestampType, "message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]),
@@ -227,11 +227,6 @@ impl Setting {
     pub(super) fn min_feature_level(self) -> FeatureLevel {
         let added = FEATURE_LEVELS.iter().find(|(last, _)| self <= *last);
         added.map_or(FeatureLevel(u32::MAX), |(_, level)| *level)
-    }
-
-    /// Whether the value is fixed when the topic is created.
-    pub const fn read_only(self) -> bool {
-        matches!(self, Self::Partitioner)
     }
 }
 

@@ -17,6 +17,7 @@ use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
 pub use self::group::{GroupConfig, GroupSetting};
 use super::FeatureLevel;
+use super::placement::KeyPlacement;
 use super::rejection::DetailedRejection;
 use crate::ids::TopicId;
 use crate::limits::{
@@ -36,11 +37,10 @@ pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Segments of retry logs are small, because truncation frees only whole segments.
 const RETRY_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// The hash that maps keys to partitions. Fixed when the topic is created.
+/// The kind of mapping from keys to partitions. Fixed when the topic is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Partitioner {
-    /// The hash used by Kafka's clients, so that a key maps to the same partition over every
-    /// protocol.
+    /// The hash of a Kafka client, modulo the partition count. It is murmur2 unless the topic has a [`KeyPlacement`].
     #[default]
     #[n(0)]
     Murmur2,
@@ -135,6 +135,9 @@ pub struct TopicSettings {
     /// The explicitly set settings.
     #[n(8)]
     pub explicit: ExplicitSettings,
+    /// The value of `corelog.partitioner`, with the candidates that remain.
+    #[n(9)]
+    pub placement: Option<KeyPlacement>,
 }
 
 /// Appends items to a list setting, or removes items from it (KIP-339).
@@ -233,6 +236,7 @@ impl Default for TopicSettings {
             durability: Durability::OneDisk,
             key_order: KeyOrder::Relaxed,
             explicit: ExplicitSettings::default(),
+            placement: None,
         }
     }
 }
@@ -447,7 +451,11 @@ impl TopicSettings {
         setting: Setting,
         defaults: &Self,
     ) -> Result<(), DetailedRejection> {
-        self.set(setting, &defaults.value(setting, Partitioner::default()))?;
+        if setting == Setting::Partitioner && self.placement.is_some() {
+            self.set(setting, "auto")?;
+        } else {
+            self.set(setting, &defaults.value(setting, Partitioner::default()))?;
+        }
         self.explicit.remove(setting);
         Ok(())
     }
@@ -466,7 +474,9 @@ impl TopicSettings {
                 self.timestamp_type = TimestampType::CreateTime
             }
             (Setting::TimestampType, _) => self.timestamp_type = TimestampType::LogAppendTime,
-            (Setting::Partitioner, _) => {}
+            (Setting::Partitioner, name) => {
+                self.placement = KeyPlacement::configured(self.placement, name)
+            }
             (Setting::MaxMessageBytes, _) => self.max_message_bytes = number.unwrap_or(0) as u32,
             (Setting::RetentionBytes, _) => self.retention_bytes = number,
             (Setting::RetentionMs, _) => self.retention_ms = number,
@@ -484,7 +494,7 @@ impl TopicSettings {
             name: setting.name(),
             value: self.value(setting, partitioner),
             is_default: !self.explicit.contains(setting),
-            read_only: setting.read_only(),
+            read_only: setting == Setting::Partitioner && partitioner == Partitioner::Routed,
             kind: setting.kind(),
             documentation: setting.documentation(),
         };
@@ -498,7 +508,10 @@ impl TopicSettings {
             Setting::Durability => self.durability.name().to_string(),
             Setting::KeyOrder => self.key_order.name().to_string(),
             Setting::OnFailure => self.contract().name().to_string(),
-            Setting::Partitioner => partitioner.name().to_string(),
+            Setting::Partitioner => self
+                .placement
+                .map_or(partitioner.name(), KeyPlacement::name)
+                .to_string(),
             Setting::MaxMessageBytes => self.max_message_bytes.to_string(),
             Setting::TimestampType => self.timestamp_type.name().to_string(),
             Setting::RetentionBytes => format_limit(self.retention_bytes),
@@ -600,7 +613,8 @@ impl TopicSettings {
         let levels = self.explicit.values.keys().map(|it| it.min_feature_level());
         let tiered = self.is_tiered().then_some(FeatureLevel::OBJECTS);
         let compacted = self.is_compacted().then_some(FeatureLevel::TRANSACTIONS);
-        let levels = levels.chain(tiered).chain(compacted);
+        let placed = self.placement.map(|_| FeatureLevel::KEY_ORDER);
+        let levels = levels.chain(tiered).chain(compacted).chain(placed);
         levels.max().unwrap_or(FeatureLevel::INITIAL)
     }
 }

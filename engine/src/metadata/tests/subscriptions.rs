@@ -483,3 +483,44 @@ fn dead_letter_topic_cannot_be_compacted() {
     let configured = shop.configure("billing", "corelog.dead_letter.topic=table");
     assert_eq!(configured, Err(Rejection::InvalidConfig));
 }
+
+#[test]
+fn keys_are_checked_from_the_contract_unless_an_earlier_version_set_it() {
+    use crate::metadata::placement::{KeyHashes, KeyPlacement};
+
+    let (mut shop, orders) = Shop::new();
+    let placement = |shop: &Shop, id| shop.image.topic(id).unwrap().settings.placement;
+    let old = shop.topic("old", 2);
+    shop.image.feature_level = crate::metadata::FeatureLevel::HARDENING;
+    shop.change(old, "corelog.key_order=strict", None).unwrap();
+    let early = shop.change(old, "corelog.partitioner=auto", None);
+    assert_eq!(early, Err(Rejection::InvalidConfig));
+    shop.image.feature_level = crate::metadata::FeatureLevel::KEY_ORDER;
+    shop.change(
+        old,
+        "corelog.partitioner=murmur2 retention.ms=5000",
+        Some(4),
+    )
+    .unwrap();
+    assert_eq!(placement(&shop, old), None);
+    // Since its cutover, the topic has accepted only murmur2.
+    shop.change(old, "corelog.partitioner=auto", None).unwrap();
+    let murmur2 = KeyHashes::only(corelog_batch::KeyHash::Murmur2);
+    assert_eq!(placement(&shop, old), Some(KeyPlacement::Auto(murmur2)));
+
+    shop.change(orders, "corelog.on_failure=converge-by-version", None)
+        .unwrap();
+    assert_eq!(
+        placement(&shop, orders),
+        Some(KeyPlacement::Auto(KeyHashes::ALL))
+    );
+    shop.change(orders, "corelog.partitioner=crc32", None)
+        .unwrap();
+    shop.change(orders, "corelog.partitioner", None).unwrap();
+    let crc32 = KeyPlacement::Auto(KeyHashes::only(corelog_batch::KeyHash::Crc32));
+    assert_eq!(placement(&shop, orders), Some(crc32));
+    assert_eq!(KeyPlacement::from_code(crc32.code()), Some(crc32));
+    let other = shop.change(orders, "corelog.partitioner=fnv1a", None);
+    assert_eq!(other, Err(Rejection::InvalidConfig));
+    shop.assert_consistent();
+}

@@ -208,6 +208,8 @@ pub enum Rule {
     FlushedBeforeRetired,
     /// After a cutover, a source rejects the moved keys. If broken, it appends them.
     MovedKeyRejected,
+    /// A batch on which the candidate partitioners differ is appended once they are narrowed. If broken, it is appended at once.
+    NarrowedBeforeAppend,
     /// A group gets an added partition once it has committed the cutover offsets. If broken, it gets it at once.
     SourcesCommitted,
     /// A share group finishes the messages of a source even if retention has deleted them. If broken, deletion ends the wait.
@@ -307,6 +309,7 @@ impl Rule {
         Self::RecordsCanceled,
         Self::FlushedBeforeRetired,
         Self::MovedKeyRejected,
+        Self::NarrowedBeforeAppend,
         Self::SourcesCommitted,
         Self::DeletedSourceDrained,
         Self::VersionedCutover,

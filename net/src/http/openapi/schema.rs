@@ -94,7 +94,7 @@ named_schemas! {
     ItemProblemType = choice(&rejection_labels());
     TopicSettings = settings(|setting| Some(setting_value(setting)));
     TopicSettingChanges =
-        settings(|setting| (!setting.read_only()).then(|| nullable(setting_value(setting))));
+        settings(|setting| Some(nullable(setting_value(setting))));
     GroupSettings = group_settings(|value| value);
     GroupSettingChanges = group_settings(nullable);
     QueryHeaders = array(pattern(r"^(?!corelog\.)[^:]+:"), 0, MESSAGE_HEADERS_MAX);

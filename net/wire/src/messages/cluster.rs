@@ -89,7 +89,7 @@ structures! {
         is_internal: bool [1..];
         partitions: Vec<MetadataResponsePartition> [0..];
         topic_authorized_operations: i32 [8..] default [AUTHORIZED_OPERATIONS_UNKNOWN];
-        /// A corelog extension, sent only for a topic whose brokers check the partition of each key.
+        /// A corelog extension, sent only for a topic that has a slot map or has chosen a partitioner.
         slot_table: MetadataSlotTable [9..] tag [10000];
     }
 
@@ -98,10 +98,12 @@ structures! {
         /// The partition count, or 0 if the topic has no table.
         partition_count: i32 [9..];
         hash_seed: i32 [9..];
-        /// The first slot of each range of slots. Empty for the murmur2 partitioner.
+        /// The first slot of each range of slots. Empty unless the partitioner is `routed`.
         first_slots: Vec<i32> [9..];
         /// The partition of each range.
         partitions: Vec<i32> [9..];
+        /// The hash of a table without ranges: 0 for murmur2, 1 for CRC-32 and 2 for FNV-1a.
+        key_hash: i8 [9..] tag [0];
     }
 
     /// A partition, its leader and its replicas.

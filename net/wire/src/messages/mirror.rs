@@ -32,6 +32,8 @@ structures! {
         slot_map: Bytes [0..];
         /// All partitions, in order.
         partitions: Vec<DescribedMirrorPartition> [0..];
+        /// The value for GrowMirror, which identifies the partitioner and its remaining candidates. 0 if there is none.
+        key_placement: i8 [0..] tag [0];
     }
 
     /// The effective value of a topic setting.
@@ -55,7 +57,7 @@ structures! {
         is_settled: bool [0..];
     }
 
-    /// Gives a mirror the partition count and the slot map of its source. Any broker serves it.
+    /// Gives a mirror the partition count, the partitioner and the slot map of its source. Any broker serves it.
     GrowMirrorRequest {
         topic: WireString [0..];
         /// Must be the topic's `corelog.mirror.source`.
@@ -63,6 +65,8 @@ structures! {
         partitions: i32 [0..];
         /// Empty if the source has no slot map.
         slot_map: Bytes [0..];
+        /// As in the description of the source.
+        key_placement: i8 [0..] tag [0];
     }
 
     /// The outcome.

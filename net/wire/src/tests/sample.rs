@@ -35,6 +35,7 @@ impl Source {
         self.fill != Fill::Full
             || ![
                 "slot_table",
+                "key_placement",
                 "is_shadow",
                 "has_pending_dead_letters",
                 "has_deleted_messages",

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 
 use corelog_engine::core_state::Counters;
+use corelog_engine::metadata::placement::PartitionerConflict;
 use corelog_engine::rejection::Rejection;
 
 use super::Snapshot;
@@ -63,6 +64,19 @@ impl Snapshot {
             "corelog_request_errors",
             "Requests rejected by the core, by the error label returned to clients",
             summed,
+        )?;
+        let suspects = PartitionerConflict::SUSPECTS.iter().enumerate();
+        out.counters(
+            "corelog_partitioner_conflicts",
+            "Publishes rejected for their partitioner, by the one that the producer seems to use",
+            suspects.map(|(index, name)| {
+                let cores = self.cores.iter();
+                let counts = cores.map(|(_, core)| core.counters.partitioner_conflicts[index]);
+                (
+                    vec![("partitioner", String::from(*name))],
+                    counts.sum::<u64>(),
+                )
+            }),
         )?;
         let counters: [CounterDefinition; 16] = [
             (

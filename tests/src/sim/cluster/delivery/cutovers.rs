@@ -116,12 +116,12 @@ impl World {
     /// Checks the keys of a publish with the metadata of a random core, which may be older or newer than the leader's.
     pub(in crate::sim::cluster) fn check_keys(&mut self, publish: &Publish) -> Option<KeyCheck> {
         let id = publish.partition;
-        self.consensus.image.slot_map(id.topic)?;
+        self.consensus.image.topic(id.topic)?.key_routing()?;
         let cores = Vec::from_iter(self.brokers.iter().flat_map(|it| it.running_cores()));
-        let map = self.rng.pick(&cores).state.image().slot_map(id.topic)?;
+        let topic = self.rng.pick(&cores).state.image().topic(id.topic)?;
         let bytes = publish.batches.bytes().clone();
         let mut validator = BatchValidator::new(bytes, PublishRules::PERMISSIVE);
-        validator.check_keys(map.routing(), id.partition.0);
+        validator.check_keys(topic.key_routing()?, id.partition.0, None);
         while let Ok(Progress::More) = validator.step(1 << 20) {}
         validator.key_check()
     }

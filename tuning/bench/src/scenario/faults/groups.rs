@@ -41,6 +41,8 @@ impl Jobs {
     pub async fn create(api: Api, topic: String) -> Result<Self, Error> {
         let settings = json!({
             "corelog.on_failure": "pause-key",
+            // The checks put each job in a chosen partition.
+            "corelog.partitioner": "client",
             "corelog.retry.max.attempts": ATTEMPTS.to_string(),
             "corelog.retry.backoff.ms": "20",
         });

@@ -1,0 +1,213 @@
+//! Holds a publish until its topic's candidate partitioners are narrowed to those that agree with its keys
+//! ([`crate::metadata::placement`]), and reports the producers that agree with none.
+//!
+//! Invariants:
+//! 1. A publish never overtakes a held one of the same partition. If the first times out, those behind it fail too.
+//! 2. Holding decides nothing. The keys are checked again right before the append.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::cutovers::judge_keys;
+use crate::batch_validation::VerifiedBatch;
+use crate::context::{Context, CoreSettings};
+use crate::effect::{Effect, Report};
+use crate::fairness::{Share, SharedLimit};
+use crate::ids::{PartitionId, TenantId, TopicId};
+use crate::metadata::TopicTag;
+use crate::metadata::placement::{PartitionerConflict, RecentConflict, Verdict};
+use crate::partition::{Partitions, Replica};
+use crate::producer::SequenceCheck;
+use crate::rejection::Rejection;
+use crate::request::{Publish, RequestId};
+use crate::time::Monotonic;
+
+/// The minimum size with which a held publish counts, in bytes. It bounds their number.
+const PUBLISH_BYTES_MIN: usize = 1 << 10;
+/// Maximum time for which a publish is held, in milliseconds. It covers a change of the controller.
+const HOLD_MS_MAX: u64 = 10_000;
+/// The minimum interval between two reports of a topic's conflicts, in milliseconds.
+const REPORT_INTERVAL_MS: u64 = 60_000;
+
+/// The held publishes of one core.
+#[derive(Debug)]
+pub(super) struct Placements {
+    held: BTreeMap<PartitionId, VecDeque<Held>>,
+    limit: SharedLimit,
+    /// The states of topics from which this core has proposed to narrow since the last maintenance.
+    proposed: BTreeMap<TopicId, TopicTag>,
+    /// When the next conflict of a topic may be reported.
+    next_reports: BTreeMap<TopicId, Monotonic>,
+}
+
+#[derive(Debug)]
+struct Held {
+    id: RequestId,
+    publish: Publish,
+    tenant: TenantId,
+    expires_at: Monotonic,
+}
+
+/// A publish that is not held, or no longer.
+pub(super) struct Released {
+    pub id: RequestId,
+    pub publish: Publish,
+    /// Set if the publish must be rejected instead of served.
+    pub rejection: Option<Rejection>,
+}
+
+impl Placements {
+    pub fn new(settings: &CoreSettings) -> Self {
+        Self {
+            held: BTreeMap::new(),
+            limit: SharedLimit::new((settings.memory_bytes / 8).max(1 << 20)),
+            proposed: BTreeMap::new(),
+            next_reports: BTreeMap::new(),
+        }
+    }
+
+    /// Whether [`Self::admit`] could hold or report the publish.
+    pub fn concerns(&self, publish: &Publish) -> bool {
+        publish
+            .key_check
+            .is_some_and(|check| check.hashes.is_some())
+            || self.held.contains_key(&publish.partition)
+    }
+
+    /// Holds a publish if necessary. Otherwise returns it.
+    pub fn admit(
+        &mut self,
+        id: RequestId,
+        publish: Publish,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Option<Released> {
+        let partition = publish.partition;
+        if !self.held.contains_key(&partition) && !self.must_wait(&publish, partitions, cx) {
+            return Some(Released {
+                id,
+                publish,
+                rejection: None,
+            });
+        }
+        let tenant = Share::of_topic(&cx.env.image, partition.topic).tenant;
+        if self.limit.used(tenant) > 0 && !self.limit.fits(tenant, cost(&publish)) {
+            return Some(Released {
+                id,
+                publish,
+                rejection: Some(Rejection::Overloaded),
+            });
+        }
+        self.limit.add(tenant, cost(&publish));
+        self.held.entry(partition).or_default().push_back(Held {
+            id,
+            expires_at: publish.deadline.min(cx.now.plus_ms(HOLD_MS_MAX)),
+            publish,
+            tenant,
+        });
+        None
+    }
+
+    /// Returns the publishes that no longer wait, in the order of their arrival at each partition.
+    pub fn release(&mut self, partitions: &mut Partitions, cx: &mut Context) -> Vec<Released> {
+        let mut released = Vec::new();
+        for (partition, mut queue) in core::mem::take(&mut self.held) {
+            let mut rejection = None;
+            while let Some(held) = queue.pop_front() {
+                if rejection.is_none() && self.must_wait(&held.publish, partitions, cx) {
+                    if cx.now < held.expires_at {
+                        queue.push_front(held);
+                        self.held.insert(partition, queue);
+                        break;
+                    }
+                    rejection = Some(Rejection::PartitionerUndecided);
+                }
+                self.limit.release(held.tenant, cost(&held.publish));
+                released.push(Released {
+                    id: held.id,
+                    publish: held.publish,
+                    rejection,
+                });
+            }
+        }
+        released
+    }
+
+    /// Lets the next [`Self::release`] repeat proposals, which may have been lost. Called once a second.
+    pub fn maintain(&mut self, now: Monotonic) {
+        self.proposed.clear();
+        self.next_reports.retain(|_, next| *next > now);
+    }
+
+    /// Whether the candidates must be narrowed before the publish. Proposes that, or records a conflict.
+    fn must_wait(
+        &mut self,
+        publish: &Publish,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> bool {
+        let env = cx.env;
+        let Some(topic) = env.image.topic(publish.partition.topic) else {
+            return false;
+        };
+        let verdict = judge_keys(publish, topic);
+        if !matches!(verdict, Verdict::Narrow(_) | Verdict::Conflict(_)) || env.is_stopping {
+            return false;
+        }
+        let replica = partitions.get_mut(publish.partition);
+        let Some(leader) = replica.filter(|replica| may_append(publish, replica, cx)) else {
+            return false;
+        };
+        match verdict {
+            Verdict::Narrow(remaining) => {
+                let tag = topic.tag();
+                if self.proposed.insert(topic.id, tag) != Some(tag) {
+                    cx.emit(Effect::Propose(topic.narrowing(remaining)));
+                }
+                true
+            }
+            Verdict::Conflict(conflict) => {
+                self.record(conflict, &topic.name, leader, cx);
+                false
+            }
+            _ => false,
+        }
+    }
+
+    fn record(
+        &mut self,
+        conflict: PartitionerConflict,
+        topic_name: &str,
+        leader: &mut Replica,
+        cx: &mut Context,
+    ) {
+        let (partition, time_ms) = (leader.partition(), cx.env.now.wall.0);
+        leader.recent_conflict = Some(RecentConflict { conflict, time_ms });
+        cx.counters.partitioner_conflicts[conflict.suspect()] += 1;
+        let next_report = self.next_reports.entry(partition.topic).or_insert(cx.now);
+        if *next_report <= cx.now {
+            *next_report = cx.now.plus_ms(REPORT_INTERVAL_MS);
+            let report = Report::PartitionerConflict(partition, topic_name.into(), conflict);
+            cx.emit(Effect::Report(report));
+        }
+    }
+}
+
+/// Whether the replica could append the publish. Otherwise its keys say nothing about the topic's producers.
+fn may_append(publish: &Publish, replica: &Replica, cx: &Context) -> bool {
+    let is_new = |batch: &VerifiedBatch| {
+        !matches!(
+            replica.producers().check(&batch.header),
+            SequenceCheck::Duplicate(_)
+                | SequenceCheck::OldDuplicate { .. }
+                | SequenceCheck::Fenced
+        )
+    };
+    replica.check_publish(publish, cx.env).is_ok()
+        && replica.check_mirror(&publish.batches).is_ok()
+        && publish.batches.batches().iter().all(is_new)
+}
+
+fn cost(publish: &Publish) -> usize {
+    publish.batches.bytes().len().max(PUBLISH_BYTES_MIN)
+}

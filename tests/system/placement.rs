@@ -1,0 +1,344 @@
+//! One key has one partition, whichever clients publish, as specified in `docs/partitions.md`.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::process::{Command, Output, Stdio};
+
+use corelog_batch::KeyHash;
+use corelog_client::core::{ProducerRecord, ProducerSettings};
+use corelog_client::tokio::Producer;
+use corelog_tests::clients::{self, Load};
+use corelog_tests::wait;
+use serde_json::{Value, json};
+
+use crate::delivery::Fixture;
+use crate::partitions::{block_on, connect, grow};
+
+const TOPIC: &str = "/v1/topics/t";
+const PUBLISH: &str = "/v1/topics/t/messages:publish";
+
+fn create_ordered(fixture: &Fixture, partitions: usize) {
+    fixture.create_topic("t", partitions, json!({ "corelog.key_order": "strict" }));
+}
+
+fn partition(hash: KeyHash, key: &str, count: u32) -> u32 {
+    hash.of(key.as_bytes()) % count
+}
+
+/// Keys that the three hashes put in three different partitions of `count`.
+fn disputed_keys(count: u32) -> impl Iterator<Item = String> {
+    (0..).map(|number| format!("k{number}")).filter(move |key| {
+        let [java, librdkafka, sarama] = KeyHash::ALL.map(|hash| partition(hash, key, count));
+        java != librdkafka && librdkafka != sarama && sarama != java
+    })
+}
+
+/// Runs a `corelog` command, and returns its output and exit status.
+fn corelog(fixture: &Fixture, arguments: &str) -> String {
+    let script = format!("set +e; corelog {arguments} 2>&1; echo status $?");
+    crate::readme::run(&script, &fixture.cluster.addresses().join(","))
+}
+
+/// Publishes over the Kafka protocol, like a client that has chosen `partition`.
+fn publish_to(fixture: &Fixture, key: &str, partition: u32) -> String {
+    corelog(fixture, &format!("publish t value -k {key} -p {partition}"))
+}
+
+/// Returns the partition that the broker has chosen.
+fn publish_over_http(fixture: &Fixture, key: &str) -> Value {
+    let body = json!({ "messages": [{ "message_key": key, "payload": "value" }] });
+    fixture.post(PUBLISH, body)["messages"][0]["partition"].take()
+}
+
+#[track_caller]
+fn wait_for_partitioners(fixture: &Fixture, expected: &[&str]) {
+    wait::for_state(
+        || fixture.request("GET", TOPIC, &Value::Null).1["placement"].take(),
+        |placement| placement["partitioners"] == json!(expected),
+    );
+}
+
+fn high_watermarks(fixture: &Fixture) -> Vec<u64> {
+    let topic = fixture.get(TOPIC);
+    let states = topic["partition_states"].as_array().unwrap().iter();
+    Vec::from_iter(states.map(|state| state["high_watermark"].as_u64().unwrap()))
+}
+
+/// Adds partitions, and waits until they accept records.
+fn grow_completely(fixture: &Fixture, total: u32) {
+    grow(fixture, total.into());
+    let messages = (0..total).map(|index| json!({ "partition": index, "payload": "unkeyed" }));
+    let body = json!({ "messages": Vec::from_iter(messages) });
+    wait::until("every partition accepts records", || {
+        fixture.request("POST", PUBLISH, &body).1["failed"] == 0
+    });
+}
+
+fn all_clients_follow_the_first(mut fixture: Fixture, hash: KeyHash) {
+    create_ordered(&fixture, 6);
+    wait_for_partitioners(&fixture, &["murmur2", "crc32", "fnv1a"]);
+    let key = disputed_keys(6).next().unwrap();
+    let owner = partition(hash, &key, 6);
+    let bootstrap = fixture.cluster.addresses().join(",");
+    block_on(async {
+        let producer = Producer::start(connect(&bootstrap).await, ProducerSettings::default());
+        producer.publish(&ProducerRecord::to("t")).await.unwrap();
+        assert!(publish_to(&fixture, &key, owner).ends_with("status 0\n"));
+        // This producer still has the metadata from before the partitioner was known.
+        let record = ProducerRecord {
+            key: Some(key.as_bytes()),
+            ..ProducerRecord::to("t")
+        };
+        let stored = producer.publish(&record).await.unwrap();
+        assert_eq!(stored.partition, owner.cast_signed());
+    });
+    assert_eq!(publish_over_http(&fixture, &key), owner);
+
+    fixture.restart();
+    wait_for_partitioners(&fixture, &[hash.name()]);
+    grow_completely(&fixture, 12);
+    for key in disputed_keys(12).take(4) {
+        let owner = partition(hash, &key, 12);
+        let before = high_watermarks(&fixture)[owner as usize];
+        assert!(publish_to(&fixture, &key, owner).ends_with("status 0\n"));
+        assert_eq!(publish_over_http(&fixture, &key), owner);
+        corelog(&fixture, &format!("publish t value -k {key}"));
+        assert_eq!(high_watermarks(&fixture)[owner as usize], before + 3);
+    }
+}
+
+#[test]
+fn all_clients_follow_librdkafka_on_one_broker() {
+    all_clients_follow_the_first(Fixture::standalone(), KeyHash::Crc32);
+}
+
+#[test]
+fn all_clients_follow_sarama_in_three_zones() {
+    all_clients_follow_the_first(Fixture::zones(), KeyHash::Fnv1a);
+}
+
+#[test]
+fn one_of_several_racing_partitioners_wins_in_three_zones() {
+    let fixture = Fixture::zones();
+    create_ordered(&fixture, 6);
+    fixture.cluster.spread_leaders("t", 6).unwrap();
+    let (key, fixture) = (&disputed_keys(6).next().unwrap(), &fixture);
+    let outputs = std::thread::scope(|scope| {
+        let publish = |hash| scope.spawn(move || publish_to(fixture, key, partition(hash, key, 6)));
+        KeyHash::ALL
+            .map(publish)
+            .map(|thread| thread.join().unwrap())
+    });
+    let stored = outputs
+        .iter()
+        .filter(|output| output.ends_with("status 0\n"));
+    assert_eq!(stored.count(), 1, "{outputs:?}");
+    assert_eq!(high_watermarks(fixture).iter().sum::<u64>(), 1);
+}
+
+#[test]
+fn conflict_stores_nothing_and_is_explained() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic(
+        "t",
+        6,
+        json!({ "corelog.on_failure": "converge-by-version" }),
+    );
+    let key = disputed_keys(6).next().unwrap();
+    publish_over_http(&fixture, &key);
+    let foreign = partition(KeyHash::Crc32, &key, 6);
+    let explanation = "seems to use crc32 (the default of librdkafka); make it use murmur2";
+    let error = publish_to(&fixture, &key, foreign);
+    assert!(error.contains(explanation), "{error}");
+    assert_eq!(high_watermarks(&fixture).iter().sum::<u64>(), 1);
+
+    assert_eq!(
+        fixture.get(TOPIC)["placement"]["conflict"]["partitioner"],
+        "crc32"
+    );
+    let description = corelog(&fixture, "topic describe t");
+    assert!(description.contains(explanation), "{description}");
+    wait::until("the conflict is logged", || {
+        fixture.broker().log_tail().contains(explanation)
+    });
+    let metrics = fixture
+        .broker()
+        .http()
+        .unwrap()
+        .request("GET", "/metrics", b"")
+        .unwrap();
+    let sample = r#"corelog_partitioner_conflicts_total{partitioner="crc32"} 1"#;
+    assert!(String::from_utf8_lossy(&metrics.body).contains(sample));
+
+    let refused = corelog(&fixture, "topic alter t -c corelog.partitioner=crc32");
+    assert!(refused.contains("set it to client first"), "{refused}");
+    corelog(&fixture, "topic alter t -c corelog.partitioner=client");
+    assert!(publish_to(&fixture, &key, foreign).ends_with("status 0\n"));
+    corelog(&fixture, "topic alter t -c corelog.partitioner=crc32");
+    assert_eq!(publish_over_http(&fixture, &key), foreign);
+}
+
+#[test]
+fn checks_start_with_the_contract() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 6, json!({}));
+    let key = disputed_keys(6).next().unwrap();
+    let publish =
+        |hash| publish_to(&fixture, &key, partition(hash, &key, 6)).ends_with("status 0\n");
+    assert_eq!(KeyHash::ALL.map(publish), [true; 3]);
+    assert_eq!(fixture.get(TOPIC).get("placement"), None);
+    fixture.call(
+        "PATCH",
+        TOPIC,
+        &json!({ "settings": { "corelog.on_failure": "pause-key" } }),
+    );
+    assert!(publish(KeyHash::Fnv1a));
+    assert_eq!(KeyHash::ALL.map(publish), [false, false, true]);
+
+    // A paused key is found in the partition of the topic's partitioner.
+    let earliest = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
+    let other = disputed_keys(6).nth(1).unwrap();
+    publish_over_http(&fixture, &other);
+    fixture.call("PATCH", "/v1/groups/g/settings", &earliest);
+    wait::until("the key is paused and skipped", || {
+        for message in fixture.poll("g", "t", 10) {
+            if message["message_key"] == other.as_str() {
+                fixture.nack("g", &[message], "permanent", "broken");
+            }
+        }
+        let skip = json!({ "topic": "t", "message_key": other });
+        fixture.request("POST", "/v1/groups/g/keys:skip", &skip).0 == 200
+    });
+}
+
+#[test]
+fn mirror_has_the_candidates_of_its_source() {
+    let (source, target) = (Fixture::standalone(), Fixture::standalone());
+    create_ordered(&source, 2);
+    let _mirror = crate::mirror::start(&source, &target);
+    wait_for_partitioners(&target, &["murmur2", "crc32", "fnv1a"]);
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let key = keys.find(|key| KeyHash::ALL.map(|hash| partition(hash, key, 2)) == [1, 0, 0]);
+    publish_to(&source, &key.unwrap(), 0);
+    wait_for_partitioners(&target, &["crc32", "fnv1a"]);
+
+    grow_completely(&source, 4);
+    let mut keys = disputed_keys(4);
+    let key = keys
+        .find(|key| partition(KeyHash::Fnv1a, key, 4) >= 2)
+        .unwrap();
+    publish_to(&source, &key, partition(KeyHash::Fnv1a, &key, 4));
+    wait_for_partitioners(&target, &["fnv1a"]);
+    assert_eq!(target.get(TOPIC)["partitions"], 4);
+}
+
+/// Publishes one record for each key with librdkafka's default settings.
+fn kcat(fixture: &Fixture, keys: &[String], arguments: &[&str]) -> Output {
+    let mut kcat = Command::new("kcat")
+        .args([
+            "-P",
+            "-b",
+            &fixture.broker().kafka_address(),
+            "-t",
+            "t",
+            "-K",
+            ":",
+        ])
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut input = kcat.stdin.take().unwrap();
+    for key in keys {
+        writeln!(input, "{key}:value").unwrap();
+    }
+    drop(input);
+    kcat.wait_with_output().unwrap()
+}
+
+#[test]
+#[ignore = "requires kcat"]
+fn default_librdkafka_keeps_working_when_one_partition_grows() {
+    let fixture = Fixture::standalone();
+    create_ordered(&fixture, 1);
+    let keys = Vec::from_iter((0..100).map(|number| format!("k{number}")));
+    assert!(kcat(&fixture, &keys, &[]).status.success());
+    grow_completely(&fixture, 4);
+
+    // With old metadata, it sends a key to the partition that murmur2 happens to choose. That must decide nothing.
+    let mut disputed = disputed_keys(4);
+    let moved = disputed.find(|key| partition(KeyHash::Murmur2, key, 4) == 0);
+    assert!(
+        !kcat(&fixture, &[moved.unwrap()], &["-p", "0"])
+            .status
+            .success()
+    );
+    wait_for_partitioners(&fixture, &["murmur2", "crc32", "fnv1a"]);
+
+    let output = kcat(&fixture, &keys, &["-z", "zstd"]);
+    assert!(output.status.success(), "{output:?}");
+    wait_for_partitioners(&fixture, &["crc32"]);
+    // librdkafka sends an empty key to any partition.
+    assert!(
+        kcat(&fixture, &[String::new()], &["-p", "3"])
+            .status
+            .success()
+    );
+    assert!(
+        !kcat(&fixture, &keys, &["-X", "partitioner=fnv1a_random"])
+            .status
+            .success()
+    );
+}
+
+#[test]
+#[ignore = "requires kcat"]
+fn fnv1a_matches_the_sarama_partitioner_of_librdkafka() {
+    let fixture = Fixture::standalone();
+    create_ordered(&fixture, 7);
+    let keys = Vec::from_iter((0..1_000).map(|number| format!("k{number}")));
+    let output = kcat(&fixture, &keys, &["-X", "partitioner=fnv1a_random"]);
+    assert!(output.status.success(), "{output:?}");
+    wait_for_partitioners(&fixture, &["fnv1a"]);
+}
+
+#[test]
+#[ignore = "requires the full client matrix"]
+fn http_follows_each_kafka_client_before_and_after_growth() {
+    for client in clients::installed() {
+        let fixture = Fixture::standalone();
+        let bootstrap = fixture.broker().kafka_address();
+        create_ordered(&fixture, 3);
+        let load = |prefix| Load {
+            topic: "t",
+            prefix,
+            codecs: &["lz4"],
+            count: 20,
+            pause_ms: 0,
+        };
+        client.produce(&bootstrap, &load("before"));
+        grow(&fixture, 6);
+        for key in (0..40).map(|number| format!("http-{number}")) {
+            publish_over_http(&fixture, &key);
+        }
+        client.produce(&bootstrap, &load("after"));
+
+        let mut consumer = client.consume(&bootstrap, "t", None);
+        let after = |record: &clients::Record| record.key.starts_with("after");
+        consumer.wait("the records after the growth", |consumer| {
+            consumer
+                .records()
+                .iter()
+                .filter(|record| after(record))
+                .count()
+                == load("after").len()
+        });
+        let records = consumer.close().into_iter().filter(after);
+        for (key, owner) in
+            BTreeMap::from_iter(records.map(|record| (record.key, record.partition)))
+        {
+            assert_eq!(publish_over_http(&fixture, &key), owner, "{}", client.name);
+        }
+    }
+}
