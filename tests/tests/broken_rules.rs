@@ -176,6 +176,8 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::MovedKeyRejected | Rule::NarrowedBeforeAppend => (cutovers::MOVED_KEYS, Cutovers),
         Rule::SourcesCommitted => (cutovers::DRAINING, Cutovers),
         Rule::VersionedCutover => (delivery::KEY_ORDER, Cutovers),
+        Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
+        Rule::DrainedByKey => (delivery::STARVATION, Cutovers),
         Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Cutovers),
     }
 }

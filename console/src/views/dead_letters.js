@@ -84,8 +84,10 @@ function PausedKeys({ group, topic, onRedrive }) {
       <button class="caution" onClick=${() => setSkipped(it)}>Skip…</button>
     </div>
   `;
-  const state = (it) =>
-    it.retry_at_ms === null ? "dead-lettered" : `retry at ${format.clock(Number(it.retry_at_ms))}`;
+  const state = ({ waits_for, retry_at_ms }) => {
+    if (waits_for) return `held for partition ${waits_for.partition}, offset ${format.offset(waits_for.offset)}`;
+    return retry_at_ms === null ? "dead-lettered" : `retry at ${format.clock(Number(retry_at_ms))}`;
+  };
   const columns = [
     ["Key", (it) => html`<${Key} message=${it} />`, "nowrap"],
     ["Partition", (it) => it.partition, "number"],
@@ -93,8 +95,8 @@ function PausedKeys({ group, topic, onRedrive }) {
     ["Attempts", (it) => it.attempts, "number"],
     ["Waiting", (it) => format.count(it.waiting), "number"],
     ["State", state, "nowrap"],
-    ["Last error", (it) => failure(it), "preview"],
-    ["Actions", actions, "number"],
+    ["Last error", (key) => (key.waits_for ? "–" : failure(key)), "preview"],
+    ["Actions", (key) => (key.waits_for ? "–" : actions(key)), "number"],
   ];
   const rowKey = (it) => `${it.partition}/${it.offset}`;
   return html`

@@ -32,6 +32,9 @@ pub struct ShareSettings {
     pub recent_settlements_max: usize,
     /// The number of offsets for which dead letters of a consumer group are deduplicated.
     pub reported_offsets_max: usize,
+    /// The number of unfinished keys that the sources of an added partition hand over at once. With more, the partition
+    /// asks for this many of its own keys at a time.
+    pub handover_keys_max: usize,
     /// Maximum memory for message content, in bytes.
     pub buffer_bytes: usize,
     /// Maximum size of a read, in bytes.
@@ -66,6 +69,7 @@ impl Default for ShareSettings {
             redriven_ready_max: 1_024,
             recent_settlements_max: 4_096,
             reported_offsets_max: 16_384,
+            handover_keys_max: 1_024,
             buffer_bytes: 16 << 20,
             read_bytes: 1 << 20,
             copy_reads_max: 32,

@@ -185,10 +185,49 @@ pub enum ShareAction {
     /// Whether all messages below this offset are finished, including those in the partition's own sources. Only for brokers.
     #[n(9)]
     IsDrained(#[n(0)] Offset),
+    /// Finds the keys that an added partition must hold. Only for brokers, from feature level 10.
+    #[n(10)]
+    FindUnfinished(#[n(0)] KeyQuery),
     /// Leases nothing to a worker for a few seconds, because another retry log of the group has a suspect for it. `None`
     /// cancels that log's reservation. Only for brokers, from feature level 10.
     #[n(16)]
     Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerId>),
+}
+
+/// Asks a source which keys have unfinished messages below a cutover offset. Keys are hashed with the subscription's secret.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct KeyQuery {
+    /// The cutover offset.
+    #[n(0)]
+    pub below: Offset,
+    /// The keys that the response must cover.
+    #[n(1)]
+    pub keys: Vec<u64>,
+    /// The response covers all keys if that takes at most this many entries.
+    #[n(2)]
+    pub listed_max: usize,
+}
+
+/// The response to a [`KeyQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct UnfinishedKeys {
+    /// The hash of each unfinished key, and the offset of its oldest unfinished message.
+    #[n(0)]
+    pub keys: BTreeMap<u64, Offset>,
+    /// Whether the response covers all keys, and not only those of the query.
+    #[n(1)]
+    pub is_complete: bool,
+}
+
+/// An offset in a partition that had keys before a cutover moved them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SourcePosition {
+    /// The partition.
+    #[n(0)]
+    pub partition: PartitionIndex,
+    /// The offset.
+    #[n(1)]
+    pub offset: Offset,
 }
 
 /// Why a share session ended.
@@ -319,6 +358,9 @@ pub enum ShareResponse {
     /// Response to [`ShareAction::IsDrained`].
     #[n(7)]
     Drained(#[n(0)] bool),
+    /// Response to [`ShareAction::FindUnfinished`]. `None` if the group has not read up to the cutover offset.
+    #[n(8)]
+    Unfinished(#[n(0)] Option<UnfinishedKeys>),
     /// Response to [`ShareAction::Reserve`].
     #[n(16)]
     Reserved(#[n(0)] WorkerState),
@@ -383,6 +425,12 @@ pub struct ShareStatus {
     /// The dead letters that all redrives of the subscription have left out.
     #[cbor(n(14), default)]
     pub not_redriven: NotRedriven,
+    /// Keys that wait for their earlier messages in another partition.
+    #[cbor(n(15), default)]
+    pub held_keys: u64,
+    /// With [`Stall::Draining`], the source and the cutover offset that the partition waits for.
+    #[n(16)]
+    pub waits_for: Option<SourcePosition>,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].
@@ -428,7 +476,7 @@ pub enum Stall {
     /// The source partition or the retry log cannot be read.
     #[n(4)]
     Unreadable,
-    /// A cutover added the partition, and one of its sources has unfinished messages below the cutover offset.
+    /// A cutover added the partition, and the group has not reached the cutover offset of one of its sources.
     #[n(5)]
     Draining,
 }
@@ -490,7 +538,7 @@ pub struct RedriveProgress {
     pub expired: BTreeMap<PartitionIndex, u64>,
 }
 
-/// A key or partition that is blocked by a failed message.
+/// A key or partition that is blocked by a failed message, or a key that is held for an earlier partition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PausedKey {
     /// The key of the failed message. A long key is truncated.
@@ -517,4 +565,8 @@ pub struct PausedKey {
     /// The time of the next attempt, or `None` if the message was dead-lettered.
     #[n(7)]
     pub retry_at_ms: Option<u64>,
+    /// For a held key, its oldest unfinished message in an earlier partition. The message at `offset` has then not been
+    /// delivered, and the fields that describe its failure are unused.
+    #[n(8)]
+    pub waits_for: Option<SourcePosition>,
 }

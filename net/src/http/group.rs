@@ -35,6 +35,7 @@ use super::limits::LEASE_MS_DEFAULT;
 use super::limits::TOPICS_MAX;
 #[cfg(test)]
 use super::openapi::schema;
+use super::paused::SourcePositionView;
 use super::problem::{ItemProblem, Problem};
 use super::response::HttpResponse;
 
@@ -392,10 +393,13 @@ struct ShareView {
     retrying: u64,
     delayed: u64,
     paused_keys: u64,
+    held_keys: u64,
     dead_letters_pending: u64,
     source_cursor: u64,
     #[cfg_attr(test, schema(required, value_type = Option<schema::Stall>))]
     stall: Option<&'static str>,
+    #[cfg_attr(test, schema(required))]
+    waits_for: Option<SourcePositionView>,
     delivered: u64,
     redelivered: u64,
     acked: u64,
@@ -414,9 +418,11 @@ impl ShareView {
             retrying: status.retrying,
             delayed: status.delayed,
             paused_keys: status.paused_keys,
+            held_keys: status.held_keys,
             dead_letters_pending: status.dead_letters_pending,
             source_cursor: status.source_cursor.get(),
             stall: status.stall.map(Stall::name),
+            waits_for: status.waits_for.map(SourcePositionView::new),
             delivered: status.totals.delivered,
             redelivered: status.totals.redelivered,
             acked: status.totals.acked,

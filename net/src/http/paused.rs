@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionIndex};
-use corelog_engine::share::PausedKey;
+use corelog_engine::share::{PausedKey, SourcePosition};
 use serde::{Deserialize, Serialize};
 
 use super::limits::PAGE_SIZE_DEFAULT;
@@ -83,11 +83,30 @@ struct PausedKeyView<'a> {
     message_key_base64: Option<Base64<'a>>,
     since_ms: u64,
     attempts: u32,
-    error_class: &'static str,
+    #[cfg_attr(test, schema(required))]
+    error_class: Option<&'static str>,
     error: &'a str,
     waiting: u64,
     #[cfg_attr(test, schema(required))]
     retry_at_ms: Option<u64>,
+    #[cfg_attr(test, schema(required))]
+    waits_for: Option<SourcePositionView>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourcePosition))]
+pub(super) struct SourcePositionView {
+    partition: u32,
+    offset: u64,
+}
+
+impl SourcePositionView {
+    pub(super) fn new(position: SourcePosition) -> Self {
+        Self {
+            partition: position.partition.get(),
+            offset: position.offset.get(),
+        }
+    }
 }
 
 /// Returns 200 with the first `size` entries. The entry after them starts the next page.
@@ -107,10 +126,11 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
             message_key_base64,
             since_ms: it.since_ms,
             attempts: it.attempts,
-            error_class: it.error_class.name(),
+            error_class: it.waits_for.is_none().then(|| it.error_class.name()),
             error: &it.error,
             waiting: it.waiting,
             retry_at_ms: it.retry_at_ms,
+            waits_for: it.waits_for.map(SourcePositionView::new),
         }
     });
     let next_page_token = entries

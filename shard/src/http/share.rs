@@ -285,11 +285,20 @@ pub(super) async fn reset(
         let offsets =
             BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
         let topic = service.subscribe_at(group, source.topic, &offsets).await?;
-        let resets = offsets
-            .into_iter()
-            .map(|(partition, offset)| (PartitionId { topic, partition }, ResetShare(offset)));
-        for result in service.call_shares(resets).await {
-            result?;
+        // An added partition asks its sources for their unfinished keys, so they must be reset first.
+        let mut by_epoch: BTreeMap<u32, Vec<_>> = BTreeMap::new();
+        for (partition, offset) in offsets {
+            let epoch = service.slot_epoch_of(PartitionId {
+                partition,
+                ..*source
+            });
+            let reset = (PartitionId { topic, partition }, ResetShare(offset));
+            by_epoch.entry(epoch).or_default().push(reset);
+        }
+        for resets in by_epoch.into_values() {
+            for result in service.call_shares(resets).await {
+                result?;
+            }
         }
     }
     Ok(previous)

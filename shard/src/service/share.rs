@@ -71,6 +71,14 @@ impl Service {
         })
     }
 
+    /// The slot epoch in which a partition was added, or zero if no cutover added it.
+    pub fn slot_epoch_of(&self, source: PartitionId) -> u32 {
+        self.shard.image(|image| {
+            let map = image.slot_map(source.topic);
+            map.map_or(0, |map| map.epoch_of(source.partition.get()))
+        })
+    }
+
     /// Performs an operation on the leader of a retry log.
     pub fn call_share<O: ShareOperation>(
         &self,
@@ -250,7 +258,10 @@ impl Service {
             | ShareAction::Reset(_)
             | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
             // Brokers send these actions without a principal.
-            ShareAction::FindHeld(_) | ShareAction::Reserve(..) | ShareAction::IsDrained(_) => {
+            ShareAction::FindHeld(_)
+            | ShareAction::Reserve(..)
+            | ShareAction::IsDrained(_)
+            | ShareAction::FindUnfinished(_) => {
                 return Err(Rejection::ClusterAuthorizationFailed(None));
             }
         };

@@ -67,6 +67,7 @@ pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), 
         .pages(&path, query, "paused", usize::MAX)?;
     output.list(&paused, |paused| {
         let rows = paused.iter().map(|entry| {
+            let source = &entry["waits_for"];
             [
                 cell(bytes_text(entry, "message_key")),
                 cell(&entry["partition"]),
@@ -75,6 +76,10 @@ pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), 
                 cell(&entry["waiting"]),
                 time_cell(&entry["since_ms"]),
                 match &entry["retry_at_ms"] {
+                    _ if !source.is_null() => cell(format!(
+                        "held for partition {} offset {}",
+                        source["partition"], source["offset"]
+                    )),
                     Value::Null => cell("dead-lettered").with_severity(Severity::Bad),
                     at_ms => time_cell(at_ms),
                 },

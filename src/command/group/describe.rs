@@ -246,11 +246,34 @@ fn format_description(description: &GroupDescription) -> String {
     }
     let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
     text.extend(tables.iter().map(|table| format!("\n\n{table}")));
+    text.extend(positions.iter().filter_map(share_wait_note));
     if positions.iter().any(|position| position.past_end) {
         text += "\n\nAn offset is past the end of its partition, so the group can miss the next \
                  records. Correct it with `corelog group reset`.";
     }
     text
+}
+
+/// Says what an added partition of a share group waits for.
+fn share_wait_note(position: &PartitionPosition) -> Option<String> {
+    let PartitionPosition {
+        topic,
+        partition,
+        share,
+        ..
+    } = position;
+    let source = &share["waits_for"];
+    if !source.is_null() {
+        return Some(format!(
+            "\n\n{topic}/{partition} waits until the group reaches offset {} of partition {}.",
+            source["offset"], source["partition"]
+        ));
+    }
+    let held = share["held_keys"].as_u64().filter(|count| *count > 0)?;
+    Some(format!(
+        "\n\n{topic}/{partition} holds {} with unfinished messages in an earlier partition. See `corelog group paused`.",
+        pluralize(held, "key", "keys")
+    ))
 }
 
 fn lag_table(positions: &[PartitionPosition]) -> Table {
@@ -301,6 +324,7 @@ fn share_table(positions: &[PartitionPosition]) -> Table {
             field("retrying"),
             field("delayed"),
             field("paused_keys"),
+            field("held_keys"),
             field("dead_lettered"),
             field("stall"),
         ]
@@ -313,6 +337,7 @@ fn share_table(positions: &[PartitionPosition]) -> Table {
             "RETRYING",
             "DELAYED",
             "PAUSED",
+            "HELD",
             "DEAD-LETTERED",
             "STALL",
         ],

@@ -244,7 +244,8 @@ impl Shares {
             ShareAction::Describe
             | ShareAction::ListPaused(..)
             | ShareAction::Reserve(..)
-            | ShareAction::IsDrained(_) => self.logs.readable(log, partitions, cx.env)?,
+            | ShareAction::IsDrained(_)
+            | ShareAction::FindUnfinished(_) => self.logs.readable(log, partitions, cx.env)?,
             _ => self.logs.writable(log, partitions, cx.env)?,
         };
         state.handle(id, action, cx);

@@ -214,13 +214,17 @@ pub enum Rule {
     SourcesCommitted,
     /// A share group finishes the messages of a source even if retention has deleted them. If broken, deletion ends the wait.
     DeletedSourceDrained,
+    /// An unfinished key of a source holds back only that key. If broken, the whole added partition waits.
+    DrainedByKey,
+    /// A moved key waits for its unfinished messages in a source. If broken, it is delivered at once.
+    HeldKeyBlocked,
     /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
     VersionedCutover,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 90] = [
+    pub const ALL: [Self; 94] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -312,6 +316,8 @@ impl Rule {
         Self::NarrowedBeforeAppend,
         Self::SourcesCommitted,
         Self::DeletedSourceDrained,
+        Self::DrainedByKey,
+        Self::HeldKeyBlocked,
         Self::VersionedCutover,
     ];
 

@@ -55,6 +55,7 @@ pub(super) fn status(state: &State) -> ShareStatus {
         retrying: retries.saturating_sub(counts.parked - counts.delayed) + counts.failed,
         delayed: parked.count(Reason::Delayed).saturating_sub(counts.delayed),
         paused_keys: parked.count(Reason::Paused),
+        held_keys: state.held_keys.len() as u64,
         dead_letters_pending: state.dead_letters.len() as u64,
         totals: progress.totals.clone(),
         ..ShareStatus::default()
@@ -62,16 +63,30 @@ pub(super) fn status(state: &State) -> ShareStatus {
 }
 
 pub(super) fn list_paused(state: &State, from: Offset, limit: u32) -> Vec<PausedKey> {
-    let keys = state.parked.failures_from(from.0).filter_map(|failure| {
+    let limit = limit.min(LISTED_KEYS_MAX) as usize;
+    let waiting = |key| {
+        let backlog = state.backlogs.get(key).map_or(0, |backlog| backlog.count);
+        backlog + state.window.queue(key).count() as u64
+    };
+    let failed = state.parked.failures_from(from.0).filter_map(|failure| {
         let parked = state.parked.get(failure.offset.0)?;
-        let backlog = state.backlogs.get(parked.key).map_or(0, |it| it.count);
         Some(PausedKey {
-            waiting: backlog + state.window.queue(parked.key).count() as u64,
+            waiting: waiting(parked.key),
             retry_at_ms: (parked.reason != Reason::Paused).then_some(parked.due_ms),
             ..failure
         })
     });
-    keys.take(limit.min(LISTED_KEYS_MAX) as usize).collect()
+    let held = state
+        .held_keys
+        .listed_from(from.0)
+        .map(|(key, held)| PausedKey {
+            waiting: waiting(key),
+            ..held.clone()
+        });
+    let mut keys = Vec::from_iter(failed.take(limit).chain(held.take(limit)));
+    keys.sort_by_key(|key| key.offset);
+    keys.truncate(limit);
+    keys
 }
 
 /// The offset of the failed message that blocks `key`.

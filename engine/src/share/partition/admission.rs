@@ -2,7 +2,7 @@
 //! or is added to the backlog of its key.
 //!
 //! Invariants:
-//! 1. Under `pause-key`, no message in the window waits behind a parked message.
+//! 1. Under `pause-key`, no message in the window waits behind a parked message or for a held key.
 //! 2. A message that must wait for its key enters only while the window is less than half full, so hot
 //!    keys cannot fill it.
 
@@ -12,6 +12,7 @@ use corelog_batch::RecordRef;
 use siphasher::sip::SipHasher13;
 
 use super::Budget;
+use super::draining::Draining;
 use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
@@ -67,7 +68,7 @@ pub(super) fn key_has_capacity(
     let can_wait = queued < cx.settings.key_queue_max
         && window.counts().messages < cx.settings.window_messages_max as u64 / 2
         && window.memory_bytes() < cx.memory_bytes_max / 2;
-    (is_head || can_wait) && !state.parked.blocks(key, offset)
+    (is_head || can_wait) && !state.is_blocked(key, offset)
 }
 
 /// Returns the backlog with one more message.
@@ -97,12 +98,14 @@ pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -
 pub(super) fn advance(
     state: &mut State,
     source: &SourceCache,
+    draining: &mut Draining,
     budget: &mut Budget,
     cx: &mut ShareContext,
 ) -> bool {
     let start = state.progress.frontier;
     let mut step = Step {
         state,
+        draining,
         budget,
         records_left: cx.settings.scan_records,
         run: None,
@@ -134,6 +137,7 @@ pub(super) fn advance(
 /// Accumulates changes, so that a run or a backlog is logged once per transition.
 struct Step<'a> {
     state: &'a mut State,
+    draining: &'a mut Draining,
     budget: &'a mut Budget,
     records_left: usize,
     run: Option<(u64, Run)>,
@@ -163,7 +167,11 @@ impl Step<'_> {
                 run.message_bytes = batch.record_bytes() as u32;
             }
             let (count, end) = (run.count, run.end(offset));
-            if !self.admit(batch, offset, run, cx) {
+            if !self
+                .draining
+                .admit(offset, run.key, record.key, self.state, cx)
+                || !self.admit(batch, offset, run, cx)
+            {
                 return offset;
             }
             self.records_left = self.records_left.saturating_sub(count as usize);

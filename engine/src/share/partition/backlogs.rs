@@ -60,6 +60,12 @@ impl Backlogs {
         self.next(self.cursors.first()?.1)
     }
 
+    /// The keys whose cursor is below `offset`.
+    pub fn keys_below(&self, offset: u64) -> impl Iterator<Item = KeyHash> {
+        let cursors = self.cursors.range(..(offset, KeyHash::default()));
+        cursors.map(|(_, key)| *key)
+    }
+
     pub fn set(&mut self, key: KeyHash, backlog: Option<Backlog>) {
         let mut keeps_round = false;
         if let Some(old) = self.keys.remove(&key) {

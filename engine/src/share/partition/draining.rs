@@ -1,112 +1,463 @@
-//! Withholds a partition that a cutover added until the group has finished its sources up to their cutover offsets
-//! ([`crate::metadata::slots`]).
+//! Keeps the order of keys that a cutover has moved to this partition ([`crate::metadata::slots`]).
 //!
-//! The result is not stored. A new leader of the retry log queries the sources again.
+//! The *sources* are all partitions that had its keys, also those of earlier cutovers. In each *round*, the leader asks their
+//! retry logs which keys have unfinished messages below the cutover offsets. A source with few such keys lists them all.
+//! Otherwise it answers only for the keys in the query, which are the next keys at the frontier and a page of the held keys.
+//! A message of an unfinished key makes it a *held key* ([`super::held_keys`]), until a later round finds it finished.
+//!
+//! The whole partition waits for its sources instead under `pause-partition`, below [`FeatureLevel::KEY_ORDER`], and if its
+//! retry log has messages that were admitted below that level.
+//!
+//! Invariants:
+//! 1. With `Progress::checks_keys`, an ordered message passes the frontier only if its key is held, or a round has found the
+//!    key finished in every source. Without it, nothing is leased until all sources are drained.
+//! 2. Findings come only from complete rounds. Old findings are safe, because only a reset makes a finished key unfinished.
+//! 3. Held keys are durable. Findings are not, so a new leader admits no ordered message before its first round.
 
-use crate::ids::{PartitionId, PartitionIndex};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::iter::successors;
+
+use super::admission::key_hash;
+use super::entry::{Entry, KeyHash};
+use super::failures::listed_key;
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
 use crate::share::{
-    CallToken, ShareAction, ShareContext, ShareEffect, ShareResponse, SubscriptionKind,
+    CallToken, Contract, ErrorClass, KeyQuery, PausedKey, ShareAction, ShareContext, ShareEffect,
+    ShareResponse, SourcePosition, SubscriptionKind, UnfinishedKeys,
 };
 use crate::time::Monotonic;
 
-/// The interval between queries to a source that is not drained, in milliseconds.
+/// The interval between rounds while messages wait for a source, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 200;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
-    #[default]
-    Unchecked,
-    Querying,
-    WaitingUntil(Monotonic),
-    Drained,
+/// The interval between the rounds for consecutive pages of held keys, in milliseconds.
+const PAGE_INTERVAL_MS: u64 = 20;
+
+/// The interval between rounds while no message waits, in milliseconds.
+const IDLE_INTERVAL_MS: u64 = 5_000;
+
+/// The estimated memory of a key in the findings.
+const FINDING_BYTES: usize = 48;
+
+/// What the sources have reported in one round.
+#[derive(Debug, Default)]
+struct Findings {
+    /// The keys in the queries.
+    asked: BTreeSet<KeyHash>,
+    /// The oldest unfinished message of each reported key.
+    unfinished: BTreeMap<KeyHash, SourcePosition>,
+    /// Whether every source has listed all of its unfinished keys.
+    is_complete: bool,
 }
 
-/// Queries the retry logs of the sources, one at a time.
-#[derive(Debug, Default)]
-pub(super) struct Draining {
-    phase: Phase,
-    drained_sources: usize,
-    /// Whether the current source has reported unfinished messages, or could not be reached.
-    is_stalled: bool,
-    /// Whether the query in progress precedes a reset.
+impl Findings {
+    fn is_finished(&self, key: KeyHash) -> bool {
+        !self.unfinished.contains_key(&key) && (self.is_complete || self.asked.contains(&key))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        (self.asked.len() + self.unfinished.len()) * FINDING_BYTES
+    }
+}
+
+/// Queries the sources one at a time. One query is in flight.
+#[derive(Debug)]
+struct Round {
+    /// The index of the source that is being queried.
+    source: usize,
+    findings: Findings,
+    /// The held keys to update at the end.
+    page: Vec<KeyHash>,
+    /// Whether the round started before a reset.
     is_outdated: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Draining {
+    log: PartitionId,
+    /// The sources that are not drained, oldest first, or `None` until their cutover offsets are known.
+    sources: Option<Vec<SourcePosition>>,
+    findings: Option<Findings>,
+    round: Option<Round>,
+    last_round: Monotonic,
+    /// The first held key of the next page, unless it is the first page.
+    next_page: Option<KeyHash>,
+    /// Whether the frontier has stopped at a key that the findings do not cover.
+    is_frontier_waiting: bool,
+    /// The source at which the last round failed, because it has not reached its cutover offset or did not respond.
+    obstacle: Option<SourcePosition>,
 }
 
 impl Draining {
     pub const TOKEN: CallToken = CallToken(u64::MAX - 2);
 
-    /// Returns whether all sources of the retry log `log` are drained. Otherwise starts a query if one is due.
-    pub fn check(&mut self, log: PartitionId, cx: &mut ShareContext) -> bool {
-        match self.phase {
-            Phase::Drained => return true,
-            Phase::Querying => return false,
-            Phase::WaitingUntil(due) if cx.now.monotonic < due => return false,
-            Phase::Unchecked | Phase::WaitingUntil(_) => {}
+    pub fn new(log: PartitionId) -> Self {
+        Self {
+            log,
+            sources: None,
+            findings: None,
+            round: None,
+            last_round: Monotonic(0),
+            next_page: None,
+            is_frontier_waiting: false,
+            obstacle: None,
         }
-        // Other kinds deliver only redriven messages, and never read the sources. Versions ascend without a wait.
-        let map = cx.image.slot_map(cx.subscription.source);
-        let map = map.filter(|_| {
-            cx.subscription.kind == SubscriptionKind::Share && cx.policy.contract.is_ordered()
-        });
-        let next = map.and_then(|it| match holds(Rule::DeletedSourceDrained) {
-            true => it
-                .original_sources(log.partition.get())
-                .nth(self.drained_sources),
-            false => it.sources(log.partition.get()).nth(self.drained_sources),
-        });
-        self.phase = match next {
-            None => Phase::Drained,
-            Some((_, None)) => Phase::WaitingUntil(cx.now.monotonic.plus_ms(POLL_INTERVAL_MS)),
-            Some((source, Some(offset))) => {
-                let source = PartitionId {
-                    partition: PartitionIndex(source),
-                    ..log
-                };
-                let request = Request::Share(source, ShareAction::IsDrained(offset));
-                cx.effects
-                    .push(ShareEffect::Call(Self::TOKEN, source, request));
-                Phase::Querying
-            }
-        };
-        self.phase == Phase::Drained
     }
 
-    pub fn on_response(&mut self, result: &RequestResult, now: Monotonic) {
-        let is_drained = matches!(result, Ok(Response::Share(it)) if matches!(**it, ShareResponse::Drained(true)));
-        if self.is_outdated {
-            *self = Self::default();
-        } else if is_drained {
-            self.drained_sources += 1;
-            (self.phase, self.is_stalled) = (Phase::Unchecked, false);
-        } else {
-            (self.phase, self.is_stalled) =
-                (Phase::WaitingUntil(now.plus_ms(POLL_INTERVAL_MS)), true);
+    /// Finds the sources, and chooses how to wait for them. Must precede admission.
+    pub fn prepare(&mut self, state: &mut State, cx: &ShareContext) {
+        if self.sources.is_none() {
+            self.sources = find_sources(self.log.partition, cx);
         }
+        if !self.allows_leases(state)
+            && cx.policy.contract == Contract::PauseKey
+            && cx.image.feature_level() >= FeatureLevel::KEY_ORDER
+            && !state.has_messages()
+            && holds(Rule::DrainedByKey)
+        {
+            state.progress.checks_keys = Some(true);
+        }
+    }
+
+    /// Whether no source has an unfinished message that precedes this partition.
+    pub fn is_drained(&self) -> bool {
+        self.sources.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    pub fn allows_leases(&self, state: &State) -> bool {
+        self.is_drained() || checks_keys(state)
+    }
+
+    /// Returns whether the message at `offset` may pass the frontier, and holds its key if a source has not finished it.
+    pub fn admit(
+        &mut self,
+        offset: u64,
+        hash: KeyHash,
+        key: Option<&[u8]>,
+        state: &mut State,
+        cx: &ShareContext,
+    ) -> bool {
+        if self.is_drained()
+            || !hash.is_ordered()
+            || !checks_keys(state)
+            || state.held_keys.get(hash).is_some()
+        {
+            return true;
+        }
+        let findings = self.findings.as_ref();
+        if let Some(position) = findings.and_then(|found| found.unfinished.get(&hash)) {
+            let held = PausedKey {
+                key: key.map(listed_key),
+                offset: Offset(offset),
+                since_ms: cx.now.wall.0,
+                attempts: 0,
+                error_class: ErrorClass::Transient,
+                error: String::new(),
+                waiting: 0,
+                retry_at_ms: None,
+                waits_for: Some(*position),
+            };
+            state.write(Entry::Held(hash, Some(held)));
+            return true;
+        }
+        let is_finished = findings.is_some_and(|found| found.is_finished(hash));
+        self.is_frontier_waiting |= !is_finished;
+        is_finished
+    }
+
+    /// Starts a round if one is due.
+    pub fn poll(&mut self, state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
+        self.prepare(state, cx);
+        if !self.is_due(state, cx.now.monotonic) {
+            return;
+        }
+        if self.sources.is_none() {
+            self.last_round = cx.now.monotonic;
+            return;
+        }
+        let held = state
+            .held_keys
+            .iter_from(self.next_page.unwrap_or_default());
+        let page = Vec::from_iter(held.map(|(key, _)| key).take(cx.settings.handover_keys_max));
+        let mut asked = BTreeSet::from_iter(page.iter().copied());
+        if checks_keys(state)
+            && !self
+                .findings
+                .as_ref()
+                .is_some_and(|found| found.is_complete)
+        {
+            asked.append(&mut upcoming_keys(state.progress.frontier, source, cx));
+        }
+        let findings = Findings {
+            asked,
+            unfinished: BTreeMap::new(),
+            is_complete: true,
+        };
+        let round = Round {
+            source: 0,
+            findings,
+            page,
+            is_outdated: false,
+        };
+        self.continue_round(round, state, cx);
+    }
+
+    pub fn on_response(&mut self, result: RequestResult, state: &mut State, cx: &mut ShareContext) {
+        let Some(mut round) = self.round.take().filter(|round| !round.is_outdated) else {
+            return;
+        };
+        let sources = self.sources.as_mut().expect("a round has no sources");
+        let source = sources[round.source];
+        let Some(reported) = reported_keys(result) else {
+            self.obstacle = Some(source);
+            self.last_round = cx.now.monotonic;
+            return;
+        };
+        if reported.is_complete && reported.keys.is_empty() {
+            sources.remove(round.source);
+        } else {
+            round.source += 1;
+        }
+        round.findings.is_complete &= reported.is_complete;
+        for (key, offset) in reported.keys {
+            let oldest = round.findings.unfinished.entry(KeyHash(key));
+            oldest.or_insert(SourcePosition { offset, ..source });
+        }
+        self.continue_round(round, state, cx);
+    }
+
+    /// Queries the next source, or ends the round.
+    fn continue_round(&mut self, round: Round, state: &mut State, cx: &mut ShareContext) {
+        let Some(source) = self.sources.iter().flatten().nth(round.source) else {
+            return self.end_round(round, state, cx);
+        };
+        let action = if checks_keys(state) {
+            let listed = round.findings.unfinished.len();
+            ShareAction::FindUnfinished(KeyQuery {
+                below: source.offset,
+                keys: round.findings.asked.iter().map(|key| key.0).collect(),
+                listed_max: cx.settings.handover_keys_max.saturating_sub(listed),
+            })
+        } else {
+            ShareAction::IsDrained(source.offset)
+        };
+        let target = PartitionId {
+            partition: source.partition,
+            ..self.log
+        };
+        let request = Request::Share(target, action);
+        cx.effects
+            .push(ShareEffect::Call(Self::TOKEN, target, request));
+        self.round = Some(round);
+    }
+
+    fn end_round(&mut self, round: Round, state: &mut State, cx: &mut ShareContext) {
+        if !cx.is_congested {
+            for key in &round.page {
+                update_held_key(*key, &round.findings, state);
+                state.end_transition(cx);
+            }
+            self.next_page = round.page.last().and_then(|last| {
+                let mut later = state.held_keys.iter_from(*last).map(|(key, _)| key);
+                later.find(|key| key > last)
+            });
+        }
+        self.findings = (!self.is_drained()).then_some(round.findings);
+        self.last_round = cx.now.monotonic;
+        self.is_frontier_waiting = false;
+        self.obstacle = None;
     }
 
     /// Checks the sources again, because their offsets may have been reset too.
     pub fn reset(&mut self) {
-        match self.phase {
-            Phase::Querying => self.is_outdated = true,
-            _ => *self = Self::default(),
+        let round = self.round.take().map(|round| Round {
+            is_outdated: true,
+            ..round
+        });
+        *self = Self {
+            round,
+            ..Self::new(self.log)
+        };
+    }
+
+    /// Whether new messages wait for a round, whatever their keys.
+    fn blocks_partition(&self, state: &State) -> bool {
+        self.is_frontier_waiting || !self.allows_leases(state)
+    }
+
+    /// Whether a response is expected soon that may release the partition.
+    pub fn is_querying(&self, state: &State) -> bool {
+        self.blocks_partition(state)
+            && self.sources.is_some()
+            && (self.round.is_some() || self.obstacle.is_none())
+    }
+
+    /// The source and the cutover offset that the whole partition waits for.
+    pub fn stalled_by(&self, state: &State) -> Option<SourcePosition> {
+        self.obstacle.filter(|_| self.blocks_partition(state))
+    }
+
+    pub fn is_due(&self, state: &State, now: Monotonic) -> bool {
+        self.next_wake(state).is_some_and(|due| due <= now)
+    }
+
+    /// When the next round is due.
+    pub fn next_wake(&self, state: &State) -> Option<Monotonic> {
+        let has_held_keys = state.held_keys.len() > 0;
+        if self.round.is_some() || (self.is_drained() && !has_held_keys) {
+            return None;
+        }
+        let interval_ms = if self.sources.is_none() || self.obstacle.is_some() {
+            POLL_INTERVAL_MS
+        } else if self.is_frontier_waiting || (self.findings.is_none() && !self.is_drained()) {
+            0
+        } else if self.next_page.is_some() {
+            PAGE_INTERVAL_MS
+        } else if has_held_keys {
+            POLL_INTERVAL_MS
+        } else {
+            IDLE_INTERVAL_MS
+        };
+        Some(self.last_round.plus_ms(interval_ms))
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let running = self.round.as_ref().map(|round| &round.findings);
+        let findings = self.findings.iter().chain(running);
+        findings.map(Findings::memory_bytes).sum()
+    }
+}
+
+fn checks_keys(state: &State) -> bool {
+    state.progress.checks_keys == Some(true)
+}
+
+/// The partitions that had keys of `partition`, with their latest cutover offsets. Returns `None` if an offset is not recorded yet.
+fn find_sources(partition: PartitionIndex, cx: &ShareContext) -> Option<Vec<SourcePosition>> {
+    // Other kinds deliver only redriven messages, and never read the sources. Versions ascend without a wait.
+    let is_ordered =
+        cx.subscription.kind == SubscriptionKind::Share && cx.policy.contract.is_ordered();
+    let Some(map) = cx
+        .image
+        .slot_map(cx.subscription.source)
+        .filter(|_| is_ordered)
+    else {
+        return Some(Vec::new());
+    };
+    let mut offsets: BTreeMap<u32, Offset> = BTreeMap::new();
+    let mut unvisited = BTreeSet::from([partition.get()]);
+    // A source has a lower index than its new partitions, so each partition is visited once.
+    while let Some(added) = unvisited.pop_last() {
+        let sources = if holds(Rule::DeletedSourceDrained) {
+            Vec::from_iter(map.original_sources(added))
+        } else {
+            Vec::from_iter(map.sources(added))
+        };
+        for (source, offset) in sources {
+            let latest = offsets.entry(source).or_default();
+            *latest = offset?.max(*latest);
+            unvisited.insert(source);
         }
     }
+    let sources = offsets.into_iter().map(|(source, offset)| SourcePosition {
+        partition: PartitionIndex(source),
+        offset,
+    });
+    Some(sources.collect())
+}
 
-    /// Whether a response is expected that may release the partition.
-    pub fn is_querying(&self) -> bool {
-        self.phase == Phase::Querying
+/// The keys of the next cached messages from `offset`.
+fn upcoming_keys(mut offset: u64, source: &SourceCache, cx: &ShareContext) -> BTreeSet<KeyHash> {
+    let mut keys = Vec::new();
+    while keys.len() < cx.settings.handover_keys_max {
+        offset = match source.lookup(offset) {
+            Lookup::Batch(batch) => {
+                let records = batch
+                    .records(offset)
+                    .take(cx.settings.handover_keys_max - keys.len());
+                keys.extend(records.map(|(_, record)| key_hash(record.key, cx)));
+                batch.end()
+            }
+            Lookup::Gap(end) | Lookup::Deleted(end) => end,
+            Lookup::Uncached => break,
+        };
     }
+    keys.into_iter().filter(|key| key.is_ordered()).collect()
+}
 
-    pub fn is_stalled(&self) -> bool {
-        self.is_stalled
+/// Returns `None` if the response does not allow the round to continue.
+fn reported_keys(result: RequestResult) -> Option<UnfinishedKeys> {
+    let Ok(Response::Share(response)) = result else {
+        return None;
+    };
+    match *response {
+        ShareResponse::Unfinished(keys) => keys,
+        ShareResponse::Drained(true) => Some(UnfinishedKeys {
+            keys: BTreeMap::new(),
+            is_complete: true,
+        }),
+        _ => None,
     }
+}
 
-    pub fn next_wake(&self) -> Option<Monotonic> {
-        match self.phase {
-            Phase::WaitingUntil(due) => Some(due),
-            _ => None,
-        }
+/// Releases a key that the round has asked for, or records what it waits for now.
+fn update_held_key(key: KeyHash, findings: &Findings, state: &mut State) {
+    assert!(findings.asked.contains(&key), "a held key was not queried");
+    let waits_for = findings.unfinished.get(&key).copied();
+    if let Some(held) = state.held_keys.get(key)
+        && held.waits_for != waits_for
+    {
+        let held = waits_for.is_some().then(|| PausedKey {
+            waits_for,
+            ..held.clone()
+        });
+        state.write(Entry::Held(key, held));
     }
+}
+
+/// Answers the query of an added partition. Returns `None` while messages below the cutover offset are unread, because
+/// they may have any key.
+pub(super) fn find_unfinished(
+    query: &KeyQuery,
+    state: &State,
+    cx: &ShareContext,
+) -> Option<UnfinishedKeys> {
+    let State {
+        window,
+        parked,
+        backlogs,
+        ..
+    } = state;
+    let below = query.below.0;
+    if state.progress.frontier < below {
+        return None;
+    }
+    let in_window = successors(window.next(0), |(first, _)| window.next(first + 1))
+        .take_while(|(first, _)| *first < below)
+        .map(|(_, run)| run.key);
+    let in_parked = successors(parked.next(0), |(offset, _)| parked.next(offset + 1))
+        .take_while(|(offset, _)| *offset < below)
+        .map(|(_, message)| message.key);
+    let rows = in_window.chain(in_parked).chain(backlogs.keys_below(below));
+    let listed_max = query.listed_max.min(cx.settings.handover_keys_max);
+    let mut candidates = Vec::from_iter(rows.take(listed_max + 1));
+    let is_complete = candidates.len() <= listed_max;
+    if !is_complete {
+        candidates = query.keys.iter().copied().map(KeyHash).collect();
+    }
+    let keys = candidates.into_iter().filter_map(|key| {
+        let oldest = state.oldest_of(key).filter(|offset| *offset < below)?;
+        Some((key.0, Offset(oldest)))
+    });
+    Some(UnfinishedKeys {
+        keys: keys.collect(),
+        is_complete,
+    })
 }

@@ -88,7 +88,7 @@ pub(super) enum Entry {
     Outbox(#[n(0)] OutboxEntry),
     #[n(14)]
     Redrive(#[n(0)] RedriveEntry),
-    /// Clears the window, the parked messages, the backlogs and the settlements.
+    /// Clears the window, the parked messages, the backlogs, the held keys and the settlements.
     #[n(15)]
     Reset,
     /// The first entry of its batch.
@@ -97,6 +97,9 @@ pub(super) enum Entry {
     /// Every row has been written since the latest `SnapshotStart`.
     #[n(17)]
     SnapshotEnd,
+    /// Adds or removes a key that waits for an earlier partition.
+    #[n(18)]
+    Held(#[n(0)] KeyHash, #[n(1)] Option<PausedKey>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -111,6 +114,9 @@ pub(super) struct Progress {
     pub last_settlement: u64,
     #[n(3)]
     pub totals: ShareTotals,
+    /// Set in an added partition whose messages were all checked against the unfinished keys of its sources.
+    #[n(4)]
+    pub checks_keys: Option<bool>,
 }
 
 /// Consecutive messages in the same state. An ordered or parked message is a run of its own.
@@ -295,6 +301,7 @@ impl Entry {
                 last_lease,
                 last_settlement,
                 totals,
+                ..
             }) => in_range(&[
                 *frontier,
                 *last_lease,
@@ -318,6 +325,7 @@ impl Entry {
             Self::Backlog(key, Some(it)) => {
                 key.is_ordered() && it.cursor <= it.last && in_range(&[it.last, it.count, it.bytes])
             }
+            Self::Held(key, Some(held)) => key.is_ordered() && held.waits_for.is_some(),
             Self::Settled(sequence, range) => in_range(&[*sequence, range.first]),
             Self::RunRemoved(number, _)
             | Self::Paused(_, number, _)

@@ -105,6 +105,7 @@ fn park(
             error: prefix(&failure.error, LISTED_ERROR_BYTES_MAX).into(),
             waiting: 0,
             retry_at_ms: None,
+            waits_for: None,
         }));
     }
     if let Some(due_ms) = retry_at_ms {

@@ -11,6 +11,7 @@ mod journal;
 mod window;
 mod parked;
 mod backlogs;
+mod held_keys;
 mod recent;
 mod dead_letters;
 mod state;
@@ -142,7 +143,7 @@ impl SharePartition {
             snapshots: Snapshots::new(Reader::new(log, 0)),
             outbox: Outbox::new(log),
             redrives: Redrives::new(log),
-            draining: Draining::default(),
+            draining: Draining::new(log),
             isolation: Isolation::new(log),
             outbox_batch: Vec::new(),
             demand_until: Monotonic(0),
@@ -201,14 +202,9 @@ impl SharePartition {
         if self.exceeds_dead_letter_rate(cx) {
             return Availability::Empty;
         }
-        if !self.draining.check(self.log, cx) {
-            if !cx.effects.is_empty() {
-                self.next_wake = Some(cx.now.monotonic);
-            }
-            return match self.draining.is_querying() {
-                true => Availability::Reading,
-                false => Availability::Empty,
-            };
+        self.draining.prepare(&mut self.state, cx);
+        if !self.draining.allows_leases(&self.state) {
+            return self.await_sources(cx);
         }
         let has_more_work = self.fill_window(cx);
         let offer = self.offer(known_worker(worker, cx), cx);
@@ -225,6 +221,18 @@ impl SharePartition {
         if has_more_work || self.buffers.is_loading() || offer == Err(Standing::Asking) {
             Availability::Reading
         } else {
+            self.await_sources(cx)
+        }
+    }
+
+    /// The availability of a partition that has no messages to lease, unless the sources of a cutover release some.
+    fn await_sources(&mut self, cx: &ShareContext) -> Availability {
+        if self.draining.is_due(&self.state, cx.now.monotonic) {
+            self.next_wake = Some(cx.now.monotonic);
+        }
+        if self.draining.is_querying(&self.state) {
+            Availability::Reading
+        } else {
             Availability::Empty
         }
     }
@@ -238,7 +246,8 @@ impl SharePartition {
     ) -> Option<Leased> {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
         self.lease_messages = request.messages_max;
-        if self.exceeds_dead_letter_rate(cx) || !self.draining.check(self.log, cx) {
+        self.draining.prepare(&mut self.state, cx);
+        if self.exceeds_dead_letter_rate(cx) || !self.draining.allows_leases(&self.state) {
             return None;
         }
         self.fill_window(cx);
@@ -353,7 +362,11 @@ impl SharePartition {
             }
             ShareAction::IsDrained(offset) => {
                 let is_finished = admin::status(state).start_offset >= offset;
-                ShareResponse::Drained(self.draining.check(self.log, cx) && is_finished)
+                self.draining.poll(state, &self.buffers.source, cx);
+                ShareResponse::Drained(self.draining.is_drained() && is_finished)
+            }
+            ShareAction::FindUnfinished(query) => {
+                ShareResponse::Unfinished(draining::find_unfinished(&query, state, cx))
             }
             ShareAction::Reserve(claimant, worker) => {
                 let now = cx.now.monotonic;
@@ -386,7 +399,7 @@ impl SharePartition {
         } else if token == Redrives::TOKEN {
             self.redrives.on_response(result, cx);
         } else if token == Draining::TOKEN {
-            self.draining.on_response(&result, cx.now.monotonic);
+            self.draining.on_response(result, state, cx);
         } else if token == Isolation::TOKEN {
             self.isolation.on_response(&result);
         } else if self.snapshots.reader.owns(token) {
@@ -413,10 +426,11 @@ impl SharePartition {
         }
         let has_expired = retention::expire(state, source, &mut self.rescan, expiring, cx);
         admin::redrive(&mut self.redrives, state, redriving, cx);
-        if self.reads_source(cx) {
-            self.draining.check(self.log, cx);
-        }
         let has_more_work = self.fill_window(cx) || has_expired;
+        if self.reads_source(cx) {
+            self.draining
+                .poll(&mut self.state, &self.buffers.source, cx);
+        }
         self.submit_dead_letters(cx);
         if !cx.is_congested {
             if self.snapshots.is_due(&self.state, cx) {
@@ -454,6 +468,7 @@ impl SharePartition {
             + self.outbox.memory_bytes()
             + self.redrives.memory_bytes()
             + self.isolation.memory_bytes()
+            + self.draining.memory_bytes()
     }
 
     /// The part of [`Self::memory_bytes`] that can be released and read again.
@@ -476,6 +491,10 @@ impl SharePartition {
     pub fn status(&self) -> ShareStatus {
         ShareStatus {
             stall: self.stall,
+            waits_for: self
+                .draining
+                .stalled_by(&self.state)
+                .filter(|_| self.stall == Some(Stall::Draining)),
             redrives: self.redrives.progress(),
             not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
@@ -529,13 +548,14 @@ impl SharePartition {
         if !self.reads_source(cx) {
             return false;
         }
+        self.draining.prepare(&mut self.state, cx);
         let (mut budget, mut idle_steps) = (Budget::new(cx), 0);
         while idle_steps < 2 && !budget.is_spent() && self.needs_messages(cx) {
             let (state, source) = (&mut self.state, &self.buffers.source);
             let has_progress = if self.is_rescan_next {
                 self.rescan.advance(state, source, &mut budget, cx)
             } else {
-                admission::advance(state, source, &mut budget, cx)
+                admission::advance(state, source, &mut self.draining, &mut budget, cx)
             };
             self.is_rescan_next = !self.is_rescan_next;
             idle_steps = if has_progress { 0 } else { idle_steps + 1 };
@@ -585,7 +605,7 @@ impl SharePartition {
             admission::window_capacity(state, cx) == 0 && state.window.counts().ready == 0;
         if self.exceeds_dead_letter_rate(cx) {
             Some(Stall::DeadLetterRate)
-        } else if self.draining.is_stalled() && self.has_demand(cx) {
+        } else if self.draining.stalled_by(state).is_some() && self.has_demand(cx) {
             Some(Stall::Draining)
         } else if self.outbox.is_failing() {
             Some(Stall::DeadLetterTopic)
@@ -620,7 +640,9 @@ impl SharePartition {
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),
                 self.isolation.next_wake(now),
-                self.draining.next_wake().filter(|_| self.reads_source(cx)),
+                self.draining
+                    .next_wake(&self.state)
+                    .filter(|_| self.reads_source(cx)),
             ])
             .flatten()
             .min()

@@ -55,6 +55,7 @@ enum Table {
     Window,
     Parked,
     Backlogs,
+    HeldKeys,
     Settlements,
     DeadLetters,
     Reported,
@@ -99,6 +100,7 @@ impl Snapshots {
                 Table::Window,
                 Table::Parked,
                 Table::Backlogs,
+                Table::HeldKeys,
                 Table::Settlements,
                 Table::DeadLetters,
                 Table::Reported,
@@ -233,6 +235,11 @@ impl Snapshot {
             Table::Backlogs => {
                 let (key, backlog) = state.backlogs.next(KeyHash(self.cursor))?;
                 state.write(Entry::Backlog(key, Some(backlog)));
+                Some(key.0)
+            }
+            Table::HeldKeys => {
+                let (key, held) = state.held_keys.iter_from(KeyHash(self.cursor)).next()?;
+                state.write(Entry::Held(key, Some(held.clone())));
                 Some(key.0)
             }
             Table::Settlements => {

@@ -5,14 +5,15 @@
 //!    directly, and logged at the end of each batch.
 //! 2. A batch ends only between transitions, so every prefix of the log is a consistent state.
 //! 3. An unfinished message below the frontier is in the window, parked, or in the backlog of its key.
-//! 4. An ordered message is ready only if it is the oldest unfinished message of its key, and no
-//!    message of that key is outstanding.
+//! 4. An ordered message is ready only if it is the oldest unfinished message of its key, no
+//!    message of that key is outstanding, and the key is not held.
 
 use alloc::collections::BTreeSet;
 
 use super::backlogs::Backlogs;
 use super::dead_letters::DeadLetters;
 use super::entry::{Entry, KeyHash, Progress, Reason};
+use super::held_keys::HeldKeys;
 use super::journal::Journal;
 use super::parked::{CopyRef, Parked, ParkedMessage};
 use super::recent::RecentSettlements;
@@ -30,6 +31,7 @@ pub(super) struct State {
     pub window: Window,
     pub parked: Parked,
     pub backlogs: Backlogs,
+    pub held_keys: HeldKeys,
     pub recent: RecentSettlements,
     pub dead_letters: DeadLetters,
     /// The offsets that a consumer group has dead-lettered.
@@ -65,6 +67,7 @@ impl State {
         self.window.memory_bytes()
             + self.parked.memory_bytes()
             + self.backlogs.memory_bytes()
+            + self.held_keys.memory_bytes()
             + self.dead_letters.memory_bytes()
     }
 
@@ -75,6 +78,27 @@ impl State {
     /// The size of the messages that are stored in the retry log.
     pub fn copy_bytes(&self) -> u64 {
         self.parked.copy_bytes() + self.dead_letters.copy_bytes()
+    }
+
+    /// Whether a message below the frontier is unfinished.
+    pub fn has_messages(&self) -> bool {
+        self.window.next(0).is_some() || self.parked.len() + self.backlogs.len() > 0
+    }
+
+    /// The offset of the oldest unfinished message of an ordered key. For a backlog, it is a lower bound.
+    pub fn oldest_of(&self, key: KeyHash) -> Option<u64> {
+        let offsets = [
+            self.window.outstanding(key),
+            self.window.queue(key).next(),
+            self.parked.first_of(key),
+            self.backlogs.get(key).map(|backlog| backlog.cursor),
+        ];
+        offsets.into_iter().flatten().min()
+    }
+
+    /// Whether the message of `key` at `offset` waits for a parked message or for an earlier partition.
+    pub fn is_blocked(&self, key: KeyHash, offset: u64) -> bool {
+        self.parked.blocks(key, offset) || self.held_keys.blocks(key, offset)
     }
 
     /// Whether a limit forbids taking on new messages.
@@ -196,6 +220,7 @@ impl State {
             Entry::Backlog(key, backlog) => {
                 self.update_key(key, |it| it.backlogs.set(key, backlog))
             }
+            Entry::Held(key, held) => self.update_key(key, |state| state.held_keys.set(key, held)),
             Entry::Settled(sequence, range) => {
                 self.recent.put(sequence, range, self.settlements_max)
             }
@@ -211,6 +236,7 @@ impl State {
                 self.window = Window::default();
                 self.parked = Parked::default();
                 self.backlogs = Backlogs::default();
+                self.held_keys = HeldKeys::default();
                 self.recent = RecentSettlements::default();
             }
             Entry::Outbox(_)
@@ -246,7 +272,7 @@ impl State {
             }
         }
         if let Some(backlog) = self.backlogs.get(key)
-            && !self.parked.blocks(key, backlog.cursor)
+            && !self.is_blocked(key, backlog.cursor)
             && self.window.queue(key).nth(self.rescan_threshold).is_none()
         {
             self.backlogs.request_rescan(key, backlog.cursor);
@@ -263,7 +289,8 @@ impl State {
             .queue(key)
             .take(1)
             .chain(self.parked.first_of(key))
-            .min()?;
+            .min()
+            .filter(|head| !self.held_keys.blocks(key, *head))?;
         self.backlogs
             .get(key)
             .is_none_or(|it| head < it.cursor)

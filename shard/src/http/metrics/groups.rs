@@ -41,6 +41,7 @@ pub(super) struct ShareMetrics {
     states: [u64; STATES.len()],
     events: [u64; EVENTS.len()],
     paused_keys: u64,
+    held_keys: u64,
 }
 
 impl ShareMetrics {
@@ -55,6 +56,7 @@ impl ShareMetrics {
             states: STATES.map(|it| sum(it.1)),
             events: EVENTS.map(|it| sum(it.1)),
             paused_keys: sum(|it| it.paused_keys),
+            held_keys: sum(|status| status.held_keys),
         }
     }
 }
@@ -100,6 +102,11 @@ impl Snapshot {
             "corelog_share_paused_keys",
             "Keys and partitions that wait for a redrive or a skip",
             |it| Some(it.share.as_ref()?.paused_keys),
+        )?;
+        gauge(
+            "corelog_share_held_keys",
+            "Keys of added partitions that wait for their messages in an earlier partition",
+            |group| Some(group.share.as_ref()?.held_keys),
         )?;
         out.gauges(
             "corelog_group_committed_offset",

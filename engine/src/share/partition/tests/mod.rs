@@ -7,6 +7,7 @@ mod ordering;
 mod limits;
 mod replay;
 mod gaps;
+mod growth;
 
 use self::world::*;
 use super::*;

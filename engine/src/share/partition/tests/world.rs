@@ -7,9 +7,11 @@ use core::mem;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HeaderRef, headers};
 
 use super::*;
+use crate::controller::{TopicChange, TopicDefaults, change_topic};
+use crate::disk::DiskLevel;
 use crate::ids::PartitionIndex;
 use crate::metadata::Image;
-use crate::metadata::tests::{create, image_with_broker, request, sequential_ids};
+use crate::metadata::tests::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, Request, Response};
 use crate::share::message::messages;
 use crate::share::{
@@ -128,8 +130,8 @@ pub struct World {
     pub publish_error: Option<Rejection>,
     pub calls: Vec<(CallToken, PartitionId, Request)>,
     pub peak_memory_bytes: usize,
+    pub log_id: PartitionId,
     image: Image,
-    log_id: PartitionId,
     dead_letters: Log,
     /// The record count of each stored batch of dead letters, by producer id and sequence.
     published: BTreeMap<(i64, i32), i32>,
@@ -228,6 +230,30 @@ impl World {
         self.image.apply(&record).unwrap();
     }
 
+    /// Doubles the partitions of the source topic, with these cutover offsets.
+    pub fn grow(&mut self, offsets: &[u64]) {
+        let topic = self.subscription.source;
+        let change = TopicChange {
+            topic,
+            settings: vec![("corelog.on_failure".into(), Some("pause-key".into()))],
+            partitions: Some(2 * offsets.len() as u32),
+            ..TopicChange::default()
+        };
+        let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
+        let plan = change_topic(&self.image, &change, &defaults, DiskLevel::Normal, &mut ids);
+        apply_all(&mut self.image, &plan.unwrap().records);
+        let slot_epoch = self.image.slot_map(topic).unwrap().epoch();
+        for (index, offset) in (0..).zip(offsets) {
+            let partition = PartitionIndex(index);
+            let record = crate::metadata::MetadataRecord::CutoverRecorded {
+                source: PartitionId { topic, partition },
+                slot_epoch,
+                offset: Offset(*offset),
+            };
+            self.image.apply(&record).unwrap();
+        }
+    }
+
     /// Replays these batches of the retry log.
     pub fn load(&self, indexes: Range<usize>) -> Result<SharePartition, String> {
         let mut effects = Vec::new();
@@ -302,6 +328,8 @@ impl World {
                 // The outbox treats this as a success.
                 Some(Err(Rejection::DuplicateSequence))
             }
+            // The test passes it to the retry log of another partition.
+            Request::Share(..) => None,
             other => panic!("unexpected call {other:?}"),
         }
     }

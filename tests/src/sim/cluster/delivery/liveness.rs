@@ -26,9 +26,10 @@ impl World {
                  }| {
                     // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
                     let is_at_limit = status.stall == Some(Stall::StateLimit)
-                        && status.paused_keys + status.delayed > 1;
-                    // A paused key in a source holds back an added partition.
-                    if is_at_limit || status.stall == Some(Stall::Draining) {
+                        && status.paused_keys + status.held_keys + status.delayed > 1;
+                    // A paused key in a source holds back that key, or an added partition under `pause-partition`.
+                    if is_at_limit || status.held_keys > 0 || status.stall == Some(Stall::Draining)
+                    {
                         Ok(())
                     } else {
                         history.check_progress()

@@ -438,6 +438,7 @@ impl World {
         }
         self.trace
             .cover_if(status.stall == Some(Stall::Draining), "draining");
+        self.trace.cover_if(status.held_keys > 0, "held key");
         self.trace.cover_if(status.delayed > 0, "delayed message");
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace

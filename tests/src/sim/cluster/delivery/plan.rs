@@ -181,6 +181,7 @@ fn share_settings(rng: &mut Rng) -> ShareSettings {
         snapshot_bytes: rng.pick(&[500, 4 << 10]),
         work_bytes: rng.pick(&[600, 1 << 20]),
         scan_records: rng.pick(&[2, 256]),
+        handover_keys_max: rng.pick(&[1, 3, 1_024]),
         idle_ms: 1_500,
         ..ShareSettings::default()
     }

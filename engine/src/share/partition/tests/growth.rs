@@ -1,0 +1,262 @@
+//! The retry logs of a topic that doubles its partitions. Partition `p` of `n` is the source of partition `p + n`.
+
+use super::*;
+use crate::request::{Request, Response};
+use crate::share::SourcePosition;
+
+/// Long enough for several rounds of queries, and shorter than a lease.
+const ROUNDS_MS: u64 = 1_000;
+
+struct Topic {
+    partitions: Vec<World>,
+    /// The end offsets of all partitions at each cutover.
+    cutovers: Vec<Vec<u64>>,
+    /// The partition whose retry log does not respond.
+    unreachable: Option<usize>,
+}
+
+impl Topic {
+    fn new(first: World) -> Self {
+        Self {
+            partitions: vec![first],
+            cutovers: Vec::new(),
+            unreachable: None,
+        }
+    }
+
+    /// A topic with one partition, in which each of these keys is paused.
+    fn with_paused_keys(keys: &str) -> Self {
+        let mut world = World::new(Contract::PauseKey);
+        world.publish(keys);
+        world.drain(reject());
+        Self::new(world)
+    }
+
+    fn grow(&mut self) {
+        let ends = Vec::from_iter(self.partitions.iter().map(|world| world.source.end));
+        for index in ends.len()..2 * ends.len() {
+            let mut world = World::new(self.partitions[0].policy.contract);
+            world.settings = self.partitions[0].settings.clone();
+            world.log_id.partition.0 = index as u32;
+            self.cutovers.iter().for_each(|ends| world.grow(ends));
+            self.partitions.push(world);
+        }
+        for world in &mut self.partitions {
+            world.grow(&ends);
+        }
+        self.cutovers.push(ends);
+    }
+
+    /// Lets a partition and its sources respond to each other until it waits for time.
+    fn exchange(&mut self, index: usize) {
+        loop {
+            let world = &mut self.partitions[index];
+            world.availability();
+            world.run();
+            let mut queries = world
+                .calls
+                .extract_if(.., |(_, _, request)| matches!(request, Request::Share(..)));
+            let query = queries.next();
+            drop(queries);
+            let Some((token, target, Request::Share(_, action))) = query else {
+                return;
+            };
+            let source = target.partition.0 as usize;
+            let result = if self.unreachable == Some(source) {
+                Err(Rejection::NotLeader)
+            } else {
+                self.partitions[source].handle(action)
+            };
+            let result = result.map(|response| Response::Share(response.into()));
+            self.partitions[index].call(|partition, cx| partition.on_response(token, result, cx));
+        }
+    }
+
+    /// Acknowledges the messages that a partition delivers within [`ROUNDS_MS`], and returns their offsets.
+    fn drain(&mut self, index: usize) -> Vec<u64> {
+        let mut delivered = Vec::new();
+        for _ in 0..ROUNDS_MS / 20 {
+            self.exchange(index);
+            delivered.extend(self.partitions[index].drain(Outcome::Ack));
+            self.partitions[index].sleep(20);
+        }
+        delivered
+    }
+
+    /// The first blocked offset of each held key, and the partition and offset that it waits for.
+    fn held(&mut self, index: usize) -> Vec<[u64; 3]> {
+        let listed = self.partitions[index].handle(ShareAction::ListPaused(Offset(0), 100));
+        let Ok(ShareResponse::Paused(keys)) = listed else {
+            panic!("{listed:?}")
+        };
+        let held = keys.iter().filter_map(|key| {
+            let SourcePosition { partition, offset } = key.waits_for?;
+            Some([key.offset.0, partition.0.into(), offset.0])
+        });
+        held.collect()
+    }
+}
+
+#[test]
+fn unfinished_keys_of_a_source_hold_back_only_themselves() {
+    for handover_keys_max in [1, 2, 1_024] {
+        let mut source = World::new(Contract::PauseKey);
+        source.settings.handover_keys_max = handover_keys_max;
+        source.publish("prlf");
+        source.publish_delayed([("d".into(), 5_000)]);
+        let [paused, retried, leased, finished] = source.expect([0, 1, 2, 3]);
+        source.settle([&paused], reject());
+        source.settle([&retried], release());
+        source.settle([&finished], Outcome::Ack);
+        let mut topic = Topic::new(source);
+        topic.grow();
+        topic.partitions[1].publish("prldfx.p");
+        assert_eq!(topic.drain(1), [4, 5, 6]);
+        assert_eq!(topic.held(1), [[0, 0, 0], [1, 0, 1], [2, 0, 2], [3, 0, 4]]);
+        let status = topic.partitions[1].status();
+        assert_eq!((status.held_keys, status.unfinished), (4, 5));
+        assert_eq!(status.stall, None);
+
+        topic.partitions[0].settle([&leased], Outcome::Ack);
+        assert_eq!(topic.drain(1), [2]);
+        topic.partitions[0].sleep(1_000);
+        assert_eq!(topic.drain(0), [1]);
+        assert_eq!(topic.drain(1), [1]);
+        topic.partitions[0].sleep(5_000);
+        assert_eq!(topic.drain(0), [4]);
+        assert_eq!(topic.drain(1), [3]);
+        assert_eq!(topic.partitions[1].skip("p"), Err(Rejection::NotPaused));
+        topic.partitions[0].skip("p").unwrap();
+        assert_eq!(topic.drain(1), [0, 7]);
+        assert_eq!(topic.partitions[1].status().held_keys, 0);
+    }
+}
+
+#[test]
+fn redriven_key_is_held_until_its_backlog_in_the_source_is_finished() {
+    let mut topic = Topic::with_paused_keys("aaa");
+    topic.grow();
+    topic.partitions[1].publish("a");
+    topic.partitions[0].start_redrive();
+    topic.partitions[0].sleep(100);
+    for offset in 0..3 {
+        assert!(topic.drain(1).is_empty());
+        let delivery = topic.partitions[0].expect([offset]);
+        assert!(topic.drain(1).is_empty());
+        assert_eq!(topic.held(1), [[0, 0, offset]]);
+        topic.partitions[0].settle(&delivery, Outcome::Ack);
+    }
+    assert_eq!(topic.drain(1), [0]);
+}
+
+#[test]
+fn held_keys_survive_failovers_and_snapshots() {
+    let mut topic = Topic::with_paused_keys("a");
+    topic.partitions[0].settings.snapshot_bytes = 1;
+    topic.grow();
+    topic.partitions[1].publish("a");
+    assert!(topic.drain(1).is_empty());
+    let held_at = topic.partitions[1].log.end;
+    topic.partitions[1].publish(&"b".repeat(300));
+    assert_eq!(topic.drain(1).len(), 300);
+    assert!(topic.partitions[1].log.start > held_at);
+
+    topic.partitions.iter_mut().for_each(World::fail_over);
+    topic.unreachable = Some(0);
+    topic.partitions[1].publish("ca");
+    assert!(topic.drain(1).is_empty());
+    assert_eq!(topic.held(1), [[0, 0, 0]]);
+    topic.unreachable = None;
+    assert_eq!(topic.drain(1), [301]);
+    topic.partitions[0].skip("a").unwrap();
+    assert_eq!(topic.drain(1), [0, 302]);
+}
+
+#[test]
+fn key_waits_for_every_partition_that_had_it() {
+    let mut topic = Topic::with_paused_keys("ab");
+    topic.grow();
+    topic.partitions[1].publish("bc");
+    topic.exchange(1);
+    assert_eq!(topic.partitions[1].drain(reject()), [1]);
+    topic.grow();
+    topic.partitions[3].publish("abcd");
+    assert_eq!(topic.drain(3), [3]);
+    assert_eq!(topic.held(3), [[0, 0, 0], [1, 0, 1], [2, 1, 1]]);
+
+    topic.partitions[0].skip("a").unwrap();
+    topic.partitions[0].skip("b").unwrap();
+    assert_eq!(topic.drain(3), [0]);
+    assert_eq!(topic.held(3), [[1, 1, 0], [2, 1, 1]]);
+    assert_eq!(topic.drain(1), [0]);
+    assert_eq!(topic.drain(3), [1]);
+}
+
+#[test]
+fn partition_waits_while_its_source_is_unread() {
+    let mut topic = Topic::new(World::new(Contract::PauseKey));
+    topic.partitions[0].publish("aa");
+    topic.partitions[0].fail_over();
+    topic.grow();
+    topic.partitions[1].publish("ba");
+    assert!(topic.drain(1).is_empty());
+    let status = topic.partitions[1].status();
+    assert_eq!(status.stall, Some(Stall::Draining));
+    assert_eq!(status.waits_for.unwrap().offset, Offset(2));
+    topic.partitions[0].expect([0]);
+    assert_eq!(topic.drain(1), [0]);
+}
+
+#[test]
+fn resets_check_the_sources_again() {
+    let mut topic = Topic::with_paused_keys("a");
+    topic.grow();
+    topic.partitions[1].publish("ab");
+    assert_eq!(topic.drain(1), [1]);
+    let reset = |world: &mut World, offset| {
+        world.handle(ShareAction::Reset(Offset(offset))).unwrap();
+    };
+    reset(&mut topic.partitions[0], 1);
+    assert_eq!(topic.drain(1), [0]);
+
+    reset(&mut topic.partitions[0], 0);
+    reset(&mut topic.partitions[1], 0);
+    let replayed = topic.partitions[0].expect([0]);
+    assert_eq!(topic.drain(1), [1]);
+    topic.partitions[0].settle(&replayed, Outcome::Ack);
+    assert_eq!(topic.drain(1), [0]);
+}
+
+#[test]
+fn messages_that_were_admitted_without_a_check_wait_for_the_whole_source() {
+    let mut topic = Topic::with_paused_keys("a");
+    topic.grow();
+    // The retry log of an earlier version, which read ahead while it waited.
+    let mut earlier = World::new(Contract::PauseKey);
+    earlier.publish("ab");
+    earlier.availability();
+    earlier.run();
+    let added = &mut topic.partitions[1];
+    (added.source, added.log) = (earlier.source, earlier.log);
+    added.fail_over();
+    assert!(topic.drain(1).is_empty());
+    topic.partitions[0].skip("a").unwrap();
+    assert_eq!(topic.drain(1).len(), 2);
+}
+
+#[test]
+fn only_ordered_contracts_wait_for_a_source() {
+    for contract in CONTRACTS {
+        let mut topic = Topic::new(World::new(contract));
+        topic.partitions[0].publish("a");
+        topic.partitions[0].expect([0]);
+        topic.grow();
+        topic.partitions[1].publish("ab");
+        let expected: &[u64] = match contract {
+            Contract::DeadLetter | Contract::ConvergeByVersion => &[0, 1],
+            Contract::PauseKey => &[1],
+            Contract::PausePartition => &[],
+        };
+        assert_eq!(topic.drain(1), expected, "{contract:?}");
+    }
+}
