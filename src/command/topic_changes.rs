@@ -18,7 +18,7 @@ pub struct AlterArguments {
     /// Topic name.
     topic: String,
     /// New number of partitions, which must exceed the current one. Keys may then map to different
-    /// partitions. An ordered or routed topic keeps their order.
+    /// partitions. An ordered, versioned or routed topic keeps their order.
     #[arg(short, long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
     /// Move this slot of a routed topic to a new partition. May be repeated, and adds one partition.
@@ -111,7 +111,8 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
         body.insert("move_slots".into(), json!(moved_slots));
     }
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
-    brokers.patch(&format!("/v1/topics/{}", encode_path_segment(topic)), &body)?;
+    let path = format!("/v1/topics/{}", encode_path_segment(topic));
+    let changed: Value = brokers.patch_json(&path, &body)?;
     let status = if dry_run {
         "would be altered"
     } else {
@@ -132,7 +133,12 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
                 .map(|count| format!("\n  partitions = {count}")),
         );
         for slot in &altered.moved_slots {
-            text += &format!("\n  slot {slot} moves to a new partition");
+            text += &match changed["partitions"].as_u64() {
+                Some(count @ 1..) => {
+                    format!("\n  slot {slot} moves to the new partition {}", count - 1)
+                }
+                _ => format!("\n  slot {slot} moves to a new partition"),
+            };
         }
         for (name, value) in &altered.settings {
             text += &format!("\n  {name} = {}", value.as_str().unwrap_or("(default)"));

@@ -338,6 +338,14 @@ impl SlotMap {
                 "only a topic with corelog.partitioner=routed can move single slots".into(),
             ));
         }
+        if let [slot] = slots
+            && let Some(owner) = owners.get(*slot as usize)
+            && owners.iter().filter(|other| *other == owner).count() == 1
+        {
+            return Err(invalid(format!(
+                "slot {slot} already has partition {owner} to itself"
+            )));
+        }
         for slot in slots {
             let detail = || format!("slot {slot} does not exist; a topic has {ROUTED_SLOTS} slots");
             *owners
@@ -432,7 +440,7 @@ fn owners(table: &SlotTable) -> Vec<u32> {
 impl Topic {
     /// Whether partitions are added with a cutover.
     pub fn keeps_key_order(&self) -> bool {
-        self.slot_map.is_some() || self.settings.contract().needs_cutover()
+        self.slot_map.is_some() || self.settings.needs_cutover()
     }
 
     /// The map from which the next cutover starts.
@@ -672,7 +680,8 @@ mod tests {
         let error = after(&paused, paused.grown(4).unwrap()).unwrap_err();
         assert_eq!(error.rejection, Rejection::SlotPaused);
         let split = cut_over(map.clone(), map.split(&[7]));
-        assert!(after(&split, split.split(&[7]).unwrap()).is_err());
+        assert!(split.split(&[7]).is_err());
+        assert!(after(&split, split.split(&[7, 8]).unwrap()).is_err());
     }
 
     #[test]

@@ -228,8 +228,8 @@ impl<R: Runtime> Consumer<R> {
     pub fn stall_reason(&self) -> Option<&str> {
         let is_joining = self.membership.as_ref().is_some_and(Membership::is_joining);
         let rebalancing = is_joining.then_some(
-            "the group is rebalancing and waiting for its members; a failed member is removed \
-             after its session timeout (45 s by default)",
+            "the group is rebalancing because its members or partitions changed; it waits for each \
+             member for up to its session timeout (45 s by default)",
         );
         let metadata = self.client.metadata();
         let is_leader = |broker: i32| {
