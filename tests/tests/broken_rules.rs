@@ -7,9 +7,10 @@ use corelog_tests::delivery;
 use corelog_tests::sim::cluster::delivery::cutovers;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::cluster::{objects, transactions};
+use corelog_tests::sim::features::{Feature, Selection};
 use corelog_tests::sim::{Run, Workload, search};
 
-use Runs::{Cutovers, Delivery, Objects, Replicated, Scripted, Transactions};
+use Runs::{Cutovers, Delivery, Payloads, Replicated, Scripted, Tiering, Transactions};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -26,7 +27,8 @@ enum Runs {
     Replicated,
     Delivery,
     Cutovers,
-    Objects,
+    Tiering,
+    Payloads,
     Transactions,
     /// A scenario, for a violation that random runs rarely cause.
     Scripted(&'static str),
@@ -118,16 +120,16 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
             objects::COMMITTED_UPLOADS,
             Scripted("segment-with-uncommitted-tail"),
         ),
-        Rule::UploadVerified => (objects::COMPLETE_MANIFESTS, Objects),
-        Rule::VerifiedBeforeDeletion => (objects::BOTH_TIERS, Objects),
-        Rule::ManifestFenced => (objects::FENCED_MANIFESTS, Objects),
+        Rule::UploadVerified => (objects::COMPLETE_MANIFESTS, Tiering),
+        Rule::VerifiedBeforeDeletion => (objects::BOTH_TIERS, Tiering),
+        Rule::ManifestFenced => (objects::FENCED_MANIFESTS, Tiering),
         Rule::LaterEpochKept => (objects::KEPT_OBJECTS, Scripted("sweep-by-deposed-leader")),
-        Rule::OrphansSwept => (objects::NO_GARBAGE, Objects),
+        Rule::OrphansSwept => (objects::NO_GARBAGE, Tiering),
         Rule::UploadConfirmed
         | Rule::PinnedBeforeAppend
         | Rule::PinOutlivesAttempt
-        | Rule::DeletionIsFinal => (objects::LOG_REFERENCES, Objects),
-        Rule::RetryLogAsked => (objects::DELIVERED_REFERENCES, Objects),
+        | Rule::DeletionIsFinal => (objects::LOG_REFERENCES, Payloads),
+        Rule::RetryLogAsked => (objects::DELIVERED_REFERENCES, Payloads),
         Rule::DecisionCommitted => (
             transactions::ATOMICITY,
             Scripted("coordinator-fails-before-decision"),
@@ -182,6 +184,13 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
     }
 }
 
+/// The workloads and the number of seeds for runs with the `required` features and any of the `optional` ones.
+fn combined(required: &[Feature], optional: &[Feature]) -> (Vec<Workload>, u64) {
+    let selection = Selection::with(required).and_at_most(optional);
+    let workloads = [1, 3].map(|brokers| Workload::Combined(brokers, selection));
+    (workloads.to_vec(), 3_000)
+}
+
 fn is_detected(rule: Rule) -> bool {
     let (expected, runs) = detection(rule);
     let (workloads, seeds) = match runs {
@@ -189,10 +198,35 @@ fn is_detected(rule: Rule) -> bool {
             let scenario = scenarios::all().filter(|scenario| scenario.name == name);
             (scenario.flat_map(Scenario::workloads).collect(), 200)
         }
-        Delivery => (vec![Workload::Delivery(1), Workload::Delivery(3)], 3_000),
-        Cutovers => ([1, 3].map(Workload::Cutovers).to_vec(), 3_000),
-        Objects => (vec![Workload::Objects(1), Workload::Objects(3)], 3_000),
-        Transactions => ([1, 3].map(Workload::Transactions).to_vec(), 3_000),
+        Delivery => combined(
+            &[Feature::ShareGroups],
+            &[Feature::Delays, Feature::Resets, Feature::Retention],
+        ),
+        Cutovers => combined(
+            &[Feature::ShareGroups, Feature::Growth],
+            &[Feature::ConsumerGroups, Feature::Delays, Feature::Retention],
+        ),
+        Tiering => combined(
+            &[Feature::Tiering],
+            &[
+                Feature::Retention,
+                Feature::DeleteRecords,
+                Feature::SettingChanges,
+            ],
+        ),
+        Payloads => combined(
+            &[Feature::Payloads],
+            &[
+                Feature::ShareGroups,
+                Feature::Delays,
+                Feature::Retention,
+                Feature::DeleteRecords,
+            ],
+        ),
+        Transactions => combined(
+            &[Feature::Transactions],
+            &[Feature::ConsumerGroups, Feature::Compaction],
+        ),
         Replicated => (
             vec![Workload::Replicated(3), Workload::Replicated(4)],
             3_000,

@@ -2,12 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::process::Command;
 use std::sync::Mutex;
 
 use clap::ValueEnum;
 use corelog_tests::sim::cluster::plan::Mode;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
+use corelog_tests::sim::features::{Feature, PairCoverage, Selection};
 use corelog_tests::sim::mutants::Mutant;
 use corelog_tests::sim::{INVARIANT_NO_PANIC, Run, Workload, search};
 
@@ -17,33 +19,155 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const STANDALONE: Workload = Workload::Standalone(None, None);
 
+/// The situations that the runs with combined features must reach.
+const SITUATIONS: &[&str] = &[
+    // Share groups.
+    "local source",
+    "remote source",
+    "expired message",
+    "retry after retention",
+    "isolated delivery",
+    "ended session",
+    "lease limit",
+    "stale receipt",
+    "duplicate settlement",
+    "unknown settlement",
+    "settlement under disk pressure",
+    "skip",
+    "skip of a leased message",
+    "redriven delivery",
+    "repeated redrive",
+    "resumed redrive",
+    "shadow delivery",
+    "dead letter after a redrive",
+    "duplicate dead-letter publish",
+    "unavailable dead-letter topic",
+    "recreated dead-letter topic",
+    "dead-letter rate limit",
+    "state limit",
+    "source rescan",
+    "replay from a snapshot",
+    // Growth.
+    "growth without a cutover",
+    "repeated cutover",
+    "moved slot",
+    "rejected moved key",
+    "draining",
+    "held key",
+    "delivery of a moved key",
+    "assignment of an added partition",
+    // Object storage.
+    "store outage",
+    "effect after a failure",
+    "damaged write",
+    "failed upload or sweep",
+    "proposal of a deposed leader",
+    "manifest with pages",
+    "remote read",
+    "remote timestamp lookup",
+    "remote retention",
+    "DeleteRecords in the remote tier",
+    "DeleteRecords inside a batch",
+    "tiering enabled",
+    "tiering disabled",
+    "recreated topic",
+    "purged topic",
+    "deleted orphan",
+    "listing with several pages",
+    "scrubbed segment",
+    "streamed upload",
+    "late upload",
+    "rejected upload",
+    "expired session",
+    "published payload",
+    "payload lookup",
+    "dead letter with a payload",
+    "payload delivered after retention",
+    "deleted payload",
+    "deleted payload of a compacted topic",
+    // Transactions and compaction.
+    "abort after a rejected write",
+    "commit with protocol 1",
+    "commit with protocol 2",
+    "abort with protocol 1",
+    "abort with protocol 2",
+    "transaction timeout",
+    "abort by a successor",
+    "rejected commit",
+    "illegal transition",
+    "fenced request",
+    "write of a zombie",
+    "committed offset",
+    "pending offset",
+    "offsets of a stale generation",
+    "repeated marker",
+    "duplicate marker",
+    "marker without records",
+    "hidden aborted batch on a follower",
+    "hidden aborted batch in the remote tier",
+    "removed superseded record",
+    "removed aborted record",
+    "removed tombstone",
+    "removed marker",
+    "full key map",
+    "failed compaction",
+    "crash during a rewrite",
+    "crash during a swap",
+    "copy of a compacted log",
+    "repair of a compacted log",
+    "retry after compaction",
+];
+
+/// What the runs of a sweep have reached.
+#[derive(Default)]
+struct Coverage {
+    situations: BTreeSet<&'static str>,
+    pairs: PairCoverage,
+}
+
+impl Coverage {
+    /// Runs each workload with each seed, and panics at the first violation.
+    fn add(&mut self, workloads: &[Workload], seeds: RangeInclusive<u64>) {
+        let coverage = Mutex::new(self);
+        let runs = seeds.flat_map(|seed| {
+            workloads
+                .iter()
+                .map(move |workload| Run::new(*workload, seed))
+        });
+        let failure = search(runs, None, |run| {
+            let outcome = run.execute(false);
+            let mut coverage = coverage.lock().unwrap();
+            coverage.situations.extend(outcome.trace.coverage());
+            coverage.pairs.add(outcome.trace.reached());
+            Some(format!(
+                "{:?}: {}\nreplay: {run}",
+                outcome.features, outcome.violation?
+            ))
+        });
+        assert!(failure.is_none(), "{}", failure.unwrap_or_default());
+    }
+}
+
+fn is_long() -> bool {
+    std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1")
+}
+
+fn combined(brokers: usize) -> Workload {
+    Workload::Combined(brokers, Selection::default())
+}
+
 /// Returns the situations that the runs reached.
 fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) -> BTreeSet<&'static str> {
-    let coverage = Mutex::new(BTreeSet::new());
-    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1");
-    let seeds = 1..=if is_long { long_seeds } else { seeds };
-    let runs = seeds.flat_map(|seed| workloads.iter().map(move |it| Run::new(*it, seed)));
-    let failure = search(runs, None, |run| {
-        let outcome = run.execute(false);
-        coverage.lock().unwrap().extend(outcome.trace.coverage());
-        Some(format!("{}\nreplay: {run}", outcome.violation?))
-    });
-    assert!(failure.is_none(), "{}", failure.unwrap_or_default());
-    coverage.into_inner().unwrap()
+    let mut coverage = Coverage::default();
+    coverage.add(workloads, 1..=if is_long() { long_seeds } else { seeds });
+    coverage.situations
 }
 
 /// The part of the sweeps that `./test quick` runs.
 #[test]
 fn first_seeds_of_every_workload_pass() {
-    let workloads = [
-        STANDALONE,
-        Workload::Replicated(3),
-        Workload::Delivery(3),
-        Workload::Cutovers(3),
-        Workload::Objects(3),
-        Workload::Transactions(3),
-    ];
-    sweep(&workloads, 5, 5);
+    sweep(&[STANDALONE, Workload::Replicated(3)], 5, 5);
+    sweep(&[combined(3)], 12, 12);
 }
 
 #[test]
@@ -64,133 +188,28 @@ fn four_brokers_survive_random_faults() {
     sweep(&[Workload::Replicated(4)], 900, 50_000);
 }
 
+/// Runs more seeds than the minimum only while a pair of features or a situation is missing.
 #[test]
-fn share_groups_survive_random_faults() {
-    let coverage = sweep(&[1, 3, 4].map(Workload::Delivery), 60, 5_000);
-    let mut missing = vec![
-        "dead-letter",
-        "converge-by-version",
-        "pause-key",
-        "pause-partition",
-        "local source",
-        "remote source",
-        "delayed message",
-        "expired message",
-        "retry after retention",
-        "isolated delivery",
-        "ended session",
-        "lease limit",
-        "stale receipt",
-        "duplicate settlement",
-        "unknown settlement",
-        "settlement under disk pressure",
-        "skip",
-        "skip of a leased message",
-        "reset",
-        "redriven delivery",
-        "repeated redrive",
-        "resumed redrive",
-        "shadow delivery",
-        "dead letter after a redrive",
-        "duplicate dead-letter publish",
-        "unavailable dead-letter topic",
-        "recreated dead-letter topic",
-        "dead-letter rate limit",
-        "state limit",
-        "source rescan",
-        "replay from a snapshot",
-    ];
-    missing.retain(|situation| !coverage.contains(situation));
-    assert!(missing.is_empty(), "no run reached {missing:?}");
-}
-
-#[test]
-fn cutovers_keep_key_order_despite_random_faults() {
-    let coverage = sweep(&[1, 3, 4].map(Workload::Cutovers), 20, 5_000);
-    let mut missing = vec![
-        "repeated cutover",
-        "moved slot",
-        "rejected moved key",
-        "draining",
-        "delivery of a moved key",
-        "assignment of an added partition",
-    ];
-    missing.retain(|situation| !coverage.contains(situation));
-    assert!(missing.is_empty(), "no run reached {missing:?}");
-}
-
-#[test]
-fn object_storage_survives_random_faults() {
-    let coverage = sweep(&[1, 3, 4].map(Workload::Objects), 40, 5_000);
-    let mut missing = vec![
-        "store outage",
-        "effect after a failure",
-        "damaged write",
-        "failed upload or sweep",
-        "proposal of a deposed leader",
-        "manifest with pages",
-        "remote read",
-        "remote timestamp lookup",
-        "remote retention",
-        "DeleteRecords in the remote tier",
-        "DeleteRecords inside a batch",
-        "tiering enabled",
-        "tiering disabled",
-        "recreated topic",
-        "purged topic",
-        "deleted orphan",
-        "listing with several pages",
-        "scrubbed segment",
-        "streamed upload",
-        "late upload",
-        "rejected upload",
-        "expired session",
-        "published payload",
-        "payload lookup",
-        "dead letter with a payload",
-        "payload delivered after retention",
-        "deleted payload",
-    ];
-    missing.retain(|situation| !coverage.contains(situation));
-    assert!(missing.is_empty(), "no run reached {missing:?}");
-}
-
-#[test]
-fn transactions_and_compaction_survive_random_faults() {
-    let coverage = sweep(&[1, 3, 4].map(Workload::Transactions), 30, 5_000);
-    let mut missing = vec![
-        "commit with protocol 1",
-        "commit with protocol 2",
-        "abort with protocol 1",
-        "abort with protocol 2",
-        "transaction timeout",
-        "abort by a successor",
-        "rejected commit",
-        "illegal transition",
-        "fenced request",
-        "write of a zombie",
-        "committed offset",
-        "pending offset",
-        "offsets of a stale generation",
-        "repeated marker",
-        "duplicate marker",
-        "marker without records",
-        "hidden aborted batch on a follower",
-        "hidden aborted batch in the remote tier",
-        "removed superseded record",
-        "removed aborted record",
-        "removed tombstone",
-        "removed marker",
-        "full key map",
-        "failed compaction",
-        "crash during a rewrite",
-        "crash during a swap",
-        "copy of a compacted log",
-        "repair of a compacted log",
-        "retry after compaction",
-    ];
-    missing.retain(|situation| !coverage.contains(situation));
-    assert!(missing.is_empty(), "no run reached {missing:?}");
+fn combined_features_survive_random_faults() {
+    const SEEDS_MAX: u64 = 1_000;
+    let seeds_min = if is_long() { 20_000 } else { 60 };
+    let mut coverage = Coverage::default();
+    let mut seeds = 1..=seeds_min;
+    loop {
+        coverage.add(&[1, 3, 4].map(combined), seeds.clone());
+        let pairs = coverage.pairs.missing();
+        let mut situations = SITUATIONS.to_vec();
+        situations.retain(|situation| !coverage.situations.contains(situation));
+        if pairs.is_empty() && situations.is_empty() {
+            return println!("{} seeds\n{}", seeds.end(), coverage.pairs);
+        }
+        assert!(
+            *seeds.end() < SEEDS_MAX,
+            "no run reached {pairs:?} and {situations:?}\n{}",
+            coverage.pairs
+        );
+        seeds = seeds.end() + 1..=seeds.end() + 4;
+    }
 }
 
 #[test]
@@ -222,10 +241,8 @@ fn same_seed_produces_same_trace() {
         STANDALONE,
         Workload::Replicated(3),
         Workload::Replicated(4),
-        Workload::Delivery(3),
-        Workload::Cutovers(3),
-        Workload::Objects(3),
-        Workload::Transactions(3),
+        combined(1),
+        combined(3),
     ] {
         let mut previous_hash = 0;
         for seed in 1..=6 {
@@ -245,10 +262,11 @@ fn replay_command_reproduces_the_trace() {
     for workload in [
         Workload::Standalone(Some(Mode::Crash), Some(Mutant::LostTick)),
         Workload::Standalone(Some(Mode::Media), None),
-        Workload::Delivery(1),
-        Workload::Cutovers(1),
-        Workload::Objects(1),
-        Workload::Transactions(1),
+        combined(1),
+        Workload::Combined(
+            1,
+            Selection::with(&[Feature::Growth, Feature::PauseKey]).and_at_most(&[Feature::Tenants]),
+        ),
         Workload::Replicated(4),
         scenarios::all()
             .flat_map(Scenario::workloads)

@@ -11,6 +11,7 @@ use clap::Parser;
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
 use corelog_tests::sim::cluster::plan::Mode;
 use corelog_tests::sim::cluster::scenarios;
+use corelog_tests::sim::features::{Feature, Features, PairCoverage, Selection};
 use corelog_tests::sim::mutants::Mutant;
 use corelog_tests::sim::{Run, Workload, search};
 use tikv_jemallocator::Jemalloc;
@@ -19,29 +20,30 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Runs the simulator over a range of seeds and reports the first invariant violation.
+/// Runs the simulator over a range of seeds, and reports the first invariant violation and the situations and
+/// pairs of features that the runs reached.
 #[derive(Parser)]
 struct Arguments {
     /// Cluster sizes to run with each seed: 1, 3 or 4.
     #[arg(long, value_delimiter = ',', default_value = "1,3,4")]
     brokers: Vec<usize>,
-    /// Run share groups with workers, retries and redrives, and print how many runs reached each situation.
-    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant"])]
-    delivery: bool,
-    /// Run tiered topics and large payloads on an unreliable object store, and print the same counts.
-    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery"])]
-    objects: bool,
-    /// Run transactions and compacted topics, and print the same counts.
-    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery", "objects"])]
-    transactions: bool,
-    /// Run share groups and consumer groups on a topic that grows with cutovers, and print the same counts.
-    #[arg(long, conflicts_with_all = ["scenario", "mode", "mutant", "delivery", "objects", "transactions"])]
-    cutovers: bool,
+    /// Force these features on. Each seed enables a random subset of the others.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    with: Vec<Feature>,
+    /// Force these features off.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    without: Vec<Feature>,
+    /// Force off all features that --with does not name. The contract stays random unless it names one.
+    #[arg(long)]
+    only: bool,
+    /// Run only logs and consumer groups, with shorter runs and more faults.
+    #[arg(long, conflicts_with_all = ["with", "without", "only"])]
+    basic: bool,
     /// List the scripted scenarios and their variants, then exit.
     #[arg(long)]
     list: bool,
     /// Run all variants of this scenario with each seed; `all` selects every scenario.
-    #[arg(long, conflicts_with_all = ["brokers", "mode", "mutant"])]
+    #[arg(long, conflicts_with_all = ["brokers", "basic", "with", "without", "only"])]
     scenario: Option<String>,
     /// Run only this variant of the scenario.
     #[arg(long, requires = "scenario")]
@@ -59,10 +61,10 @@ struct Arguments {
     #[arg(long)]
     long: bool,
     /// Fault mode of a single broker; derived from the seed by default.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, requires = "basic")]
     mode: Option<Mode>,
     /// Enable this mutant in a single broker, which should cause an invariant violation.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, requires = "basic")]
     mutant: Option<Mutant>,
     /// Disable this safety rule in every broker, which should cause an invariant violation.
     #[cfg(feature = "broken-rules")]
@@ -87,14 +89,30 @@ fn parse_rule(name: &str) -> Result<Rule, String> {
     found.ok_or_else(|| format!("unknown rule; expected one of {:?}", Rule::ALL))
 }
 
+fn selection(arguments: &Arguments) -> Result<Selection, &'static str> {
+    let selection = Selection {
+        required: Features::of(&arguments.with),
+        excluded: Features::of(&arguments.without),
+    };
+    if selection.required.has_any(&arguments.without) {
+        return Err("--with and --without name the same feature");
+    }
+    if selection.required.has(Feature::Compaction) && selection.required.has(Feature::Tiering) {
+        return Err("a topic cannot be compacted and tiered; force only one of them");
+    }
+    Ok(if arguments.only {
+        selection.and_at_most(&[])
+    } else {
+        selection
+    })
+}
+
 fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
     let Some(name) = &arguments.scenario else {
         let (mode, mutant) = (arguments.mode, arguments.mutant);
+        let selection = selection(arguments)?;
         let workload = |brokers: &usize| match brokers {
-            1 | 3 | 4 if arguments.delivery => Ok(Workload::Delivery(*brokers)),
-            1 | 3 | 4 if arguments.objects => Ok(Workload::Objects(*brokers)),
-            1 | 3 | 4 if arguments.transactions => Ok(Workload::Transactions(*brokers)),
-            1 | 3 | 4 if arguments.cutovers => Ok(Workload::Cutovers(*brokers)),
+            1 | 3 | 4 if !arguments.basic => Ok(Workload::Combined(*brokers, selection)),
             1 => Ok(Workload::Standalone(mode, mutant)),
             _ if mode.is_some() || mutant.is_some() => Err("--mode and --mutant need --brokers 1"),
             3 | 4 => Ok(Workload::Replicated(*brokers)),
@@ -154,11 +172,13 @@ fn main() -> ExitCode {
     });
     let [done, events, violations] = [0; 3].map(AtomicU64::new);
     let coverage = Mutex::new(BTreeMap::<&str, u64>::new());
+    let pairs = Mutex::new(PairCoverage::default());
     search(runs, arguments.threads, |run| {
         let outcome = run.execute(arguments.trace);
         for situation in outcome.trace.coverage() {
             *coverage.lock().ok()?.entry(situation).or_default() += 1;
         }
+        pairs.lock().ok()?.add(outcome.trace.reached());
         events.fetch_add(outcome.trace.events(), Ordering::Relaxed);
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
         if done.is_multiple_of(50) && std::io::stderr().is_terminal() {
@@ -171,12 +191,19 @@ fn main() -> ExitCode {
         if violation.is_some() || count == 1 {
             outcome.trace.lines().iter().for_each(|line| print(line));
         }
-        print(&format!("seed {}: {}\nreplay: {run}", run.seed, violation?));
+        let (seed, features) = (run.seed, outcome.features);
+        print(&format!(
+            "seed {seed} {features:?}: {}\nreplay: {run}",
+            violation?
+        ));
         violations.fetch_add(1, Ordering::Relaxed);
         (!arguments.all).then_some(())
     });
     for (situation, runs) in coverage.into_inner().unwrap_or_default() {
         print(&format!("{runs:>8} {situation}"));
+    }
+    if matches!(workloads[..], [Workload::Combined(..), ..]) {
+        print(&pairs.into_inner().unwrap_or_default().to_string());
     }
     let [done, events, violations] = [done, events, violations].map(AtomicU64::into_inner);
     print(&format!(

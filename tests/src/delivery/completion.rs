@@ -189,12 +189,16 @@ impl History {
         }
 
         let skipped = self.skips.values().filter_map(|it| it.offset);
+        let gaps = self.gaps.range(self.start_offset..);
+        let compacted = gaps
+            .clone()
+            .filter(|offset| self.messages.contains_key(offset));
         check(
             COUNTS,
             "skipped",
             status.skipped,
             skipped.count(),
-            self.skips.len(),
+            self.skips.len() + compacted.count(),
         )?;
         let deleted = self.log_start_offset.saturating_sub(self.start_offset);
         check(COUNTS, "expired", status.expired, 0, deleted as usize)?;
@@ -207,7 +211,7 @@ impl History {
             name,
             started,
             ended,
-            ended + status.skipped as usize,
+            ended + status.skipped as usize + gaps.count(),
         )
     }
 }

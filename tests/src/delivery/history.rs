@@ -46,7 +46,9 @@ pub struct Policy {
     pub is_shadow: bool,
     /// `corelog.retry.max.attempts`.
     pub attempts_max: u32,
-    /// `corelog.retry.backoff.ms`.
+    /// The amount by which the setting may be higher for a part of the history.
+    pub attempts_added: u32,
+    /// The lowest value of `corelog.retry.backoff.ms`.
     pub backoff_ms: u64,
     /// Whether `corelog.retry.deadline.ms` is set.
     pub has_deadline: bool,
@@ -268,6 +270,9 @@ pub struct History {
     pub log_start_offset: u64,
     /// The source messages by offset.
     pub messages: BTreeMap<u64, Message>,
+    /// The offsets of markers and of hidden aborted records, which are not messages, and those that
+    /// compaction had removed when a broker read them.
+    pub gaps: BTreeSet<u64>,
     /// The deliveries. Those in lost responses may be missing.
     pub deliveries: Vec<Delivery>,
     /// The dead letters.

@@ -130,11 +130,12 @@ impl History {
         let deliveries = self
             .deliveries_of(offset)
             .filter(|it| it.span.end_us >= since_us);
-        // A retried message has a copy in the retry log, so retention does not delete it.
+        // A retried message has a copy in the retry log, so neither retention nor compaction removes it.
         let is_parked = |it: &Delivery| {
             it.message.attempt > 1 && self.resets_since(it.span.start_us).next().is_none()
         };
-        if offset < self.log_start_offset && !deliveries.clone().any(is_parked) {
+        let is_removed = offset < self.log_start_offset || self.gaps.contains(&offset);
+        if is_removed && !deliveries.clone().any(is_parked) {
             return Some(0);
         }
         let resets = self.resets_since(since_us).filter(|it| it.offset > offset);

@@ -131,7 +131,7 @@ impl History {
         });
         let nacked = BTreeSet::from_iter(nacked.map(|earlier| earlier.message.attempt));
         let is_permitted = message.attempt > self.attempts_before_redrive(message)
-            && nacked.len() < policy.attempts_max as usize;
+            && nacked.len() < (policy.attempts_max + policy.attempts_added) as usize;
         ensure(
             is_permitted && offset >= self.start_offset,
             ATTEMPTS,

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, HEADER_BYTES};
-use corelog_engine::ids::PartitionId;
+use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::TimestampType;
 
 use super::batches::{GeneratedBatch, ProducerSequence, sequence_after};
@@ -192,6 +192,15 @@ impl Ledger {
     /// Returns a unique tag for the next batch: the number of batches registered so far.
     pub fn next_tag(&self) -> u64 {
         self.sent.len() as u64
+    }
+
+    /// The number of batches that producers have created for a topic.
+    pub fn batches_of(&self, topic: TopicId) -> u64 {
+        let own = self
+            .sent
+            .iter()
+            .filter(|sent| sent.partition.topic == topic);
+        own.filter(|sent| !sent.is_marker).count() as u64
     }
 
     /// Registers a batch before it is first sent.

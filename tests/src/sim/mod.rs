@@ -3,6 +3,8 @@
 //! ([`cluster::consensus`]). The seed determines the workload and the faults, so a [`Run`] replays
 //! exactly until the engine or the simulator changes.
 //!
+//! Most runs enable a random subset of the [`features`] on one topic.
+//!
 //! A run has two phases. The safety phase follows a script ([`cluster::scenarios`]) or injects
 //! random [`cluster::faults`]:
 //!
@@ -24,6 +26,7 @@ pub mod batches;
 pub mod cluster;
 #[path = "../../../engine/src/log/tests/disk.rs"]
 pub mod disk;
+pub mod features;
 pub mod group_ledger;
 pub mod ledger;
 pub mod mutants;

@@ -10,6 +10,7 @@ use corelog_engine::partition::protocol::mutations::{Rule, holds};
 use super::cluster::plan::{Mode, Plan};
 use super::cluster::scenarios::Scenario;
 use super::cluster::world::World;
+use super::features::{Features, Selection};
 use super::mutants::Mutant;
 use super::rng::Rng;
 use super::trace::Trace;
@@ -21,18 +22,12 @@ pub const INVARIANT_NO_PANIC: &str = "no assertion fails";
 /// The cluster and the source of its requests and faults.
 #[derive(Clone, Copy, Debug)]
 pub enum Workload {
-    /// A random run of one broker, optionally with a fixed fault mode and a mutant.
+    /// A random run of one broker's logs and consumer groups, optionally with a fixed fault mode and a mutant.
     Standalone(Option<Mode>, Option<Mutant>),
-    /// A random run of three or four brokers.
+    /// A random run of the logs and consumer groups of three or four brokers.
     Replicated(usize),
-    /// A random run of one, three or four brokers with share groups.
-    Delivery(usize),
-    /// Like `Delivery`, with consumer groups and a topic that grows with cutovers.
-    Cutovers(usize),
-    /// A random run of one, three or four brokers with tiered topics and large payloads.
-    Objects(usize),
-    /// A random run of one, three or four brokers with transactions and compacted topics.
-    Transactions(usize),
+    /// A random run of one, three or four brokers with a random subset of all features.
+    Combined(usize, Selection),
     /// A variant of a scenario. The seed determines unscripted choices such as latencies.
     Scenario(&'static Scenario, u64),
 }
@@ -53,6 +48,8 @@ pub struct Run {
 pub struct Outcome {
     /// The first invariant violation, if any.
     pub violation: Option<Violation>,
+    /// The features that the run enabled.
+    pub features: Features,
     /// The events up to the violation or the end of the run.
     pub trace: Trace,
 }
@@ -80,21 +77,9 @@ impl Run {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 56));
                 Plan::replicated(brokers, &mut rng)
             }
-            Workload::Delivery(brokers) => {
+            Workload::Combined(brokers, selection) => {
                 rng = Rng::new(self.seed ^ ((brokers as u64) << 48));
-                Plan::delivery(brokers, &mut rng)
-            }
-            Workload::Cutovers(brokers) => {
-                rng = Rng::new(self.seed ^ ((brokers as u64) << 44));
-                Plan::cutovers(brokers, &mut rng)
-            }
-            Workload::Objects(brokers) => {
-                rng = Rng::new(self.seed ^ ((brokers as u64) << 40));
-                Plan::objects(brokers, &mut rng)
-            }
-            Workload::Transactions(brokers) => {
-                rng = Rng::new(self.seed ^ ((brokers as u64) << 32));
-                Plan::transactions(brokers, &mut rng)
+                Plan::combined(brokers, selection.choose(&mut rng), &mut rng)
             }
             Workload::Scenario(scenario, _) => (scenario.plan)(),
         };
@@ -102,6 +87,7 @@ impl Run {
         if self.seed % 8 == 7 && !matches!(self.workload, Workload::Scenario(..)) {
             plan.defer_logs(&mut rng);
         }
+        let features = plan.features;
         let mut world = World::new(plan, rng, Trace::new(keep_trace));
         let result = catch_unwind(AssertUnwindSafe(|| {
             world.boot()?;
@@ -119,6 +105,7 @@ impl Run {
         });
         Outcome {
             violation: result.err(),
+            features,
             trace: world.trace,
         }
     }
@@ -133,7 +120,7 @@ impl fmt::Display for Run {
         }
         match self.workload {
             Workload::Standalone(mode, mutant) => {
-                f.write_str(" --brokers 1")?;
+                f.write_str(" --basic --brokers 1")?;
                 if let Some(mode) = mode.and_then(|mode| mode.to_possible_value()) {
                     write!(f, " --mode {}", mode.get_name())?;
                 }
@@ -141,11 +128,15 @@ impl fmt::Display for Run {
                     write!(f, " --mutant {}", mutant.get_name())?;
                 }
             }
-            Workload::Replicated(brokers) => write!(f, " --brokers {brokers}")?,
-            Workload::Delivery(brokers) => write!(f, " --delivery --brokers {brokers}")?,
-            Workload::Cutovers(brokers) => write!(f, " --cutovers --brokers {brokers}")?,
-            Workload::Objects(brokers) => write!(f, " --objects --brokers {brokers}")?,
-            Workload::Transactions(brokers) => write!(f, " --transactions --brokers {brokers}")?,
+            Workload::Replicated(brokers) => write!(f, " --basic --brokers {brokers}")?,
+            Workload::Combined(brokers, Selection { required, excluded }) => {
+                write!(f, " --brokers {brokers}")?;
+                for (flag, features) in [("with", required), ("without", excluded)] {
+                    if !features.is_empty() {
+                        write!(f, " --{flag} {features}")?;
+                    }
+                }
+            }
             Workload::Scenario(scenario, variant) => {
                 write!(f, " --scenario {} --variant {variant}", scenario.name)?
             }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::features::{Feature, Features};
+
 /// The event trace of a run.
 #[derive(Debug)]
 pub struct Trace {
@@ -9,6 +11,7 @@ pub struct Trace {
     events: u64,
     lines: Option<Vec<String>>,
     coverage: BTreeSet<&'static str>,
+    reached: Features,
 }
 
 impl Trace {
@@ -19,6 +22,7 @@ impl Trace {
             events: 0,
             lines: keep_lines.then(Vec::new),
             coverage: BTreeSet::new(),
+            reached: Features::default(),
         }
     }
 
@@ -53,6 +57,16 @@ impl Trace {
     /// Returns the situations that the run reached.
     pub fn coverage(&self) -> &BTreeSet<&'static str> {
         &self.coverage
+    }
+
+    /// Records that a feature has had its effect.
+    pub fn reach(&mut self, feature: Feature) {
+        self.reached.insert(feature);
+    }
+
+    /// Returns the features that have had their effect.
+    pub fn reached(&self) -> Features {
+        self.reached
     }
 
     /// Returns the trace hash. Identical runs have the same hash.

@@ -2,13 +2,15 @@
 
 use corelog_engine::ids::{BrokerId, CoreIndex, LogId, TopicId};
 use corelog_engine::metadata::{
-    MetadataRecord, OBJECTS_TOPIC, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
-    ReplicaAssignment, TRANSACTIONS_TOPIC, TopicCreated,
+    MetadataRecord, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,
 };
 use corelog_engine::tenant::DEFAULT_TENANT;
 
+use super::combined::SOURCE_TOPIC;
 use super::plan::TopicPlan;
+use super::tenants::is_system_topic;
 use super::world::{SimEvent, World};
+use crate::sim::features::Feature;
 use crate::sim::violation::CheckResult;
 
 impl World {
@@ -21,12 +23,16 @@ impl World {
         brokers.iter().for_each(|id| self.spawn_process(*id));
         self.set_controller(BrokerId(1));
         brokers.iter().try_for_each(|id| self.register(*id))?;
-        for topic in self.plan.topics.clone() {
-            self.create_topic(&topic);
+        if self.plan.features.has(Feature::Tenants) {
+            self.create_tenant();
         }
-        if let Some(topic) = self.plan.offsets_topic.clone() {
-            self.create_topic(&topic);
+        let mut topics = self.plan.topics.clone();
+        if let Some(offsets) = self.plan.offsets_topic.clone() {
+            // The tenant of a producer id depends on the offsets topic, so a core must know that first.
+            let has_tenants = self.plan.features.has(Feature::Tenants);
+            topics.insert(if has_tenants { 0 } else { topics.len() }, offsets);
         }
+        topics.iter().for_each(|topic| self.create_topic(topic));
         if let Some(topic) = self.plan.objects.catalog.clone() {
             self.create_topic(&topic);
         }
@@ -45,18 +51,20 @@ impl World {
     pub(super) fn create_topic(&mut self, topic: &TopicPlan) {
         let partitions = (0..topic.partitions).map(|_| self.assign_replicas(topic.replicas));
         let partitions = partitions.collect();
-        let internal = [OFFSETS_TOPIC, OBJECTS_TOPIC, TRANSACTIONS_TOPIC].contains(&topic.name);
+        let tenant = self.plan.tenant_of(topic.name);
+        let is_routed = self.plan.messages.is_routed && topic.name == SOURCE_TOPIC;
         let record = MetadataRecord::TopicCreated(TopicCreated {
             topic: TopicId(self.rng.id()),
-            tenant: String::from(DEFAULT_TENANT),
-            tenant_id: None,
+            tenant: String::from(tenant),
+            tenant_id: (tenant != DEFAULT_TENANT).then(|| self.plan.tenant_id()),
             name: String::from(topic.name),
-            partitioner: match self.plan.delivery.is_routed && !internal {
-                true => Partitioner::Routed,
-                false => Partitioner::Murmur2,
+            partitioner: if is_routed {
+                Partitioner::Routed
+            } else {
+                Partitioner::Murmur2
             },
             slots: 64,
-            internal,
+            internal: is_system_topic(topic.name),
             settings: topic.settings.clone(),
             partitions,
         });

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{BrokerId, LeaderEpoch, PartitionId};
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::request::RequestId;
-use corelog_engine::tenant::DEFAULT_TENANT;
 
+use super::combined::SOURCE_TOPIC;
 use super::consumers::Consumer;
 use super::delivery::{Worker, is_dead_letter_topic};
 use super::groups::Member;
 use super::readers::Reader;
 use super::requests::{Outcome, PendingRequest};
+use super::tenants::NEIGHBOR_TOPIC;
 use super::transactions::Instance;
 use super::world::{SimEvent, World};
+use crate::sim::features::Feature;
 use crate::sim::ledger::BatchIndex;
 use crate::sim::producer_state::Producer;
 use crate::sim::violation::CheckResult;
@@ -100,11 +102,20 @@ impl World {
     pub(super) fn add_clients(&mut self) {
         let (idempotent, non_idempotent, consumers, members) = self.plan.clients;
         for number in 0..idempotent + non_idempotent {
-            let (topic, partition) = self.random_partition();
+            let (mut topic, mut partition) = self.random_partition();
+            if number == 0 && !self.plan.features.is_empty() {
+                (topic, partition) = (SOURCE_TOPIC, 0);
+            }
             // A new producer may start at any sequence, including just before wraparound.
             let sequence = self.rng.pick(&[0, 0, i32::MAX - 20]);
             let producer = Producer::new(topic, partition, number < idempotent, sequence);
             self.clients.all.push(Client::Producer(producer));
+        }
+        if self.plan.features.has(Feature::Tenants) {
+            let producer = Producer::new(NEIGHBOR_TOPIC, 0, false, 0);
+            let consumer = Consumer::new(NEIGHBOR_TOPIC, 0, self.random_isolation());
+            let neighbors = [Client::Producer(producer), Client::Consumer(consumer)];
+            self.clients.all.extend(neighbors);
         }
         for _ in 0..consumers {
             let (topic, partition) = self.random_partition();
@@ -125,7 +136,7 @@ impl World {
             }
             self.clients.all.push(Client::Operator);
         }
-        if self.plan.objects.catalog.is_some() {
+        if !self.plan.features.is_empty() {
             self.clients.all.push(Client::Administrator);
         }
         if self.plan.objects.payload_one_in > 0 {
@@ -140,8 +151,9 @@ impl World {
     }
 
     fn random_partition(&mut self) -> (&'static str, u32) {
-        let index = self.rng.below(self.plan.topics.len() as u64) as usize;
-        let topic = &self.plan.topics[index];
+        let mut topics = Vec::from_iter(&self.plan.topics);
+        topics.retain(|topic| topic.name != NEIGHBOR_TOPIC);
+        let topic = self.rng.pick(&topics);
         let partition = self.rng.below(u64::from(topic.partitions)) as u32;
         (topic.name, partition)
     }
@@ -153,9 +165,29 @@ impl World {
         topics.flat_map(|it| it.iter().map(|(id, _)| id)).collect()
     }
 
+    /// Like [`World::user_partitions`], for the tenant that runs the workloads.
+    pub(super) fn tenant_partitions(&self) -> Vec<PartitionId> {
+        let neighbor = self.partition_named(NEIGHBOR_TOPIC, 0);
+        let mut partitions = self.user_partitions();
+        partitions.retain(|id| Some(*id) != neighbor);
+        partitions
+    }
+
+    /// Returns the partitions of the topic on which all features meet.
+    pub(super) fn source_partitions(&self) -> Vec<PartitionId> {
+        let topic = self.topic_named(SOURCE_TOPIC).into_iter();
+        topic.flat_map(Topic::iter).map(|(id, _)| id).collect()
+    }
+
+    /// Resolves a topic name in the current metadata.
+    pub(super) fn topic_named(&self, name: &str) -> Option<&Topic> {
+        let tenant = self.plan.tenant_of(name);
+        self.consensus.image.topic_named(tenant, name)
+    }
+
     /// Resolves a topic name and partition index in the current metadata.
     pub(super) fn partition_named(&self, topic: &str, number: u32) -> Option<PartitionId> {
-        let topic = self.consensus.image.topic_named(DEFAULT_TENANT, topic)?;
+        let topic = self.topic_named(topic)?;
         let mut partitions = topic.iter().map(|(id, _)| id);
         partitions.find(|id| id.partition.0 == number)
     }

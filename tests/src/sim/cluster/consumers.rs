@@ -83,7 +83,7 @@ impl World {
             *consumer = Consumer::new(topic, partition_index, consumer.isolation);
             consumer.target = Some(target);
         }
-        let rewinds = self.plan.objects.is_enabled || self.plan.transactions.is_enabled();
+        let rewinds = self.plan.objects.is_enabled || self.plan.has_log_models();
         if rewinds && !self.in_liveness_phase && self.rng.one_in(30) {
             consumer.position = 0;
         }

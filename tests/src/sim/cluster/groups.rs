@@ -20,9 +20,10 @@ use corelog_wire::consumer_protocol::{
     assigned_partitions, decode_assignment, encode_assignment, encode_subscription,
 };
 
+use super::combined::SOURCE_TOPIC;
 use super::requests::{Outcome, PendingRequest, RequestKind};
-use super::transactions::INPUT_PARTITIONS;
 use super::world::World;
+use crate::sim::features::Feature;
 use crate::sim::group_ledger::RejectReason;
 use crate::sim::rng::Rng;
 use crate::sim::violation::{CheckResult, ensure};
@@ -136,7 +137,7 @@ impl Member {
         self.group == INCREMENTAL_GROUP && self.number % 3 != 1
     }
 
-    fn member_heartbeat(&mut self) -> GroupAction {
+    fn member_heartbeat(&mut self, principal: Principal) -> GroupAction {
         if self.fence.member_id.is_empty() {
             self.join_count += 1;
             self.fence.member_id = format!("member-{}-{}", self.number, self.join_count);
@@ -153,7 +154,7 @@ impl Member {
             rebalance_timeout_ms: Some(self.rebalance_ms),
             pattern: Some(".*".into()),
             owned: Some(self.owned.clone()),
-            principal: Some(Principal::anonymous()),
+            principal: Some(principal),
             ..MemberHeartbeat::default()
         }))
     }
@@ -240,10 +241,12 @@ fn commit(fence: Option<MemberFence>, partition: PartitionId) -> GroupAction {
 impl World {
     /// Runs one action of a group member.
     pub(super) fn run_member(&mut self, client: usize) -> CheckResult {
-        let mut partitions = self.user_partitions();
-        if self.plan.transactions.is_enabled() {
-            partitions.drain(..INPUT_PARTITIONS.min(partitions.len()));
+        let mut partitions = self.tenant_partitions();
+        if let Some(member) = self.clients.member(client) {
+            let group = member.group;
+            partitions.retain(|id| !self.is_transaction_input(group, *id));
         }
+        let (sources, principal) = (self.source_partitions(), self.principal());
         let Some(member) = self.clients.member(client) else {
             return Ok(());
         };
@@ -264,15 +267,15 @@ impl World {
         let choice = self.rng.below(if is_read_only { 9 } else { 20 });
         let action = match (member.state, choice) {
             (MemberState::Unjoined, _) | (_, 3..9) if member.uses_member_heartbeats() => {
-                member.member_heartbeat()
+                member.member_heartbeat(principal)
             }
             (MemberState::Unjoined, _) => {
                 let topics = self.consensus.image.topics().filter(|it| !it.internal);
                 member.join(&topics.map(|it| it.name.as_str()).collect::<Vec<_>>())
             }
-            (MemberState::Joined, _) if self.plan.delivery.cutovers > 0 => {
-                let indexes = partitions.iter().map(|it| it.partition.0).collect();
-                let all = [(self.plan.topics[0].name.to_string(), indexes)].into();
+            (MemberState::Joined, _) if self.plan.features.has(Feature::Growth) => {
+                let indexes = sources.iter().map(|id| id.partition.0).collect();
+                let all = [(SOURCE_TOPIC.to_string(), indexes)].into();
                 member.sync(&encode_assignment(&all, None).unwrap_or_default())
             }
             (MemberState::Joined, _) => member.sync(&Bytes::from_static(b"some")),
@@ -324,7 +327,7 @@ impl World {
         let kind = RequestKind::Group(PendingGroupRequest::Other);
         let pending = PendingRequest::new(client, route, coordinator, 4_000, kind);
         let request = GroupRequest {
-            tenant: None,
+            tenant: Some(self.plan.tenant_id()),
             coordinator,
             group: group.to_string(),
             action,
@@ -427,7 +430,10 @@ impl World {
                 )?;
                 match parts[0].1 {
                     Ok(()) if !is_intact => Ok(()),
-                    Ok(()) => self.groups.record_commit(group, partition, number, reason),
+                    Ok(()) => {
+                        self.reach_on(partition, Feature::ConsumerGroups);
+                        self.groups.record_commit(group, partition, number, reason)
+                    }
                     Err(rejection) => self.check_group_error(group, expected, rejection, is_intact),
                 }
             }

@@ -59,7 +59,7 @@ pub struct InvariantChecker {
     newly_committed: Vec<(PartitionId, StoredBatch)>,
     compacted: BTreeSet<PartitionId>,
     /// The batches that leaders have sent, by partition, base offset and epoch. A replica can commit and
-    /// compact a batch that its corrupted files do not show. Only runs with transactions record them.
+    /// compact a batch that its corrupted files do not show. Only runs with keyed messages record them.
     appended: BTreeMap<(PartitionId, u64, i32), StoredBatch>,
 }
 
@@ -337,7 +337,7 @@ impl World {
         let partition = message.partition;
         match &message.body {
             PeerBody::Append(append) => {
-                if self.plan.transactions.is_enabled() && !self.ledger.is_internal(partition) {
+                if self.plan.has_keyed_messages() && !self.ledger.is_internal(partition) {
                     for batch in append
                         .batches
                         .iter()

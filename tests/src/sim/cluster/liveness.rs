@@ -37,6 +37,7 @@ impl World {
     pub fn check_liveness(&mut self) -> CheckResult {
         self.record_trace(&[24], || "liveness phase begins".to_string());
         self.in_liveness_phase = true;
+        self.record_lasting_effects();
         self.clear_faults()?;
         self.clear_store_faults()?;
         self.clear_producer_faults();
@@ -169,8 +170,8 @@ impl World {
             missing_replicas(&world.consensus.image).is_empty()
         })?;
         self.eventually("all publishes complete", |world| world.publishes_complete())?;
-        self.drain_share_groups()?;
         self.drain_transactions()?;
+        self.drain_share_groups()?;
         let partitions = self.consensus.image.partitions();
         let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
         for partition in partitions {

@@ -1,10 +1,12 @@
 //! The simulated cluster: brokers, network, control plane, clients and fault injection.
 
 pub mod requests;
+pub mod administrator;
 pub mod broker;
 pub mod calls;
 pub mod delivery;
 mod clients;
+mod combined;
 pub mod consensus;
 mod control_plane;
 pub mod fault_budget;
@@ -14,6 +16,7 @@ mod groups;
 mod readers;
 mod shutdown;
 mod support;
+mod tenants;
 pub mod faults;
 pub mod network;
 pub mod objects;

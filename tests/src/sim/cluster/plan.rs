@@ -7,7 +7,8 @@ use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::metadata::{OFFSETS_TOPIC, TimestampType, TopicSettings};
 use corelog_engine::request::Durability;
 
-use super::delivery::DeliveryPlan;
+use super::administrator::AdministratorPlan;
+use super::delivery::{DeliveryPlan, MessagePlan};
 use super::faults::Fault;
 use super::groups::{
     DYNAMIC_GROUP, INCREMENTAL_GROUP, INCREMENTAL_SESSION_MS, SIMPLE_GROUP, STATIC_GROUP,
@@ -16,6 +17,7 @@ use super::network::NetworkConditions;
 use super::objects::ObjectPlan;
 use super::transactions::TransactionPlan;
 use crate::sim::batches::BatchSizes;
+use crate::sim::features::Features;
 use crate::sim::mutants::Mutant;
 use crate::sim::rng::Rng;
 use crate::sim::volume::DiskFaults;
@@ -122,6 +124,12 @@ pub struct Plan {
     pub expires_groups: bool,
     /// Batch counts of a non-idempotent publish to choose from.
     pub batches_per_publish: &'static [u64],
+    /// The enabled features. Empty in a basic run and in a scenario.
+    pub features: Features,
+    /// The keys and contents of messages, if the run has keyed ones.
+    pub messages: MessagePlan,
+    /// The changes to topics.
+    pub administrator: AdministratorPlan,
     /// The workload of share groups.
     pub delivery: DeliveryPlan,
     /// The workload of object storage.
@@ -182,6 +190,9 @@ impl Plan {
             groups: &[DYNAMIC_GROUP],
             expires_groups: false,
             batches_per_publish: &[1, 1, 2],
+            features: Features::default(),
+            messages: MessagePlan::default(),
+            administrator: AdministratorPlan::default(),
             delivery: DeliveryPlan::default(),
             objects: ObjectPlan::default(),
             transactions: TransactionPlan::default(),

@@ -43,7 +43,7 @@ impl World {
         };
         let (topic, number) = (producer.topic, producer.partition_index);
         let target = self.partition_named(topic, number);
-        let may_publish = self.may_publish();
+        let may_publish = self.may_publish(target);
         let Some(producer) = self.clients.producer(client) else {
             return;
         };
@@ -88,7 +88,7 @@ impl World {
     }
 
     fn fill_window(&mut self, client: usize, target: PartitionId) {
-        if !self.may_publish() {
+        if !self.may_publish(Some(target)) {
             return;
         }
         let window_size = self.rng.between(1, WINDOW as u64) as usize;
@@ -106,7 +106,7 @@ impl World {
 
     fn produce_non_idempotent(&mut self, client: usize, target: PartitionId) {
         let route = self.route(target);
-        if let Some(route) = route.filter(|_| self.may_publish()) {
+        if let Some(route) = route.filter(|_| self.may_publish(Some(target))) {
             let count = self.rng.pick(self.plan.batches_per_publish);
             let sent: Vec<BatchIndex> =
                 (0..count).map(|_| self.build_batch(target, None)).collect();
@@ -120,18 +120,12 @@ impl World {
         target: PartitionId,
         producer_sequence: Option<batches::ProducerSequence>,
     ) -> BatchIndex {
-        let tag = self.ledger.next_tag();
-        let wall_ms = self.brokers[0].now(self.now_us).wall.0;
-        let sizes = self.plan.sizes;
-        let built = match self.plan.delivery.groups {
-            _ if self.plan.transactions.is_enabled() => {
-                self.build_keyed_batch(producer_sequence, false)
-            }
-            [] => batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng),
-            _ => {
-                let (plan, is_owned) = (&self.plan.delivery, self.key_filter(target));
-                plan.build_batch(tag, producer_sequence, wall_ms, is_owned, &mut self.rng)
-            }
+        let built = if self.plan.has_keyed_messages() {
+            self.build_messages(target, producer_sequence, false)
+        } else {
+            let (tag, sizes) = (self.ledger.next_tag(), self.plan.sizes);
+            let wall_ms = self.brokers[0].now(self.now_us).wall.0;
+            batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng)
         };
         let built = self.attach_uploads(target.topic, built);
         self.ledger.register_batch(target, built)

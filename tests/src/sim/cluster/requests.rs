@@ -425,7 +425,7 @@ impl World {
             | Rejection::RequestTimedOut
             | Rejection::StorageFull => is_publish,
             Rejection::WrongPartition | Rejection::SlotPaused => {
-                is_publish && self.plan.delivery.cutovers > 0
+                is_publish && self.plan.administrator.growths > 0
             }
             Rejection::OffsetNotAvailable if is_replicated => true,
             Rejection::PolicyViolation | Rejection::NotEnoughReplicas(_) => is_replicated,

@@ -71,11 +71,10 @@ impl World {
         let Some(id) = self.random_proposer() else {
             return Ok(None);
         };
+        let tenant = self.plan.tenant_id();
         let bump = |image: &Image| {
             Some(ProducerIdAllocator::plan_epoch_bump(
-                image,
-                TenantId::ZERO,
-                previous?,
+                image, tenant, previous?,
             ))
         };
         let issued = self
@@ -93,12 +92,16 @@ impl World {
     fn allocate_producer(&mut self, id: BrokerId) -> Option<Producer> {
         loop {
             // Randomness would hide overlapping blocks.
-            if let Some(producer) = self
+            if let Some(mut producer) = self
                 .process(id)
                 .support
                 .producer_ids
                 .allocate(&mut || [0; 16])
             {
+                let tenant = self.plan.tenant_id();
+                if tenant != TenantId::ZERO {
+                    producer.id = self.consensus.image.tag_producer_id(producer.id, tenant);
+                }
                 return Some(producer);
             }
             let block = self.decide(id, |image| ProducerIdAllocator::plan_block(image, id).ok())?;

@@ -4,18 +4,16 @@
 use std::collections::BTreeSet;
 
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
-use corelog_engine::controller::{TopicChange, change_topic};
+use corelog_engine::controller::{TopicChange, TopicDefaults, change_topic};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{PartitionId, PartitionIndex};
-use corelog_engine::metadata::OFFSETS_TOPIC;
 use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
 use corelog_engine::request::Publish;
 
 use super::messages;
-use crate::delivery::Order;
-use crate::sim::cluster::plan::{Plan, topic};
+use crate::sim::cluster::combined::SOURCE_TOPIC;
 use crate::sim::cluster::world::World;
-use crate::sim::rng::Rng;
+use crate::sim::features::Feature;
 use crate::sim::violation::{CheckResult, ensure};
 
 /// The invariant of the sources' leaders.
@@ -25,21 +23,6 @@ pub const DRAINING: &str = "a group gets an added partition only after it has dr
 
 const PARTITIONS_MAX: u32 = 4;
 
-impl Plan {
-    /// Generates a random plan with share groups and consumer groups, whose topic grows with cutovers.
-    pub fn cutovers(brokers: usize, rng: &mut Rng) -> Self {
-        let mut plan = Self::delivery(brokers, rng);
-        let delivery = &mut plan.delivery;
-        delivery.cutovers = rng.between(1, 3);
-        delivery.is_routed = delivery.policy.order == Order::Unordered || rng.one_in(2);
-        // A reset of one partition would reorder its keys.
-        delivery.reset_one_in = 0;
-        plan.offsets_topic = Some(topic(OFFSETS_TOPIC, 1, plan.topics[0].replicas));
-        plan.clients.3 = rng.pick(&[0, 2]);
-        plan
-    }
-}
-
 fn sibling(id: PartitionId, index: u32) -> PartitionId {
     let partition = PartitionIndex(index);
     PartitionId { partition, ..id }
@@ -47,20 +30,17 @@ fn sibling(id: PartitionId, index: u32) -> PartitionId {
 
 impl World {
     fn slot_map(&self) -> Option<&SlotMap> {
-        self.consensus
-            .image
-            .slot_map(self.user_partitions().first()?.topic)
+        self.topic_named(SOURCE_TOPIC)?.slot_map.as_deref()
     }
 
-    /// Starts the next cutover if it is due. They are spread over the safety phase.
-    pub(super) fn start_due_cutover(&mut self) {
-        let planned = self.plan.delivery.cutovers;
-        let started = self.slot_map().map_or(0, |it| it.epoch().into());
+    /// Adds partitions to the source topic if that is due. The changes are spread over the safety phase.
+    pub(in crate::sim::cluster) fn grow_if_due(&mut self) {
+        let (planned, started) = (self.plan.administrator.growths, self.shares.growths);
         let is_due = self.trace.events() * (planned + 1) > self.plan.steps * (started + 1);
-        if self.in_liveness_phase || started >= planned || !(is_due || self.rng.one_in(50)) {
+        if started >= planned || !(is_due || self.rng.one_in(50)) {
             return;
         }
-        let partitions = self.user_partitions();
+        let partitions = self.source_partitions();
         let (topic, count) = (partitions[0].topic, partitions.len() as u32);
         let slot = self.slot_map().and_then(|it| it.table().slot_of(b"key-0"));
         let moved = slot.filter(|_| self.rng.one_in(2));
@@ -74,12 +54,26 @@ impl World {
             moved_slots: Vec::from_iter(moved),
             ..TopicChange::default()
         };
-        let (image, defaults) = (&self.consensus.image, self.topic_defaults());
+        let image = &self.consensus.image;
+        // A tenant may have small segments only if they are the broker's default.
+        let defaults = TopicDefaults {
+            topic: image
+                .topic(topic)
+                .map(|topic| topic.settings.clone())
+                .unwrap_or_default(),
+            ..self.topic_defaults()
+        };
         let plan = change_topic(image, &change, &defaults, DiskLevel::Normal, &mut || {
             self.rng.id()
         });
         if self.commit_decision(plan.map(|it| it.records)) {
-            self.trace.cover_if(started > 0, "repeated cutover");
+            self.shares.growths += 1;
+            self.trace.reach(Feature::Growth);
+            let has_cutover = self.slot_map().is_some();
+            self.trace
+                .cover_if(!has_cutover, "growth without a cutover");
+            self.trace
+                .cover_if(has_cutover && started > 0, "repeated cutover");
             self.trace.cover_if(moved.is_some(), "moved slot");
             for group in self.plan.delivery.groups {
                 self.observe_retry_logs(group, &[]);
@@ -89,9 +83,17 @@ impl World {
 
     /// Occasionally moves an idle producer to another partition, with a new producer id.
     pub(in crate::sim::cluster) fn move_producer(&mut self, client: usize) {
-        if self.plan.delivery.cutovers > 0 && self.may_publish() && self.rng.one_in(2) {
-            let index = self.rng.below(self.user_partitions().len() as u64) as u32;
+        let sources = self.source_partitions();
+        if self
+            .plan
+            .features
+            .has_any(&[Feature::Growth, Feature::ShareGroups])
+            && self.may_publish(sources.first().copied())
+            && self.rng.one_in(2)
+        {
+            let index = self.rng.below(sources.len() as u64) as u32;
             if let Some(producer) = self.clients.producer(client)
+                && producer.topic == SOURCE_TOPIC
                 && producer.is_done()
                 && std::mem::replace(&mut producer.partition_index, index) != index
             {
@@ -106,7 +108,7 @@ impl World {
         id: PartitionId,
     ) -> impl Fn(&str) -> bool + use<> {
         let topic = self.consensus.image.topic(id.topic);
-        let topic = topic.filter(|_| self.plan.delivery.cutovers > 0);
+        let topic = topic.filter(|_| !self.plan.features.is_empty());
         let table = topic.map(|it| it.current_slots().routing().table);
         move |key| {
             (table.as_ref()).is_none_or(|it| it.partition_of(key.as_bytes()) == id.partition.0)
@@ -144,6 +146,8 @@ impl World {
         let map = self.consensus.image.slot_map(id.topic).into_iter();
         for (source, offset) in Vec::from_iter(map.flat_map(|it| it.sources(id.partition.0))) {
             let committed = self.groups.highest_commit(group, sibling(id, source));
+            let committed =
+                committed.max(self.highest_transactional_commit(group, sibling(id, source)));
             ensure(
                 offset.is_some_and(|it| it.get() <= committed),
                 DRAINING,
@@ -169,7 +173,7 @@ impl World {
             }
             Ok(keys)
         };
-        for id in self.user_partitions() {
+        for id in self.source_partitions() {
             for (source, offset) in map.original_sources(id.partition.0) {
                 let offset = offset.unwrap_or_default();
                 let late = &keys(id, 0)? & &keys(sibling(id, source), offset.get())?;

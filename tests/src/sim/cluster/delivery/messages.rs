@@ -5,60 +5,83 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use corelog_batch::headers::{self, dead_letter};
-use corelog_batch::{Codec, HeaderRef};
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
+use corelog_engine::ids::PartitionId;
 use corelog_engine::share::LeasedRange;
 
-use super::DeliveryPlan;
 use crate::delivery::{Cause, Content, Message, Received};
 use crate::sim::batches::{self, GeneratedBatch, ProducerSequence};
 use crate::sim::cluster::broker::WALL_BASE_MS;
-use crate::sim::rng::Rng;
+use crate::sim::cluster::combined::SOURCE_TOPIC;
+use crate::sim::cluster::world::World;
 use crate::sim::violation::Violation;
 
-impl DeliveryPlan {
-    /// Builds a batch whose values contain the unique `tag`. A value starts with the way in which the
-    /// message fails. All keys satisfy `is_owned`.
-    pub fn build_batch(
-        &self,
-        tag: u64,
+/// The number of further keys that a producer tries if none of those in use belongs to its partition.
+const SPARE_KEYS: u64 = 64;
+
+impl World {
+    /// Builds a batch whose keys belong to `target`. A value starts with the way in which the message fails, and
+    /// is unique. A tombstone has a unique header instead.
+    pub(in crate::sim::cluster) fn build_messages(
+        &mut self,
+        target: PartitionId,
         producer_sequence: Option<ProducerSequence>,
-        wall_ms: u64,
-        is_owned: impl Fn(&str) -> bool,
-        rng: &mut Rng,
+        transactional: bool,
     ) -> GeneratedBatch {
-        let codec = if rng.one_in(8) {
-            Codec::Lz4
-        } else {
-            Codec::None
-        };
-        let mut builder = batches::builder(codec, producer_sequence);
-        let timestamps = vec![wall_ms as i64; rng.pick(&[1, 1, 2, 3, 8])];
-        for (index, timestamp) in timestamps.iter().enumerate() {
-            let is_hot = rng.below(100) < self.hot_key_percent;
-            let first = if is_hot { 0 } else { rng.below(self.keys) };
-            let mut keys = (0..self.keys).map(|it| format!("key-{}", (first + it) % self.keys));
-            let is_keyless = rng.one_in(self.keyless_one_in);
-            let key = keys.find(|it| !is_keyless && is_owned(it));
-            let key = key.as_deref().map(str::as_bytes);
-            let failure = match rng.one_in(self.poison_one_in) {
-                true => rng.pick(&["transient", "permanent", "permanent", "lease_expired"]),
-                false => "none",
+        let (tag, is_owned) = (self.ledger.next_tag(), self.key_filter(target));
+        let wall_ms = self.brokers[0].now(self.now_us).wall.0;
+        // Records of the liveness phase must not supersede a value that a replica wrongly has.
+        let is_probe = self.in_liveness_phase && self.ledger.is_compacted(target);
+        let prefix = if is_probe { "probe" } else { "key" };
+        let (plan, rng) = (&self.plan.messages, &mut self.rng);
+        let oldest = tag
+            .checked_div(plan.batches_per_key)
+            .filter(|_| !is_probe)
+            .unwrap_or(0);
+        let codec = rng.pick(&[Codec::None, Codec::None, Codec::None, Codec::Lz4]);
+        let mut builder = BatchBuilder::new(BatchOptions {
+            transactional,
+            ..batches::options(codec, producer_sequence)
+        });
+        let mut timestamps = Vec::new();
+        for index in 0..rng.pick(&[1, 1, 2, 3, 8]) {
+            let is_hot = rng.below(100) < plan.hot_key_percent || is_probe;
+            let first = if is_hot { 0 } else { rng.below(plan.keys) };
+            let numbers = (first..plan.keys)
+                .chain(0..first)
+                .chain(plan.keys..plan.keys + SPARE_KEYS);
+            let mut keys = numbers.map(|number| format!("{prefix}-{}", oldest + number));
+            let is_keyless = rng.one_in(plan.keyless_one_in);
+            let key = if is_keyless {
+                None
+            } else {
+                keys.find(|key| is_owned(key))
+            };
+            let failure = if rng.one_in(plan.poison_one_in) {
+                rng.pick(&["transient", "permanent", "permanent", "lease_expired"])
+            } else {
+                "none"
             };
             let id = format!("{tag}-{index}");
             let value = format!("{failure} {id} {}", ".".repeat(rng.skewed(1_000) as usize));
+            let is_tombstone = key.is_some() && rng.one_in(plan.tombstone_one_in);
             let due_ms = (wall_ms + rng.skewed(4_000)).to_string();
             let mut headers = vec![
-                (2, "trace", &id),
+                (if is_tombstone { 1 } else { 2 }, "trace", &id),
                 (2, headers::MESSAGE_ID, &id),
-                (self.delayed_one_in, headers::DELIVER_AT, &due_ms),
+                (plan.delayed_one_in, headers::DELIVER_AT, &due_ms),
             ];
             headers.retain(|(one_in, ..)| rng.one_in(*one_in));
             let headers = headers.iter().map(|(_, name, value)| HeaderRef {
                 key: name.as_bytes(),
                 value: Some(value.as_bytes()),
             });
-            let added = builder.append_with(*timestamp, key, Some(value.as_bytes()), headers);
+            let timestamp = (wall_ms - rng.below(100)) as i64;
+            let key = key.as_deref().map(str::as_bytes);
+            let value = (!is_tombstone).then_some(value.as_bytes());
+            let added = builder.append_with(timestamp, key, value, headers);
             assert!(added.is_ok(), "{added:?}");
+            timestamps.push(timestamp);
         }
         let bytes = builder
             .build()
@@ -95,7 +118,7 @@ pub(super) struct Record {
     headers: BTreeMap<String, String>,
 }
 
-/// Decodes all batches in `bytes`.
+/// Decodes all batches in `bytes`, except for markers.
 pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
     let invalid = |error| Violation::new("fetched batches are valid", format!("{error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -103,6 +126,9 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
     for batch in corelog_batch::batches(bytes.clone()) {
         let (header, batch) = batch.map_err(invalid)?;
         corelog_batch::verify_stored_batch(&batch).map_err(invalid)?;
+        if header.attributes.is_control() {
+            continue;
+        }
         let body = corelog_batch::decompress(&batch, 1 << 20).map_err(invalid)?;
         for record in corelog_batch::record_refs(&header, &body) {
             let record = record.map_err(invalid)?;
@@ -169,7 +195,7 @@ impl Record {
     pub fn to_dead_letter(&self) -> Option<(String, usize, Received)> {
         self.headers
             .get(dead_letter::TOPIC)
-            .filter(|it| *it == super::SOURCE_TOPIC)?;
+            .filter(|it| *it == SOURCE_TOPIC)?;
         let message = Received {
             offset: self.header(dead_letter::OFFSET)?,
             id: self.header(headers::MESSAGE_ID),

@@ -12,20 +12,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_engine::ids::{PartitionId, TopicId};
-use corelog_engine::request::{Request, RequestId, RequestResult, Response};
+use corelog_engine::request::{Fetched, Request, RequestId, RequestResult, Response};
 use corelog_engine::share::{PausedKey, RedriveId, ShareAction, ShareStatus};
 
-pub use plan::DeliveryPlan;
+pub use plan::{DeliveryPlan, MessagePlan};
 pub(super) use workers::Worker;
 
 use super::calls::Call;
 use super::clients::Route;
+use super::log_inspection::parse_batches;
 use super::requests::{PendingRequest, RequestKind};
 use super::world::World;
 use crate::delivery::{DeadLetter, History, IDENTITY, Span};
 use crate::sim::violation::{CheckResult, Violation, ensure};
-
-const SOURCE_TOPIC: &str = "orders";
 
 /// The header with the start of the value that a large payload has replaced.
 pub(super) const SUMMARY_HEADER: &str = "summary";
@@ -58,6 +57,8 @@ pub(super) struct ShareGroups {
     dead_letter_topics: Vec<TopicId>,
     /// For each of their partitions, the end of the committed batches that have been recorded.
     recorded_ends: BTreeMap<PartitionId, u64>,
+    /// The number of times that the source topic has grown.
+    growths: u64,
     /// Set when the operator must resume all paused keys.
     is_draining: bool,
 }
@@ -181,6 +182,12 @@ impl World {
                         );
                         self.ledger
                             .check_read(partition, from, end, &fetched.batches)?;
+                        self.check_visibility(
+                            (pending.broker, partition),
+                            fetch.isolation,
+                            fetched,
+                        )?;
+                        self.record_compacted_offsets(partition, fetched)?;
                         fetched.log_start_offset.get()
                     }
                     Err(rejection) => rejection.log_start_offset.map_or(0, |it| it.get()),
@@ -213,6 +220,24 @@ impl World {
         }
     }
 
+    /// Records the offsets that compaction has removed from the batches that a share partition reads.
+    fn record_compacted_offsets(&mut self, source: PartitionId, fetched: &Fetched) -> CheckResult {
+        if !self.ledger.is_compacted(source) {
+            return Ok(());
+        }
+        for batch in fetched.batches.iter().flat_map(parse_batches) {
+            let records = messages::decode(&batch.bytes)?;
+            let removed = (batch.base..batch.end)
+                .filter(|offset| records.iter().all(|record| record.offset != *offset));
+            for observed in self.shares.logs.values_mut() {
+                if observed.source == source {
+                    observed.history.gaps.extend(removed.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn record_dead_letters(
         &mut self,
         partition: PartitionId,
@@ -240,7 +265,7 @@ impl World {
             if !observed.positions.contains(&(partition, position)) {
                 self.trace
                     .cover_if(letter.message.redrives > 0, "dead letter after a redrive");
-                self.trace.cover(self.plan.delivery.contract);
+                self.trace.reach(plan::contract(self.plan.features));
                 observed.positions.push((partition, position));
                 observed.history.dead_letters.push(letter);
             }
@@ -251,12 +276,23 @@ impl World {
     /// Adds the newly committed source messages and dead letters to the histories.
     fn record_committed_messages(&mut self) -> CheckResult {
         for observed in self.shares.logs.values_mut() {
-            let known = &mut observed.history.messages;
+            let History { messages, gaps, .. } = &mut observed.history;
+            let reads_committed = self
+                .plan
+                .delivery
+                .committed_readers
+                .contains(&observed.group);
             let source = self.ledger.history(observed.source).into_iter();
-            for (base, index) in source.flat_map(|it| &it.by_offset) {
-                if !known.contains_key(base) {
-                    let records = messages::decode(&self.ledger.sent(*index).batch.bytes)?;
-                    known.extend((*base..).zip(records.iter().map(messages::Record::to_message)));
+            for (&base, &index) in source.flat_map(|history| &history.by_offset) {
+                let sent = self.ledger.sent(index);
+                if sent.is_marker || reads_committed && self.transactions.is_aborted(index) {
+                    for offset in (base..).take(sent.batch.timestamps.len()) {
+                        messages.remove(&offset);
+                        gaps.insert(offset);
+                    }
+                } else if !messages.contains_key(&base) {
+                    let records = messages::decode(&sent.batch.bytes)?;
+                    messages.extend((base..).zip(records.iter().map(messages::Record::to_message)));
                 }
             }
         }
@@ -284,11 +320,14 @@ impl World {
         })
     }
 
-    /// Whether producers may create batches. With share groups, they are spread over the safety phase.
-    pub(super) fn may_publish(&self) -> bool {
+    /// Whether producers may create batches for a partition. With share groups, the batches of each topic are
+    /// spread over the safety phase.
+    pub(super) fn may_publish(&self, target: Option<PartitionId>) -> bool {
         let (plan, steps) = (&self.plan.delivery, self.plan.steps);
-        let is_due =
-            self.ledger.next_tag() * steps <= plan.batches * (self.trace.events() + steps / 4);
-        !self.in_liveness_phase && (plan.groups.is_empty() || is_due)
+        if self.in_liveness_phase || plan.groups.is_empty() {
+            return !self.in_liveness_phase;
+        }
+        let created = target.map_or(0, |id| self.ledger.batches_of(id.topic));
+        created * steps <= plan.batches * (self.trace.events() + steps / 4)
     }
 }

@@ -6,7 +6,7 @@ use corelog_engine::controller::{
     create_dead_letter_topic, create_topic, set_redrive_state, subscribe,
 };
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::{BrokerId, Offset, PartitionId, TenantId, TopicId};
+use corelog_engine::ids::{BrokerId, Offset, PartitionId, TopicId};
 use corelog_engine::metadata::{DetailedRejection, GroupConfigChange, MetadataRecord, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult, Response};
@@ -14,13 +14,13 @@ use corelog_engine::share::{
     self, DeadLetterFilter, RedriveId, RedriveState, ShareAction, ShareResponse, ShareStatus,
     Stall, SubscriptionKind,
 };
-use corelog_engine::tenant::DEFAULT_TENANT;
 
 use super::{Observed, Purpose, SHADOW_GROUP, is_dead_letter_topic, redrive_index};
 use crate::delivery::{History, Order, Policy, Redrive, Reset, Skip, Span, Status};
 use crate::sim::cluster::clients::Route;
 use crate::sim::cluster::requests::PendingRequest;
 use crate::sim::cluster::world::World;
+use crate::sim::features::Feature;
 use crate::sim::violation::CheckResult;
 
 const SHARED_DEAD_LETTER_TOPIC: &str = "failures.dlq";
@@ -30,7 +30,6 @@ const MEMORY_EXCESS_BYTES: u64 = 64 << 10;
 
 impl World {
     pub(in crate::sim::cluster) fn run_operator(&mut self, client: usize) -> CheckResult {
-        self.start_due_cutover();
         let plan = self.plan.delivery.clone();
         let group = self.rng.pick(plan.groups);
         let logs = self.shares.logs_of(group);
@@ -81,7 +80,7 @@ impl World {
     }
 
     /// Commits the records of a decision, and returns whether it took effect.
-    pub(super) fn commit_decision(
+    pub(in crate::sim::cluster) fn commit_decision(
         &mut self,
         records: Result<Vec<MetadataRecord>, DetailedRejection>,
     ) -> bool {
@@ -114,16 +113,12 @@ impl World {
     }
 
     fn dead_letter_topic(&self, retry: TopicId) -> Option<&Topic> {
-        let image = &self.consensus.image;
-        image.topic_named(
-            DEFAULT_TENANT,
-            &image.retry_policy(retry)?.dead_letter_topic,
-        )
+        self.topic_named(&self.consensus.image.retry_policy(retry)?.dead_letter_topic)
     }
 
     fn create_shared_dead_letter_topic(&mut self) {
         let request = TopicRequest {
-            tenant: DEFAULT_TENANT.into(),
+            tenant: self.plan.tenant_of(SHARED_DEAD_LETTER_TOPIC).into(),
             name: SHARED_DEAD_LETTER_TOPIC.into(),
             partitions: 1,
             replication_factor: -1,
@@ -149,20 +144,42 @@ impl World {
         }
     }
 
+    fn configure_group(&mut self, group: &str, name: &str, value: String) {
+        let change = GroupConfigChange {
+            tenant: self.plan.tenant_id(),
+            group: group.into(),
+            replaces: false,
+            values: vec![(name.into(), Some(value))],
+        };
+        assert!(self.commit_decision(change_group_config(&self.consensus.image, change)));
+    }
+
+    /// Changes the attempts or the backoff of a random group, within the bounds of its [`Policy`].
+    pub(in crate::sim::cluster) fn reconfigure_share_group(&mut self) {
+        let plan = &self.plan.delivery;
+        if plan.groups.is_empty() {
+            return;
+        }
+        let (group, policy) = (self.rng.pick(plan.groups), &plan.policy);
+        let attempts = policy.attempts_max + self.rng.pick(&[0, policy.attempts_added]);
+        let backoff_ms = policy.backoff_ms * self.rng.between(1, 2);
+        if self.rng.one_in(2) {
+            self.configure_group(group, "corelog.retry.max.attempts", attempts.to_string());
+        } else {
+            self.configure_group(group, "corelog.retry.backoff.ms", backoff_ms.to_string());
+        }
+        self.trace.reach(Feature::SettingChanges);
+    }
+
     fn subscribe_group(&mut self, group: &'static str) {
         if self.plan.delivery.shares_dead_letter_topic {
-            let change = GroupConfigChange {
-                tenant: TenantId::ZERO,
-                group: group.into(),
-                replaces: true,
-                values: vec![(
-                    "corelog.dead_letter.topic".into(),
-                    Some(SHARED_DEAD_LETTER_TOPIC.into()),
-                )],
-            };
-            assert!(self.commit_decision(change_group_config(&self.consensus.image, change)));
+            let topic = SHARED_DEAD_LETTER_TOPIC.into();
+            self.configure_group(group, "corelog.dead_letter.topic", topic);
         }
-        let (sources, is_shadow) = (self.user_partitions(), group == SHADOW_GROUP);
+        if self.plan.delivery.committed_readers.contains(&group) {
+            self.configure_group(group, "share.isolation.level", "read_committed".into());
+        }
+        let (sources, is_shadow) = (self.source_partitions(), group == SHADOW_GROUP);
         let ends = sources.iter().map(|it| self.invariants.committed_end(*it));
         let starts: Vec<Offset> = ends.map(|end| Offset(self.rng.below(end + 1))).collect();
         let request = SubscriptionRequest {
@@ -189,7 +206,7 @@ impl World {
 
     /// Starts the histories of a group's new retry logs. Those without an element in `starts` start at offset 0.
     pub(super) fn observe_retry_logs(&mut self, group: &'static str, starts: &[Offset]) {
-        let (sources, known) = (self.user_partitions(), self.shares.logs_of(group));
+        let (sources, known) = (self.source_partitions(), self.shares.logs_of(group));
         let image = &self.consensus.image;
         let Some(retry) = image.retry_topic(group, sources[0].topic) else {
             return;
@@ -378,7 +395,9 @@ impl World {
             (Purpose::Reset(index), _) => {
                 let reset = &mut history.resets[*index];
                 (reset.span, reset.is_confirmed) = (span, result.is_ok());
-                self.trace.cover_if(result.is_ok(), "reset");
+                if result.is_ok() {
+                    self.trace.reach(Feature::Resets);
+                }
             }
             (Purpose::Skip, Err(rejection @ (Rejection::NotPaused | Rejection::MessageLeased))) => {
                 self.trace.cover_if(
@@ -439,7 +458,9 @@ impl World {
         self.trace
             .cover_if(status.stall == Some(Stall::Draining), "draining");
         self.trace.cover_if(status.held_keys > 0, "held key");
-        self.trace.cover_if(status.delayed > 0, "delayed message");
+        if status.delayed > 0 {
+            self.trace.reach(Feature::Delays);
+        }
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace
             .cover_if(status.stall == Some(Stall::StateLimit), "state limit");

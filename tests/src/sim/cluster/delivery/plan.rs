@@ -2,37 +2,49 @@
 
 use corelog_engine::share::ShareSettings;
 
-use super::SOURCE_TOPIC;
 use crate::delivery::{Order, Policy};
 use crate::sim::cluster::faults::Fault;
-use crate::sim::cluster::plan::{Mode, Plan, topic};
+use crate::sim::cluster::objects::configured;
+use crate::sim::cluster::plan::Plan;
+use crate::sim::features::{Feature, Features};
 use crate::sim::rng::Rng;
+
+/// The messages of keyed producers. A rate of zero disables the behavior.
+#[derive(Clone, Debug, Default)]
+pub struct MessagePlan {
+    /// Whether the source topic has the `routed` partitioner.
+    pub is_routed: bool,
+    /// The number of keys in use at a time.
+    pub keys: u64,
+    /// After this many batches, the oldest key is never written again.
+    pub batches_per_key: u64,
+    /// The percentage of messages that have the oldest key.
+    pub hot_key_percent: u64,
+    /// One in N messages has no key.
+    pub keyless_one_in: u64,
+    /// One in N messages with a key is a tombstone.
+    pub tombstone_one_in: u64,
+    /// One in N messages has a delivery time.
+    pub delayed_one_in: u64,
+    /// One in N messages fails until it is redriven.
+    pub poison_one_in: u64,
+}
 
 /// The workload of share groups. A rate of zero disables the behavior.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryPlan {
-    /// The value of `corelog.on_failure`.
-    pub contract: &'static str,
     /// The policy of all groups.
     pub policy: Policy,
     /// The groups that subscribe to the source topic.
     pub groups: &'static [&'static str],
     /// Whether all groups configure the same dead-letter topic.
     pub shares_dead_letter_topic: bool,
+    /// The groups whose isolation level is `read_committed`. The shadow group does not read the source.
+    pub committed_readers: &'static [&'static str],
     /// Workers per group.
     pub workers: u64,
-    /// The number of batches that producers publish during the safety phase.
+    /// The number of batches that producers publish to the source topic during the safety phase.
     pub batches: u64,
-    /// The number of distinct keys.
-    pub keys: u64,
-    /// The percentage of messages that have the first key.
-    pub hot_key_percent: u64,
-    /// One in N messages has no key.
-    pub keyless_one_in: u64,
-    /// One in N messages has a delivery time.
-    pub delayed_one_in: u64,
-    /// One in N messages fails until it is redriven.
-    pub poison_one_in: u64,
     /// One in N actions of a worker is a crash, a stall or an invalid settlement.
     pub worker_fault_one_in: u64,
     /// One in N actions of the operator is a skip, and as many are redrives.
@@ -41,101 +53,95 @@ pub struct DeliveryPlan {
     pub reset_one_in: u64,
     /// One in N actions of the operator deletes a dead-letter topic.
     pub deletion_one_in: u64,
-    /// The number of cutovers that the operator attempts.
-    pub cutovers: u64,
-    /// Whether the source topic has the `routed` partitioner.
-    pub is_routed: bool,
+}
+
+/// The contract of the source topic.
+pub(super) fn contract(features: Features) -> Feature {
+    let mut contracts = Feature::CONTRACTS.into_iter();
+    let contract = contracts.find(|contract| features.has(*contract));
+    contract.unwrap_or(Feature::DeadLetter)
 }
 
 impl Plan {
-    /// Generates a random plan with share groups, and the broker faults of that cluster size.
-    pub fn delivery(brokers: usize, rng: &mut Rng) -> Self {
-        let mut plan = match brokers {
-            1 => Self::standalone(Some(Mode::Crash), rng),
-            _ => Self::replicated(brokers, rng),
+    /// Chooses the contract and the partitioner of the source topic, and the messages of keyed producers.
+    pub(in crate::sim::cluster) fn add_messages(&mut self, rng: &mut Rng) {
+        if !self.has_keyed_messages() {
+            return;
         }
-        .with_fewer_faults();
+        let features = self.features;
+        let name = contract(features).to_string();
+        let settings = &mut self.topics[0].settings;
+        *settings = configured(settings, &[("corelog.on_failure", &name)]);
+        let messages = &mut self.messages;
+        messages.keys = rng.pick(&[2, 6, 40]);
+        messages.hot_key_percent = rng.pick(&[0, 30, 80]);
+        if features.has(Feature::Compaction) {
+            messages.keys = rng.pick(&[2, 6]);
+            messages.hot_key_percent = rng.pick(&[0, 0, 30]);
+            messages.batches_per_key = rng.pick(&[2, 5, 20]);
+            messages.tombstone_one_in = rng.pick(&[2, 4, 10]);
+        } else {
+            messages.is_routed = features.has(Feature::Growth) && rng.one_in(2);
+            messages.keyless_one_in = rng.pick(&[0, 3, 10]);
+        }
+        if features.has(Feature::Delays) {
+            messages.delayed_one_in = rng.pick(&[3, 10]);
+        }
+        if features.has(Feature::ShareGroups) {
+            messages.poison_one_in = rng.pick(&[4, 8, 20]);
+        }
+    }
+
+    /// Adds share groups, with their workers and their operator.
+    pub(in crate::sim::cluster) fn add_share_groups(&mut self, rng: &mut Rng) {
         if rng.one_in(2) {
-            plan.event_faults
+            self.event_faults
                 .retain(|(fault, _)| *fault != Fault::ClockStep);
         }
-        plan.event_faults
+        self.event_faults
             .push((Fault::DiskPressure, rng.pick(&[0, 0, 1_500])));
-        plan.controller.colocate_retry_logs = rng.one_in(2);
-        plan.core.memory_bytes = 16 << 20;
-        plan.core.share = share_settings(rng);
-        let delivery = DeliveryPlan::random(&plan, rng);
-
-        let mut source = topic(
-            SOURCE_TOPIC,
-            rng.pick(&[1, 1, 1, 2]),
-            plan.topics[0].replicas,
-        );
-        let policy = &delivery.policy;
-        let deadline_ms = if policy.has_deadline { 500 } else { -1 };
-        let rate_max = if rng.one_in(20) { 4 } else { -1 };
+        self.controller.colocate_retry_logs = rng.one_in(2);
+        self.core.share = share_settings(rng);
+        self.delivery = DeliveryPlan::random(self, rng);
+        let policy = &self.delivery.policy;
+        let attempts_max = policy.attempts_max.to_string();
+        let backoff_ms = policy.backoff_ms.to_string();
+        let lease_ms_max = policy.lease_total_ms_max.to_string();
+        let deadline_ms = if policy.has_deadline { "500" } else { "-1" };
+        let rate_max = if rng.one_in(20) { "4" } else { "-1" };
         let configs = [
-            ("corelog.on_failure", delivery.contract.to_string()),
-            (
-                "corelog.retry.max.attempts",
-                policy.attempts_max.to_string(),
-            ),
-            ("corelog.retry.backoff.ms", policy.backoff_ms.to_string()),
-            ("corelog.retry.deadline.ms", deadline_ms.to_string()),
-            (
-                "corelog.lease.max.ms",
-                policy.lease_total_ms_max.to_string(),
-            ),
-            ("corelog.dead_letter.max.per.minute", rate_max.to_string()),
+            ("corelog.retry.max.attempts", attempts_max.as_str()),
+            ("corelog.retry.backoff.ms", backoff_ms.as_str()),
+            ("corelog.retry.deadline.ms", deadline_ms),
+            ("corelog.lease.max.ms", lease_ms_max.as_str()),
+            ("corelog.dead_letter.max.per.minute", rate_max),
         ];
-        let configs = configs.map(|(name, value)| (name.to_string(), Some(value)));
-        let settings = source.settings.with_configs(&configs);
-        (source.settings, _) = settings.unwrap_or_else(|error| unreachable!("{error:?}"));
-        if rng.one_in(4) {
-            source.settings.segment_bytes = 2 << 10;
-            source.settings.retention_bytes = Some(4 << 10);
-        }
-        Self {
-            topics: vec![source],
-            offsets_topic: None,
-            clients: (1, rng.below(2), 0, 0),
-            readers: 0,
-            batches_per_publish: &[1, 1, 2],
-            client_pause_us: rng.pick(&[100_000, 400_000]),
-            lost_response_one_in: rng.pick(&[0, 8, 30]),
-            // The liveness phase waits for due times that were computed before a step.
-            clock_step_ms: 20_000,
-            liveness_timeout_us: 180_000_000,
-            delivery,
-            ..plan
-        }
+        self.topics[0].settings = configured(&self.topics[0].settings, &configs);
     }
 }
 
 impl DeliveryPlan {
     fn random(plan: &Plan, rng: &mut Rng) -> Self {
-        let (contract, order) = rng.pick(&[
-            ("dead-letter", Order::Unordered),
-            ("converge-by-version", Order::Unordered),
-            ("pause-key", Order::Key),
-            ("pause-key", Order::Key),
-            ("pause-key", Order::Key),
-            ("pause-partition", Order::Partition),
-        ]);
+        let features = plan.features;
+        let order = match contract(features) {
+            Feature::PauseKey => Order::Key,
+            Feature::PausePartition => Order::Partition,
+            _ => Order::Unordered,
+        };
         let drifts = plan.clock_rates_ppm.iter().map(|it| it.abs_diff(1_000_000));
         let mut faults = plan
             .event_faults
             .iter()
             .map(|(fault, _)| fault)
             .chain(&plan.faults);
-        let groups = ["billing", "audit", super::SHADOW_GROUP].as_slice();
+        let groups = ["ledger", "audit", super::SHADOW_GROUP].as_slice();
         Self {
-            contract,
             policy: Policy {
                 order,
-                has_versions: contract == "converge-by-version",
+                has_versions: features.has(Feature::ConvergeByVersion),
                 is_shadow: false,
                 attempts_max: rng.pick(&[1, 2, 3, 3]),
+                attempts_added: features.has(Feature::SettingChanges).into(),
                 backoff_ms: rng.pick(&[10, 100, 400]),
                 has_deadline: rng.one_in(8),
                 lease_total_ms_max: rng.pick(&[1_000, 60_000]),
@@ -144,18 +150,13 @@ impl DeliveryPlan {
             },
             groups: rng.pick(&[&groups[..1], &groups[..1], &groups[..2], &groups[1..]]),
             shares_dead_letter_topic: rng.one_in(3),
+            committed_readers: rng.pick(&[&groups[..2], &groups[..2], &groups[1..2], &groups[..1]]),
             workers: rng.between(2, 3),
-            batches: rng.pick(&[8, 16, 32]),
-            keys: rng.pick(&[2, 6, 40]),
-            hot_key_percent: rng.pick(&[0, 30, 80]),
-            keyless_one_in: rng.pick(&[0, 3, 10]),
-            delayed_one_in: rng.pick(&[0, 3, 10]),
-            poison_one_in: rng.pick(&[4, 8, 20]),
+            batches: rng.pick(&[8, 16, 32]) * (1 + u64::from(features.has(Feature::Compaction))),
             worker_fault_one_in: rng.pick(&[5, 20]),
             repair_one_in: rng.pick(&[0, 4, 15]),
-            reset_one_in: rng.pick(&[0, 0, 0, 30]),
+            reset_one_in: u64::from(features.has(Feature::Resets)) * rng.pick(&[10, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),
-            ..Self::default()
         }
     }
 }

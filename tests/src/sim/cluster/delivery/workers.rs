@@ -12,11 +12,12 @@ use corelog_engine::share::{
 };
 use corelog_engine::time::Monotonic;
 
-use super::{Purpose, messages};
+use super::{Observed, Purpose, messages};
 use crate::delivery::{Action, Cause, Delivery, IDENTITY, Order, Reply, Settlement, Span};
 use crate::sim::cluster::clients::Client;
 use crate::sim::cluster::requests::{Outcome, PendingRequest};
 use crate::sim::cluster::world::World;
+use crate::sim::features::Feature;
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
 /// A delivery that a worker received.
@@ -413,6 +414,11 @@ impl World {
         for range in &leased.ranges {
             let first = range.first.get();
             for (offset, record) in records.range(first..first + u64::from(range.count)) {
+                let Observed { group, source, .. } = *self.shares.log(log);
+                if self.plan.delivery.committed_readers.contains(&group) {
+                    self.check_committed(source, *offset)?;
+                }
+                self.trace.reach(Feature::ShareGroups);
                 if let Some(upload_id) = record.header::<String>(corelog_batch::headers::OBJECT) {
                     let is_copy = *offset < self.shares.log(log).history.log_start_offset;
                     self.trace

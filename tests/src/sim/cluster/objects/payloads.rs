@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_batch::{HeaderRef, headers};
-use corelog_engine::ids::{BrokerId, PartitionId, TenantId, TopicId};
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, headers};
+use corelog_engine::ids::{BrokerId, PartitionId, TopicId};
 use corelog_engine::log::LogPhase;
 use corelog_engine::objects::{
     CATALOG_PARTITIONS, FindObject, FinishUpload, ObjectId, OpenUpload, PayloadRef, Session,
@@ -19,6 +19,7 @@ use crate::sim::cluster::broker::WALL_BASE_MS;
 use crate::sim::cluster::delivery::{SUMMARY_HEADER, is_dead_letter_topic};
 use crate::sim::cluster::log_inspection::StoredBatch;
 use crate::sim::cluster::world::World;
+use crate::sim::features::Feature;
 use crate::sim::ledger::BatchIndex;
 use crate::sim::violation::{CheckResult, ensure};
 
@@ -48,11 +49,11 @@ struct Upload {
     is_complete: bool,
 }
 
-fn path_of(reference: &PayloadRef) -> String {
-    payload_path(TenantId::ZERO, reference.id)
-}
-
 impl World {
+    fn path_of(&self, reference: &PayloadRef) -> String {
+        payload_path(self.plan.tenant_id(), reference.id)
+    }
+
     /// Opens a session, or looks up a published payload as a download does.
     pub(in crate::sim::cluster) fn run_uploader(&mut self, client: usize) -> Option<()> {
         let (image, payloads) = (&self.consensus.image, &self.objects.payloads);
@@ -72,7 +73,7 @@ impl World {
                 .send_object_request(client, find.into_request(), purpose)
                 .map(drop);
         }
-        let targets = self.user_partitions();
+        let targets = self.tenant_partitions();
         let target = *targets.get(self.rng.below(targets.len() as u64) as usize)?;
         if payloads.unused.len() > 3 && !self.rng.one_in(4) {
             return None;
@@ -112,7 +113,7 @@ impl World {
             sha256: DIGEST,
             ..session.reference.clone()
         };
-        let (path, content) = (path_of(&reference), Bytes::from_static(CONTENT));
+        let (path, content) = (self.path_of(&reference), Bytes::from_static(CONTENT));
         let is_prompt = !self.rng.one_in(self.plan.objects.bad_upload_one_in);
         if is_prompt {
             self.objects.store.objects.insert(path, content);
@@ -158,7 +159,7 @@ impl World {
             .map(|it| it.reference.id);
         let orphan = |(number, mut id): (u64, ObjectId)| {
             id.0[8..].copy_from_slice(&(u64::MAX - number).to_be_bytes());
-            payload_path(TenantId::ZERO, id)
+            payload_path(self.plan.tenant_id(), id)
         };
         (0..count as u64)
             .zip(template.into_iter().cycle())
@@ -194,12 +195,17 @@ impl World {
             return batch;
         }
         let (header, body) = decompress(&batch.bytes);
-        let mut builder = batches::builder(corelog_batch::Codec::None, batch.producer_sequence);
+        let mut builder = BatchBuilder::new(BatchOptions {
+            transactional: header.attributes.is_transactional(),
+            ..batches::options(Codec::None, batch.producer_sequence)
+        });
         let mut valid_until_ms = u64::MAX;
         for record in corelog_batch::record_refs(&header, &body).flatten() {
             let timestamp_ms = record.timestamp_ms(&header);
             let (mut value, mut added) = (record.value, Vec::new());
-            if let Some(upload) = self.choose_upload(topic) {
+            if value.is_some()
+                && let Some(upload) = self.choose_upload(topic)
+            {
                 let is_valid = upload.is_complete && upload.topic == topic;
                 valid_until_ms = valid_until_ms.min(u64::from(is_valid) * upload.expires_at_ms);
                 let summary = value.take().into_iter().flatten().take(32).copied();
@@ -212,7 +218,7 @@ impl World {
                 let mut existing = record.headers.clone();
                 let is_delayed =
                     existing.any(|header| header.key == headers::DELIVER_AT.as_bytes());
-                if !is_delayed && self.rng.one_in(self.plan.delivery.delayed_one_in) {
+                if !is_delayed && self.rng.one_in(self.plan.messages.delayed_one_in) {
                     let due_ms = timestamp_ms as u64 + self.rng.below(20_000);
                     added.push((headers::DELIVER_AT, due_ms.to_string().into_bytes()));
                 }
@@ -271,11 +277,12 @@ impl World {
         {
             if let Some(reference) = PayloadRef::from_headers(record.headers) {
                 self.trace.cover(situation);
+                self.reach_on(partition, Feature::Payloads);
                 let exists = self
                     .objects
                     .store
                     .objects
-                    .contains_key(&path_of(&reference));
+                    .contains_key(&self.path_of(&reference));
                 self.objects
                     .payloads
                     .references
@@ -293,7 +300,7 @@ impl World {
             return Ok(());
         }
         let references = self.objects.payloads.references.iter();
-        let deleted = references.filter(|it| paths.contains(&path_of(&it.2)));
+        let deleted = references.filter(|it| paths.contains(&self.path_of(&it.2)));
         let deleted: Vec<_> = deleted.map(|it| (it.0, it.1)).collect();
         (deleted.into_iter()).try_for_each(|(id, offset)| self.on_dangling_reference(id, offset))
     }
@@ -304,6 +311,13 @@ impl World {
         partition: PartitionId,
         offset: u64,
     ) -> CheckResult {
+        let mut brokers = self.brokers.iter();
+        if self.ledger.is_compacted(partition)
+            && !brokers.any(|broker| self.has_stored_record(broker.id, partition, offset))
+        {
+            self.trace.cover("deleted payload of a compacted topic");
+            return Ok(());
+        }
         let dangling = self.objects.payloads.dangling.entry(partition);
         dangling.or_default().insert(offset);
         (self.brokers.iter()).try_for_each(|it| self.check_readable_references(it.id))
@@ -323,9 +337,11 @@ impl World {
             // A broker that lags behind the metadata by more than the grace period has lost its lease.
             let recorded = image.remote_log(partition).unwrap_or_default().start;
             let range = replica.describe();
-            let first = offsets
-                .range(range.log_start_offset.max(recorded).get()..)
-                .next();
+            let mut retained = offsets.range(range.log_start_offset.max(recorded).get()..);
+            let first = retained.find(|offset| {
+                !self.ledger.is_compacted(partition)
+                    || self.has_stored_record(id, partition, **offset)
+            });
             ensure(
                 first.is_none_or(|it| *it >= range.high_watermark.get()),
                 LOG_REFERENCES,
@@ -346,7 +362,7 @@ impl World {
     ) -> CheckResult {
         let reference = PayloadRef::from_upload_id(upload_id.as_bytes());
         let exists =
-            reference.is_some_and(|it| self.objects.store.objects.contains_key(&path_of(&it)));
+            reference.is_some_and(|it| self.objects.store.objects.contains_key(&self.path_of(&it)));
         ensure(exists, DELIVERED_REFERENCES, || upload_id.into())
     }
 }

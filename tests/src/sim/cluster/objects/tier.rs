@@ -1,4 +1,4 @@
-//! Checks the remote tier against the committed batches, and runs the administrator of the topics.
+//! Checks the remote tier against the committed batches, and the results of DeleteRecords.
 //!
 //! The checks read the manifests directly from the store, so they do not depend on the engine's reads.
 
@@ -8,18 +8,17 @@ use bytes::Bytes;
 use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 use corelog_engine::metadata::{MetadataRecord, RemoteLog};
 use corelog_engine::request::{Request, RequestId};
-use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_engine::tier::format::{
     Extent, Kind, Manifest, ObjectName, SegmentIndex, decode, topic_prefix,
 };
 
-use super::plan::random_settings;
 use super::{
     BOTH_TIERS, COMMITTED_UPLOADS, COMPLETE_MANIFESTS, FENCED_MANIFESTS, KEPT_OBJECTS,
     ObjectRequest,
 };
 use crate::sim::cluster::log_inspection::parse_batches;
 use crate::sim::cluster::world::{ProcessEvent, SimEvent, World};
+use crate::sim::features::Feature;
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
 #[derive(Debug, Default)]
@@ -148,6 +147,9 @@ impl World {
         self.trace.cover_if(has_expired, "remote retention");
         let verified = std::mem::take(&mut tiered.needed);
         let needed = self.check_manifest(id, &log, &verified)?;
+        if log.has_records() {
+            self.reach_on(id, Feature::Tiering);
+        }
         self.objects.tiers.partitions.entry(id).or_default().needed = needed;
         Ok(())
     }
@@ -296,55 +298,15 @@ impl World {
         self.objects.store.has_damaged_reads || epochs[0] != epochs[1]
     }
 
-    pub(in crate::sim::cluster) fn run_administrator(&mut self, client: usize) {
-        if self.in_liveness_phase {
-            return;
-        }
-        let index = self.rng.below(self.plan.topics.len() as u64) as usize;
-        let (plan, rates) = (self.plan.topics[index].clone(), &self.plan.objects);
-        let Some(topic) = self.consensus.image.topic_named(DEFAULT_TENANT, plan.name) else {
-            self.trace.cover("recreated topic");
-            return self.create_topic(&plan);
-        };
-        let partitions: Vec<PartitionId> = topic.iter().map(|it| it.0).collect();
-        let partition = self.rng.pick(&partitions);
-        if self.rng.one_in(rates.delete_records_one_in) {
-            let start = self
-                .ledger
-                .history(partition)
-                .map_or(0, |it| it.log_start_offset);
-            let offset = self
-                .rng
-                .between(start, self.invariants.committed_end(partition));
-            self.delete_records(client, partition, offset);
-        } else if self.rng.one_in(rates.reconfigure_one_in) {
-            let is_tiered = self.rng.one_in(2);
-            self.reconfigure(partition.topic, is_tiered);
-        } else if self.rng.one_in(rates.delete_topic_one_in) {
-            self.request_deletion(partition.topic);
-        }
+    /// The highest offset that a DeleteRecords request has named.
+    pub(in crate::sim::cluster) fn requested_log_start(&self, id: PartitionId) -> u64 {
+        let tiered = self.objects.tiers.partitions.get(&id);
+        tiered.map_or(0, |tiered| tiered.requested_start)
     }
 
-    /// Enables or disables the tiering of a topic, and gives it a random retention.
-    pub(in crate::sim::cluster) fn reconfigure(&mut self, id: TopicId, is_tiered: bool) {
-        let Some(topic) = self.consensus.image.topic(id) else {
-            return;
-        };
-        self.trace
-            .cover_if(is_tiered && !topic.settings.is_tiered(), "tiering enabled");
-        for (id, partition) in topic.iter() {
-            let has_records = partition.remote.as_ref().is_some_and(|it| it.has_records());
-            self.trace
-                .cover_if(has_records && !is_tiered, "tiering disabled");
-            self.ledger.permit_deletion(id);
-        }
-        let record = MetadataRecord::TopicChanged {
-            topic: id,
-            expected: topic.tag(),
-            settings: random_settings(&topic.settings, is_tiered, &mut self.rng),
-            added: Vec::new(),
-        };
-        self.commit(record);
+    /// Whether the tiering of a topic may have been disabled.
+    pub(in crate::sim::cluster) fn has_left_remote_tier(&self, topic: TopicId) -> bool {
+        self.plan.features.has(Feature::Tiering) && self.objects.tiers.untiered.contains(&topic)
     }
 
     /// Sends a request to delete the records below `offset`.
@@ -373,6 +335,9 @@ impl World {
         offset: u64,
         start: u64,
     ) -> CheckResult {
+        if offset > 0 && start == offset && !self.in_liveness_phase {
+            self.reach_on(id, Feature::DeleteRecords);
+        }
         let remote = self
             .consensus
             .image

@@ -10,6 +10,7 @@ use corelog_engine::request::{Durability, Request, Response};
 use super::Scenario;
 use super::script::is_append;
 use crate::sim::cluster::clients::SCENARIO_CLIENT;
+use crate::sim::cluster::delivery::MessagePlan;
 use crate::sim::cluster::network::{Envelope, Payload};
 use crate::sim::cluster::objects::configured;
 use crate::sim::cluster::plan::{Plan, topic};
@@ -81,10 +82,13 @@ fn transactional(timeout_ms: u32) -> Plan {
             ids: 2,
             timeout_ms,
             abort_one_in: 4,
+            ..TransactionPlan::default()
+        },
+        messages: MessagePlan {
             keys: 2,
             batches_per_key: 10,
             tombstone_one_in: 2,
-            ..TransactionPlan::default()
+            ..MessagePlan::default()
         },
         ..Plan::fault_free()
     }

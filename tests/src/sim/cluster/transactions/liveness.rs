@@ -7,9 +7,9 @@ use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::request::Response;
 
-use super::plan::SMALL_CLOCK_STEP_MS;
 use super::{COMPLETION, DURABILITY, KEPT_SEQUENCES};
 use crate::sim::cluster::clients::{Client, SCENARIO_CLIENT};
+use crate::sim::cluster::objects::is_upload_error;
 use crate::sim::cluster::producers::is_sequence_error;
 use crate::sim::cluster::requests::Outcome;
 use crate::sim::cluster::world::{INVARIANT_LIVENESS, World};
@@ -107,7 +107,6 @@ impl World {
         self.clear_faults()?;
         self.must_be_available = false;
         self.plan.client_pause_us = 4_000_000;
-        let keeps_tombstones = self.plan.clock_step_ms > SMALL_CLOCK_STEP_MS;
         let ends = partitions
             .iter()
             .map(|it| (*it, self.invariants.committed_end(*it)));
@@ -117,7 +116,7 @@ impl World {
                 let Some(end) = ends.get(&partition) else {
                     continue;
                 };
-                let result = world.check_compacted((id, partition), *end, keeps_tombstones);
+                let result = world.check_compacted((id, partition), *end);
                 // New records close the active segment and raise the dirty ratio.
                 if let Some(route) = world.route(partition).filter(|_| result.is_err()) {
                     let sent = [(); 3].map(|()| world.build_batch(partition, None));
@@ -161,7 +160,7 @@ impl World {
         let stored = stored.filter(|it| !self.transactions.by_batch.contains_key(it));
         let last =
             stored.filter_map(|it| Some((self.ledger.sent(it).batch.producer_sequence?.id, it)));
-        for batch in last.collect::<BTreeMap<_, _>>().into_values() {
+        'batches: for batch in last.collect::<BTreeMap<_, _>>().into_values() {
             let since_us = self.now_us;
             loop {
                 if let Some(route) = self.route(partition) {
@@ -169,6 +168,10 @@ impl World {
                     self.eventually("a request completes", |it| !it.requests.contains_key(&id))?;
                     match self.clients.outcomes.remove(&id) {
                         Some(Outcome::Completed(Ok(Response::Published(_)))) => break,
+                        // The payload of a removed record is deleted, and then cannot be pinned for the retry.
+                        Some(Outcome::Completed(Err(error))) if is_upload_error(error) => {
+                            continue 'batches;
+                        }
                         Some(Outcome::Completed(Err(error))) => {
                             ensure(!is_sequence_error(error), KEPT_SEQUENCES, || {
                                 format!("{error:?} for {:?}", self.ledger.sent(batch).offset)

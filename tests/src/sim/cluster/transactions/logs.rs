@@ -15,6 +15,7 @@ use super::{
 };
 use crate::sim::cluster::log_inspection::{self, StoredBatch};
 use crate::sim::cluster::world::World;
+use crate::sim::features::Feature;
 use crate::sim::trace::Trace;
 use crate::sim::violation::{CheckResult, ensure};
 
@@ -47,6 +48,8 @@ pub(super) struct Log {
     open: BTreeMap<i64, (usize, Vec<u64>)>,
     /// The offset of each key's latest visible record.
     latest: BTreeMap<Bytes, u64>,
+    /// Whether this is a partition of the topic on which all features meet.
+    is_source: bool,
     /// For each broker, its incarnation, and its replica's high watermark and last stable offset.
     replicas: BTreeMap<BrokerId, (u64, u64, u64)>,
 }
@@ -61,7 +64,7 @@ fn decode(batch: &StoredBatch) -> Option<(BatchHeader, Vec<Record>)> {
             offset: record.offset(&header) as u64,
             timestamp_ms: record.timestamp_ms(&header),
             headers: Bytes::copy_from_slice(record.headers.encoded()),
-            key: record.key?,
+            key: record.key.unwrap_or_default(),
             value: record.value,
         })
     });
@@ -144,6 +147,9 @@ impl Log {
                 format!("{} lacks offset {offset} ({key:?}, {state:?})", context())
             })?;
             trace.cover(situation.unwrap_or_default());
+            if self.is_source {
+                trace.reach(Feature::Compaction);
+            }
         }
         Ok(())
     }
@@ -152,7 +158,7 @@ impl Log {
 impl World {
     /// Adds the newly committed batches to the models, and checks the last stable offsets of a core's replicas.
     pub(in crate::sim::cluster) fn check_logs(&mut self, id: BrokerId, core: usize) -> CheckResult {
-        if !self.plan.transactions.is_enabled() {
+        if !self.plan.has_log_models() {
             return Ok(());
         }
         let broker = self.broker(id);
@@ -195,6 +201,13 @@ impl World {
     }
 
     fn update_model(&mut self, partition: PartitionId) -> CheckResult {
+        if !self.transactions.logs.contains_key(&partition) {
+            let log = Log {
+                is_source: self.source_partitions().contains(&partition),
+                ..Log::default()
+            };
+            self.transactions.logs.insert(partition, log);
+        }
         loop {
             let log = self.transactions.logs.entry(partition).or_default();
             let batch = self.invariants.batch_at(partition, log.end);
@@ -223,6 +236,7 @@ impl World {
                 offsets.into_iter().for_each(|it| log.set_state(it, state));
                 let evidence = Evidence::Marker(partition, base);
                 self.transactions.observe(index, outcome, evidence)?;
+                self.reach_on(partition, Feature::Transactions);
                 continue;
             }
             let history = self.ledger.history(partition);
@@ -347,6 +361,36 @@ impl World {
         batches.collect()
     }
 
+    /// Whether the files of a replica have a record at this offset.
+    pub(in crate::sim::cluster) fn has_stored_record(
+        &self,
+        id: BrokerId,
+        partition: PartitionId,
+        offset: u64,
+    ) -> bool {
+        let batches = self.stored_records(id, partition);
+        let mut records = batches.iter().flat_map(|(_, _, records)| records);
+        records.any(|record| record.offset == offset)
+    }
+
+    /// Checks that a worker of a `read_committed` group may receive the record at this offset.
+    pub(in crate::sim::cluster) fn check_committed(
+        &self,
+        partition: PartitionId,
+        offset: u64,
+    ) -> CheckResult {
+        let log = self.transactions.logs.get(&partition);
+        let log = log.filter(|log| log.end >= self.invariants.committed_end(partition));
+        let state = log
+            .and_then(|log| log.records.get(&offset))
+            .map(|(_, state)| *state);
+        ensure(
+            state.is_none_or(|state| state == State::Visible),
+            COMMITTED_READS,
+            || format!("a worker received offset {offset} of {partition}, which is {state:?}"),
+        )
+    }
+
     /// Checks that a consumer of a replica would end with the latest value of each key.
     pub(in crate::sim::cluster) fn check_stored_records(
         &mut self,
@@ -367,7 +411,9 @@ impl World {
             let table = replica.producers().transactions();
             let is_hidden = header.attributes.is_transactional()
                 && table.is_aborted(ProducerId(header.producer_id as u64), Offset(batch.base));
-            for record in records {
+            // DeleteRecords can leave deleted records at the start of the first batch.
+            let start = replica.log().start().get();
+            for record in records.iter().filter(|record| record.offset >= start) {
                 match log.records.get(&record.offset).map(|it| it.1) {
                     Some(State::Visible) => {
                         ensure(!is_hidden, DURABILITY, context)?;
@@ -390,22 +436,23 @@ impl World {
         })
     }
 
-    /// Checks that below `end` a replica has only the latest values, markers and, if they are kept, the latest tombstones.
+    /// Checks that below `end` a replica has only the latest values and markers.
     pub(super) fn check_compacted(
         &self,
         (id, partition): (BrokerId, PartitionId),
         end: u64,
-        keeps_tombstones: bool,
     ) -> CheckResult {
         let log = &self.transactions.logs[&partition];
         let batches = self.stored_records(id, partition);
+        let replica = self.broker(id).replica(partition);
+        let start = replica.map_or(0, |(_, replica, _)| replica.log().start().get());
         let mut records = batches
             .iter()
             .flat_map(|it| &it.2)
-            .filter(|it| it.offset < end);
+            .filter(|record| (start..end).contains(&record.offset));
         let obsolete = records.find(|record| match log.records.get(&record.offset) {
             Some((_, State::Visible)) if log.latest[&record.key] < end => {
-                !log.is_latest(record) || (record.value.is_none() && !keeps_tombstones)
+                !log.is_latest(record) || record.value.is_none()
             }
             other => matches!(other, Some((_, State::Aborted(_)))),
         });

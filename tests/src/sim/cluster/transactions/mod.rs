@@ -22,6 +22,7 @@ pub use plan::TransactionPlan;
 pub(super) use producers::Instance;
 
 use super::requests::{PendingRequest, RequestKind};
+use super::tenants::NEIGHBOR_TOPIC;
 use super::world::World;
 use crate::sim::ledger::BatchIndex;
 use crate::sim::violation::{CheckResult, Violation, ensure};
@@ -56,11 +57,11 @@ pub const KEPT_SEQUENCES: &str = "compaction keeps the last sequence of each pro
 /// The client's timeout, in milliseconds.
 const REQUEST_TIMEOUT_MS: u64 = 2_000;
 
-/// The transactional ids. They hash to the first coordinator, so that a run needs no others.
+/// The transactional ids. They hash to the tenant's first coordinator, so that a run needs no others.
 const IDS: [&str; 3] = ["app-3", "app-16", "app-45"];
 
 /// The number of user partitions for which only transactions commit offsets.
-pub(super) const INPUT_PARTITIONS: usize = 2;
+const INPUT_PARTITIONS: usize = 2;
 
 /// The observations of one transaction. Its index plus one is the offset that it commits.
 #[derive(Debug)]
@@ -119,6 +120,15 @@ impl Transactions {
     pub fn reference_of(&self, batch: BatchIndex) -> Option<Box<TransactionRef>> {
         let transaction = &self.all[*self.by_batch.get(&batch)?];
         Some(Box::new(transaction.reference()))
+    }
+
+    /// Whether the batch belongs to a transaction that is known to have aborted.
+    pub fn is_aborted(&self, batch: BatchIndex) -> bool {
+        let outcome = self
+            .by_batch
+            .get(&batch)
+            .and_then(|index| self.all[*index].outcome);
+        matches!(outcome, Some((Outcome::Abort, _)))
     }
 
     fn observe(&mut self, index: usize, outcome: Outcome, evidence: Evidence) -> CheckResult {
@@ -221,7 +231,36 @@ impl World {
     /// The group and the partition for which an id commits offsets. Two ids share the group that has members.
     fn input_of(&self, id: usize) -> (&'static str, PartitionId) {
         let group = [self.plan.groups[0], "pipeline"][id / INPUT_PARTITIONS];
-        (group, self.user_partitions()[id % INPUT_PARTITIONS])
+        // The last of the initial partitions, so that members can commit to the first.
+        let initial = self
+            .plan
+            .topics
+            .iter()
+            .filter(|topic| topic.name != NEIGHBOR_TOPIC);
+        let initial =
+            initial.flat_map(|topic| (0..topic.partitions).map(|index| (topic.name, index)));
+        let input = initial.rev().nth(id % INPUT_PARTITIONS);
+        let input = input.and_then(|(topic, index)| self.partition_named(topic, index));
+        (
+            group,
+            input.unwrap_or_else(|| unreachable!("id {id} has no input")),
+        )
+    }
+
+    /// Whether only transactions commit this group's offset for the partition.
+    pub(super) fn is_transaction_input(&self, group: &str, partition: PartitionId) -> bool {
+        (0..self.plan.transactions.ids).any(|id| self.input_of(id) == (group, partition))
+    }
+
+    /// The highest offset that a transaction may have committed, or zero.
+    pub(super) fn highest_transactional_commit(&self, group: &str, partition: PartitionId) -> u64 {
+        let latest = self.transactions.all.iter().rposition(|transaction| {
+            self.input_of(transaction.id) == (group, partition)
+                && transaction.offset_requests > 0
+                && transaction.commit_requests > 0
+                && !matches!(transaction.outcome, Some((Outcome::Abort, _)))
+        });
+        latest.map_or(0, |index| index as u64 + 1)
     }
 
     fn send_transaction_request(
@@ -239,7 +278,7 @@ impl World {
         let group = self.input_of(id).0;
         let coordinator = self.consensus.image.group_coordinator(group)?;
         let request = GroupRequest {
-            tenant: None,
+            tenant: Some(self.plan.tenant_id()),
             coordinator,
             group: group.into(),
             action,
@@ -250,7 +289,7 @@ impl World {
     /// Fetches the offsets of a random id, or inspects a random replica.
     pub(super) fn run_auditor(&mut self, client: usize) -> CheckResult {
         // The liveness phase fetches offsets itself, and may then delete the topics.
-        if !self.in_liveness_phase && self.rng.one_in(2) {
+        if !self.in_liveness_phase && self.plan.transactions.is_enabled() && self.rng.one_in(2) {
             let id = self.rng.below(self.plan.transactions.ids as u64) as usize;
             let requires_stable = !self.rng.one_in(3);
             self.fetch_offset(client, id, requires_stable);

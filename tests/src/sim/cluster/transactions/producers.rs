@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use corelog_engine::ids::{Offset, PartitionId, Producer, ProducerId, TenantId};
+use corelog_engine::ids::{Offset, PartitionId, Producer, ProducerId};
 use corelog_engine::operation::PartitionOperation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
@@ -23,6 +23,7 @@ use super::{
 use crate::sim::batches::{ProducerSequence, sequence_after};
 use crate::sim::cluster::clients::Client;
 use crate::sim::cluster::faults::Fault;
+use crate::sim::cluster::objects::is_upload_error;
 use crate::sim::cluster::producers::is_sequence_error;
 use crate::sim::cluster::requests::{self, PendingRequest, RequestKind};
 use crate::sim::cluster::world::World;
@@ -128,7 +129,7 @@ impl World {
             }
             self.start_producer(first);
         }
-        if self.plan.transactions.ids > 0 {
+        if self.plan.has_log_models() {
             self.clients.all.push(Client::Auditor);
         }
     }
@@ -250,6 +251,10 @@ impl World {
         if self.in_liveness_phase && committed_us > self.transactions.liveness_us {
             return;
         }
+        let source = self.source_partitions().first().copied();
+        if !self.in_liveness_phase && !self.may_publish(source) {
+            return;
+        }
         let has_requests = self.requests_of(client).next().is_some();
         let is_impatient = self.rng.one_in(4);
         let process = self.running(client);
@@ -263,7 +268,7 @@ impl World {
             return;
         }
         let index = self.transactions.all.len();
-        let (partitions, mut writes) = (self.user_partitions(), Vec::new());
+        let (partitions, mut writes) = (self.tenant_partitions(), Vec::new());
         let mut batches = Vec::new();
         for _ in 0..self.rng.between(1, 4) {
             let partition = self.rng.pick(&partitions);
@@ -274,7 +279,8 @@ impl World {
                 epoch: producer.epoch.0 as i16,
                 sequence,
             };
-            let batch = self.build_keyed_batch(Some(fields), true);
+            let batch = self.build_messages(partition, Some(fields), true);
+            let batch = self.attach_uploads(partition.topic, batch);
             let next = sequence_after(sequence, batch.timestamps.len());
             self.running(client).sequences.insert(partition, next);
             let batch = self.ledger.register_batch(partition, batch);
@@ -389,8 +395,8 @@ impl World {
         operation: impl TransactionOperation,
     ) -> Option<(PartitionId, Request)> {
         let request = ToCoordinator {
-            coordinator: coordinator_of(&self.consensus.image, TenantId::ZERO, IDS[id])?,
-            tenant: TenantId::ZERO,
+            coordinator: coordinator_of(&self.consensus.image, self.plan.tenant_id(), IDS[id])?,
+            tenant: self.plan.tenant_id(),
             id: IDS[id].into(),
             operation,
         };
@@ -593,6 +599,11 @@ impl World {
                 1 => drop(process.steps.remove(index)),
                 _ => process.abort(),
             }
+            return Ok(());
+        }
+        if rejection == Rejection::WrongPartition || is_upload_error(rejection) {
+            process.abort();
+            self.trace.cover("abort after a rejected write");
             return Ok(());
         }
         let has_failed = is_fatal(rejection) || (is_sequence_error(rejection) && is_fenced);
