@@ -347,6 +347,10 @@ impl PublishRules {
     /// The rules for publishing one batch to a topic at the time `now`.
     pub fn for_topic(settings: &TopicSettings, now: Wall) -> Self {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
+        // A delayed message is only in the topic until a worker of its group fetches.
+        let retention_ms = settings.retention().ms;
+        let retention_ms = retention_ms.filter(|_| holds(Rule::DelayWithinRetention));
+        let delay_ms_max = retention_ms.unwrap_or(u64::MAX).min(DELAY_MS_MAX);
         Self {
             batch_bytes_max: settings.max_message_bytes as usize,
             decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
@@ -359,7 +363,7 @@ impl PublishRules {
                 ),
                 TimestampType::LogAppendTime => Self::PERMISSIVE.timestamps_ms,
             },
-            deliver_at_ms_max: now.0.saturating_add(DELAY_MS_MAX),
+            deliver_at_ms_max: now.0.saturating_add(delay_ms_max),
             compression: settings.compression(),
             requires_keys: settings.is_compacted(),
             mirror_source: None,
@@ -853,6 +857,8 @@ mod tests {
                     ..PublishRules::PERMISSIVE
                 };
                 let result = BatchValidator::new(batch.clone(), rules).step(usize::MAX);
+                // A producer's references are removed.
+                let cause = cause.filter(|_| name != OBJECT || mirror_source.is_some());
                 let expected = cause.map(|cause| BatchError::Record { index: 1, cause }.into());
                 assert_eq!(result.err(), expected);
             }

@@ -289,10 +289,12 @@ rejections! {
     ShareSessionLimitReached, 133, 429, "share_session_limit_reached", Later, "the connection has too many share sessions, the session has too many partitions, or session memory is exhausted";
     /// The delivery is no longer leased to the caller.
     StaleReceipt, 121, 409, "stale_receipt", Never, "the delivery is no longer leased to this worker because it expired, was settled or was reset; discard the receipt";
+    /// A nack ended the lease, but the source had removed the message.
+    MessageLost, 121, 409, "message_lost", Never, "the message can be neither retried nor dead-lettered, because the topic removed it during the lease; save or publish it again if it is needed";
     /// The broker did not issue the receipt to this group.
     InvalidReceipt, 42, 400, "invalid_receipt", Never, "the receipt was not issued to this group; send it exactly as it was fetched";
     /// A delay is malformed or too long.
-    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days, a delayed record smaller than 31 MiB, and corelog.deliver-at must be a Unix time in decimal milliseconds";
+    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days and at most the topic's retention.ms, a delayed record smaller than 31 MiB, and corelog.deliver-at must be a Unix time in decimal milliseconds";
     /// A lease duration is outside the limits.
     InvalidLease, 42, 400, "invalid_lease", Never, "lease_ms must be between 100 ms and 1 h";
     /// The lease cannot be extended any further.

@@ -65,6 +65,9 @@ class Worker:
                 # The lease has expired. The message is delivered again, which every example tolerates.
                 if problem["type"] == "stale_receipt":
                     return None
+                if problem["type"] == "message_lost":
+                    print(f"{url}: {problem['title']}", file=sys.stderr)
+                    return None
                 if error.code < 500 and error.code != 429:
                     sys.exit(f"{url}: {problem.get('detail') or problem['title']}")
             except OSError as error:

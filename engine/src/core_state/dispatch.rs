@@ -17,6 +17,7 @@ use super::pins::{Appenders, Pins};
 use super::placements::{Placements, Released};
 use super::producers::ProducerAdmission;
 use super::scrubber::Scrubber;
+use super::share_cursors::ShareCursors;
 use super::shares::Shares;
 use super::state_logs::StateLogs;
 use super::verification::Verifications;
@@ -54,6 +55,7 @@ pub(super) struct Subsystems {
     tier: Tier,
     scrubber: Scrubber,
     cleaner: Cleaner,
+    share_cursors: ShareCursors,
     cutovers: Cutovers,
     journal: Journal,
     fetches: Fetches,
@@ -77,6 +79,7 @@ impl Subsystems {
             tier: Tier::new(&env.settings),
             scrubber: Scrubber::default(),
             cleaner: Cleaner::default(),
+            share_cursors: ShareCursors::default(),
             cutovers: Cutovers::default(),
             journal: Journal::new(env.settings.journal, env.settings.core),
             fetches: Fetches::new(&env.settings),
@@ -150,6 +153,9 @@ impl Subsystems {
             }
             Event::Response { id, result } if self.state_logs.owns_call(id) => {
                 self.state_logs.on_response(id, result, partitions, cx)
+            }
+            Event::Response { id, result } if self.share_cursors.owns_call(id) => {
+                self.share_cursors.on_response(id, result, partitions, cx)
             }
             Event::Response { id, result } => {
                 let producers = &mut self.producers;
@@ -432,6 +438,7 @@ impl Subsystems {
             self.deliver_events(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
+            self.share_cursors.maintain(&mut self.partitions, cx);
             self.cutovers.maintain(&self.partitions, cx);
             self.placements.maintain(cx.now);
             self.release_placed(cx);
@@ -547,6 +554,7 @@ impl Subsystems {
             tier,
             scrubber,
             cleaner,
+            share_cursors,
             fetches,
             lookups,
             ..
@@ -614,6 +622,7 @@ impl Subsystems {
                 cleaner.enqueue(id, cx);
                 cleaner.advance(partitions, cx);
             }
+            PartitionEvent::ShareCursorNeeded => share_cursors.query(id, partitions, cx),
             PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
             PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),
             PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),

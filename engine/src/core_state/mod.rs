@@ -38,6 +38,7 @@ mod placements;
 mod producers;
 mod readahead;
 mod scrubber;
+mod share_cursors;
 mod shares;
 mod state_logs;
 mod verification;

@@ -24,9 +24,9 @@ use super::{
     GroupSetting, Image, PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated,
     Topic, TopicSettings, TopicTag,
 };
-use crate::ids::{LogId, TenantId, TopicId};
+use crate::ids::{LogId, PartitionId, TenantId, TopicId};
 use crate::rejection::Rejection;
-use crate::share::{RetryPolicy, Subscription};
+use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
 use crate::transaction::Isolation;
 
@@ -100,6 +100,19 @@ impl Image {
             .and_then(|it| self.subscription_index(&it.tenant));
         let groups = index.into_iter().flat_map(|it| it.0.values());
         groups.filter_map(move |sources| self.topic(*sources.get(&source)?))
+    }
+
+    /// The retry logs of the share groups that read `source`.
+    pub fn share_logs_of(&self, source: PartitionId) -> impl Iterator<Item = PartitionId> {
+        let reads_source = |topic: &&Topic| {
+            let subscription = topic.subscription.as_ref();
+            subscription.is_some_and(|subscription| subscription.kind == SubscriptionKind::Share)
+        };
+        let topics = self.retry_topics_on(source.topic).filter(reads_source);
+        topics.map(move |topic| PartitionId {
+            topic: topic.id,
+            ..source
+        })
     }
 
     /// The retry topics of a tenant, ordered by group.

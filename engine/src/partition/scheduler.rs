@@ -39,6 +39,8 @@ pub(crate) enum PartitionEvent {
     Repaired,
     /// The log should be compacted.
     CompactionDue,
+    /// The compaction horizon waits for the positions of the partition's share groups.
+    ShareCursorNeeded,
     /// A compaction pass may be able to continue.
     RewriteAdvanced,
     /// Segments were replaced, so cached batches may be obsolete.

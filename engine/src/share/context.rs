@@ -112,6 +112,11 @@ pub struct ShareContext<'a> {
 }
 
 impl ShareContext<'_> {
+    pub(super) fn is_source_compacted(&self) -> bool {
+        let source = self.image.topic(self.subscription.source);
+        source.is_some_and(|topic| topic.settings.is_compacted())
+    }
+
     /// A lower bound for the numbers that a retry log issues. After an accepted data loss in that log,
     /// it exceeds the lost numbers, which receipts and dead letters still carry.
     pub(super) fn sequence_floor(&self, log: PartitionId) -> u64 {

@@ -505,7 +505,7 @@ pub struct ShareTotals {
     /// Messages given up by a skip or a reset, or that compaction removed after they were read.
     #[n(6)]
     pub skipped: u64,
-    /// Messages that retention deleted before they were finished.
+    /// Messages that retention deleted before they were finished, or that failed after compaction had removed them.
     #[n(7)]
     pub expired: u64,
     /// Dead letters that a redrive made available again.

@@ -22,7 +22,6 @@ use corelog_batch::{
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::DELAY_MS_MAX;
 
 use corelog_engine::time::Wall;
 
@@ -49,6 +48,8 @@ pub struct PublishContext {
     pub now: Wall,
     /// Earliest and latest valid `created_at_ms`, inclusive.
     pub timestamp_range_ms: (i64, i64),
+    /// The longest delay of a message, in milliseconds.
+    pub delay_ms_max: u64,
     /// Selects the partition, modulo the partition count, for all messages with neither a key nor a
     /// partition. Incrementing it per request spreads the load.
     pub unkeyed_partition_seed: u32,
@@ -375,12 +376,13 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
             ),
         );
     }
-    if record.delay_ms > DELAY_MS_MAX {
+    if record.delay_ms > context.delay_ms_max {
         return rejection(
             Rejection::InvalidDelay,
             format!(
-                "the delay of {} ms exceeds the limit of {DELAY_MS_MAX} ms",
-                record.delay_ms
+                "the delay of {} ms exceeds the limit of {} ms, which is the lower of 30 days and \
+                 the topic's retention.ms",
+                record.delay_ms, context.delay_ms_max
             ),
         );
     }

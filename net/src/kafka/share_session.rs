@@ -215,7 +215,7 @@ impl ShareSession {
         now: Monotonic,
     ) {
         let expires = match (result, renewed_ms) {
-            (Ok(_) | Err(Rejection::StaleReceipt), None) => return,
+            (Ok(_) | Err(Rejection::StaleReceipt | Rejection::MessageLost), None) => return,
             (Ok(_), Some(lease_ms)) => now.plus_ms(lease_ms.into()),
             (Err(Rejection::StaleReceipt), Some(_)) => now,
             (Err(_), _) => delivery.expires,

@@ -275,6 +275,7 @@ pub(super) fn publish_context(
         routing: service.key_routing(topic),
         batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
         timestamp_range_ms: rules.timestamps_ms,
+        delay_ms_max: rules.deliver_at_ms_max.saturating_sub(now.0),
         inline_bytes_max: INLINE_BYTES_MAX,
         requires_keys: rules.requires_keys,
         now,

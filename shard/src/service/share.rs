@@ -192,7 +192,11 @@ impl Service {
             .await;
             let mut stale = Vec::new();
             for (range, result) in ranges.into_iter().zip(settled.into_iter().flatten()) {
-                if range.len() > 1 && result == Err(Rejection::StaleReceipt) {
+                let is_partial = matches!(
+                    result,
+                    Err(Rejection::StaleReceipt | Rejection::MessageLost)
+                );
+                if range.len() > 1 && is_partial {
                     stale.extend_from_slice(range);
                 }
                 for (index, _) in range {

@@ -248,6 +248,7 @@ fn publish(body: &[u8]) {
         inline_bytes_max: INLINE_BYTES_MAX,
         requires_keys: false,
         now: Wall(1_700_000_000_000),
+        delay_ms_max: corelog_engine::share::DELAY_MS_MAX,
         timestamp_range_ms: (0, 1_700_003_600_000),
         unkeyed_partition_seed: 1,
         message_id_seed: 9,

@@ -5,6 +5,7 @@ mod native_client;
 mod kafka;
 mod http;
 mod growth;
+mod removal;
 mod tenants;
 mod dead_letters;
 mod forwarding;

@@ -7,6 +7,7 @@
 
 mod content;
 mod fetches;
+mod nacks;
 mod retry_log;
 mod storage;
 

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::content::ContentLimit;
+use super::nacks::Nacks;
 use super::storage::StorageAllowance;
 use crate::context::{Context, Environment};
 use crate::core_state::calls::{Calls, fetched_batches, replay_read};
@@ -77,6 +78,7 @@ pub(super) struct RetryLog {
     effects: Vec<ShareEffect>,
     writer: Writer<Output>,
     deferred: VecDeque<(Monotonic, RequestId, ShareAction)>,
+    nacks: Nacks,
     charged_bytes: usize,
     memory_bytes_max: usize,
     content_bytes: usize,
@@ -97,6 +99,7 @@ impl RetryLog {
             effects: Vec::new(),
             writer: Writer::new(replica.log().end()),
             deferred: VecDeque::new(),
+            nacks: Nacks::default(),
             charged_bytes: 0,
             memory_bytes_max: 0,
             content_bytes: 0,
@@ -221,6 +224,7 @@ impl RetryLog {
             }
             Ok(()) => {}
         }
+        let failed = self.nacks.failed_offsets(&action);
         let response = self.run(cx.env, |it, cx| it.handle(action, cx));
         let response = response.unwrap_or(Err(Rejection::UnknownTopicOrPartition));
         if let Ok(ShareResponse::Settled(results)) = &response {
@@ -235,11 +239,32 @@ impl RetryLog {
         if !holds(Rule::CommittedSettlement) {
             return cx.reply(id, response.map(|it| Response::Share(Box::new(it))));
         }
-        // An error is withheld too, because it may result from a transition that is not committed.
-        self.writer.withhold(Output::Reply(
-            id,
-            response.map(|it| Response::Share(Box::new(it))),
-        ));
+        match (response, failed) {
+            (Ok(ShareResponse::Settled(results)), Some(failed)) => {
+                self.nacks.hold(id, results, failed, cx.now);
+            }
+            (response, _) => self.respond(id, response),
+        }
+    }
+
+    /// An error is withheld too, because it may result from a transition that is not committed.
+    fn respond(&mut self, id: RequestId, response: Result<ShareResponse, Rejection>) {
+        let response = response.map(|response| Response::Share(Box::new(response)));
+        self.writer.withhold(Output::Reply(id, response));
+    }
+
+    fn respond_to_nacks(&mut self, cx: &mut Context) {
+        let Some(partition) = &self.partition else {
+            return;
+        };
+        for response in self.nacks.take_final(partition, cx.now) {
+            for result in &response.results {
+                if *result == Err(Rejection::MessageLost) {
+                    cx.counters.record_rejection(Rejection::MessageLost);
+                }
+            }
+            self.respond(response.id, Ok(ShareResponse::Settled(response.results)));
+        }
     }
 
     pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut Context) {
@@ -308,6 +333,7 @@ impl RetryLog {
         }
         if self.phase == Phase::Active {
             self.run(cx.env, SharePartition::poll);
+            self.respond_to_nacks(cx);
         }
     }
 
@@ -407,7 +433,8 @@ impl RetryLog {
                 Output::Call(..) | Output::AdvanceLogStart(_) => {}
             }
         }
-        for (_, id, _) in self.deferred {
+        let deferred = self.deferred.into_iter().map(|(_, id, _)| id);
+        for id in deferred.chain(self.nacks.into_requests()) {
             cx.reply(id, Err(rejection));
         }
         fetches

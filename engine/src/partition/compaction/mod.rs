@@ -12,6 +12,8 @@
 //! 3. Every replica in the metadata has durably compacted up to the horizon, or has copied that part
 //!    of its log from a replica that had.
 //! 4. Tombstones and transaction markers are removed only below the horizon.
+//! 5. The horizon advances only over records that no share group still has to read. A group that retries or
+//!    redrives a value therefore also receives the tombstone that follows it.
 
 mod key_map;
 mod pass;
@@ -78,7 +80,7 @@ pub struct CompactionDescription {
     /// Below this offset, the replica has at most one record per key.
     #[n(0)]
     pub clean_offset: Offset,
-    /// The offset up to which all replicas have compacted.
+    /// The offset up to which all replicas have compacted and all share groups have read.
     #[n(1)]
     pub horizon: Offset,
     /// The estimated size of the records from the clean offset, in bytes.
@@ -91,6 +93,8 @@ pub struct CompactionDescription {
 pub(super) struct Compaction {
     target: Offset,
     horizon: Offset,
+    /// The lowest offset that a share group needs, if it was reported since the last maintenance pass.
+    share_cursor: Option<Offset>,
     /// The durable clean offsets that followers have reported in `reports_epoch`.
     reports: Vec<(LogId, Offset)>,
     reports_epoch: LeaderEpoch,
@@ -136,6 +140,11 @@ impl Replica {
         }
     }
 
+    /// Lets the next maintenance pass advance the horizon up to `cursor` (invariant 5).
+    pub(crate) fn set_share_cursor(&mut self, cursor: Offset) {
+        self.compaction.share_cursor = Some(cursor);
+    }
+
     /// The clean offset at which another replica also lacks the records that this one has removed. A pass replaces
     /// segments before it advances the clean offset.
     pub(crate) fn compaction_reach(&self) -> Offset {
@@ -165,6 +174,7 @@ impl Replica {
             return;
         }
         self.advance_segment_repair(cx);
+        let (share_cursor, mut awaits_groups) = (self.compaction.share_cursor.take(), false);
         let target = self.compaction.target.max(self.compacted_end());
         // After the policy is removed, the replicas still converge, so that they can repair each other.
         if !self.log().settings().compacts && target <= self.log().start() {
@@ -206,7 +216,17 @@ impl Replica {
                     .iter()
                     .map(|it| it.1)
                     .fold(clean_offset, Offset::min);
-                state.horizon = state.horizon.max(lowest);
+                let mut share_logs = cx.env.image.share_logs_of(self.store.partition);
+                let is_limited = lowest > state.horizon
+                    && share_logs.next().is_some()
+                    && holds(Rule::TombstoneDelivered);
+                let limit = if is_limited {
+                    share_cursor.unwrap_or_default()
+                } else {
+                    lowest
+                };
+                state.horizon = state.horizon.max(lowest.min(limit));
+                awaits_groups = state.horizon < lowest;
             }
             let progress = CompactionProgress {
                 epoch,
@@ -218,6 +238,9 @@ impl Replica {
                 self.store
                     .send(replica.log_id, PeerBody::Compaction(progress), cx);
             }
+        }
+        if awaits_groups {
+            self.store.notify(PartitionEvent::ShareCursorNeeded, cx);
         }
         self.start_tombstone_timers(cx);
         if self.plan_compaction(cx).is_some() {

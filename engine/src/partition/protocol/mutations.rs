@@ -206,6 +206,16 @@ pub enum Rule {
     RecordsCanceled,
     /// A generation of the journal is retired once its records are flushed. If broken, it is retired at once.
     FlushedBeforeRetired,
+    /// A leased message is copied when the source removes it. If broken, a failover loses its content.
+    LeasedMessageCopied,
+    /// A nack of a message that the source has removed fails, and counts as a loss. If broken, it succeeds.
+    LostNackReported,
+    /// Deleted messages are counted even if no worker fetches. If broken, only a fetch notices them.
+    IdleExpiryCounted,
+    /// A delay is at most the topic's retention. If broken, a longer one is accepted.
+    DelayWithinRetention,
+    /// A tombstone stays until every share group has it. If broken, it expires regardless.
+    TombstoneDelivered,
     /// After a cutover, a source rejects the moved keys. If broken, it appends them.
     MovedKeyRejected,
     /// A batch on which the candidate partitioners differ is appended once they are narrowed. If broken, it is appended at once.
@@ -224,7 +234,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 94] = [
+    pub const ALL: [Self; 99] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -312,6 +322,11 @@ impl Rule {
         Self::TailFlushedFirst,
         Self::RecordsCanceled,
         Self::FlushedBeforeRetired,
+        Self::LeasedMessageCopied,
+        Self::LostNackReported,
+        Self::IdleExpiryCounted,
+        Self::DelayWithinRetention,
+        Self::TombstoneDelivered,
         Self::MovedKeyRejected,
         Self::NarrowedBeforeAppend,
         Self::SourcesCommitted,

@@ -216,11 +216,37 @@ impl Step<'_> {
             self.state.write(Entry::Run(offset, run));
         } else if key == KeyHash::PARTITION || !holds(Rule::BacklogBypassed) {
             return false;
-        } else {
+        } else if backlog.is_some() || !self.park_tombstone(batch, offset, key, cx) {
             self.backlogs
                 .insert(key, extend_backlog(backlog, offset, &run));
         }
         true
+    }
+
+    /// Copies a tombstone that directly follows a parked message, and returns whether it did. In a backlog, it would
+    /// keep all later tombstones in the source for as long as its key is paused.
+    fn park_tombstone(
+        &mut self,
+        batch: &SourceBatch,
+        offset: u64,
+        key: KeyHash,
+        cx: &ShareContext,
+    ) -> bool {
+        if self.state.parked.blocks(key, offset)
+            && !cx.is_congested
+            && !cx.is_over_quota
+            && cx.is_source_compacted()
+            && holds(Rule::TombstoneDelivered)
+            && let Some(message) = batch.messages(offset).next()
+            && message.value.is_none()
+            && message.bytes() <= COPY_BYTES_MAX
+        {
+            self.budget.spend(message.bytes());
+            self.state
+                .write(Entry::Parked(key, Reason::Delayed, 0, message));
+            return true;
+        }
+        false
     }
 
     fn extend_run(&mut self, offset: u64, next: Run) {

@@ -25,6 +25,7 @@ mod buffers;
 mod admission;
 mod rescan;
 mod retention;
+mod source_watch;
 mod selection;
 mod isolation;
 mod settlement;
@@ -49,8 +50,10 @@ use self::isolation::{Isolation, Standing};
 use self::parked::CopyRef;
 use self::reads::Reader;
 use self::rescan::Rescan;
+use self::retention::Losses;
 use self::selection::{Offer, Selection};
 use self::snapshot::Snapshots;
+use self::source_watch::SourceWatch;
 use self::state::State;
 use super::Redrives;
 use super::{
@@ -99,6 +102,10 @@ pub struct SharePartition {
     state: State,
     buffers: Buffers,
     rescan: Rescan,
+    watch: SourceWatch,
+    losses: Losses,
+    /// Whether the last poll could copy failed messages into the retry log.
+    may_copy: bool,
     snapshots: Snapshots,
     outbox: Outbox,
     redrives: Redrives,
@@ -140,6 +147,9 @@ impl SharePartition {
             state: State::new(start.map_or(0, |it| it.0), cx.settings),
             buffers: Buffers::new(source, log),
             rescan: Rescan::default(),
+            watch: SourceWatch::new(source, cx.now.monotonic),
+            losses: Losses::default(),
+            may_copy: true,
             snapshots: Snapshots::new(Reader::new(log, 0)),
             outbox: Outbox::new(log),
             redrives: Redrives::new(log),
@@ -402,6 +412,9 @@ impl SharePartition {
             self.draining.on_response(result, state, cx);
         } else if token == Isolation::TOKEN {
             self.isolation.on_response(&result);
+        } else if token == SourceWatch::TOKEN {
+            self.watch
+                .on_response(&result, state, &mut self.buffers.source, cx);
         } else if self.snapshots.reader.owns(token) {
             self.snapshots.on_response(result, state, cx);
         } else {
@@ -424,7 +437,10 @@ impl SharePartition {
         if !cx.is_congested {
             failures::park_failed(state, source, copies, &mut self.rescan, parking, cx);
         }
-        let has_expired = retention::expire(state, source, &mut self.rescan, expiring, cx);
+        self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
+        self.watch.poll(state, source, parking, cx);
+        let (rescan, losses) = (&mut self.rescan, &mut self.losses);
+        let has_expired = retention::expire(state, source, rescan, losses, expiring, cx);
         admin::redrive(&mut self.redrives, state, redriving, cx);
         let has_more_work = self.fill_window(cx) || has_expired;
         if self.reads_source(cx) {
@@ -499,6 +515,16 @@ impl SharePartition {
             not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
         }
+    }
+
+    /// Whether a failed message at these offsets waits only for its content, which the source may have removed.
+    pub fn is_copying(&self, offsets: &Range<u64>) -> bool {
+        self.may_copy && self.state.window.has_failed_without_copy(offsets)
+    }
+
+    /// Whether a message at these offsets has recently failed after the source had removed it.
+    pub fn has_lost(&self, offsets: &Range<u64>) -> bool {
+        self.losses.overlaps(offsets)
     }
 
     /// Whether a message at these offsets exists in the retry log or in memory. The offsets of pending dead letters
@@ -637,6 +663,7 @@ impl SharePartition {
             .chain([
                 expiry,
                 due,
+                self.watch.next_wake(&self.state),
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),
                 self.isolation.next_wake(now),

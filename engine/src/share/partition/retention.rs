@@ -1,17 +1,47 @@
 //! Gives up messages that retention or compaction has removed from the source. A leased or parked message never expires.
 
+use alloc::collections::VecDeque;
+use core::ops::Range;
+
 use super::Budget;
-use super::entry::{Backlog, Entry, Run};
+use super::entry::{Backlog, Entry, Phase, Run};
 use super::rescan::{Rescan, write_backlog};
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
-use crate::share::ShareContext;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::share::{ShareContext, SubscriptionKind};
+
+/// The number of ranges in [`Losses`].
+const LOSSES_MAX: usize = 256;
+
+/// The latest messages that failed and could be neither retried nor dead-lettered. They are not logged.
+#[derive(Debug, Default)]
+pub(super) struct Losses(VecDeque<Range<u64>>);
+
+impl Losses {
+    pub fn overlaps(&self, offsets: &Range<u64>) -> bool {
+        let mut ranges = self.0.iter();
+        ranges.any(|lost| lost.start.max(offsets.start) < lost.end.min(offsets.end))
+    }
+
+    fn add(&mut self, offsets: Range<u64>) {
+        if let Some(last) = self.0.back_mut().filter(|last| last.end == offsets.start) {
+            last.end = offsets.end;
+            return;
+        }
+        if self.0.len() == LOSSES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(offsets);
+    }
+}
 
 /// Returns whether the state changed.
 pub(super) fn expire(
     state: &mut State,
     source: &SourceCache,
     rescan: &mut Rescan,
+    losses: &mut Losses,
     budget: &mut Budget,
     cx: &mut ShareContext,
 ) -> bool {
@@ -23,9 +53,16 @@ pub(super) fn expire(
             .flatten()
             .find_map(|(first, run)| Some((first, lost_prefix(first, run, source)?)));
         if let Some((first, count)) = lost {
-            match first < source.log_start {
-                true => state.count_expired(count.into()),
-                false => state.count_missing(count.into(), cx),
+            let run = state.window.find(first);
+            let is_reported = run.is_some_and(|(_, run)| matches!(run.phase, Phase::Failed(_)))
+                && holds(Rule::LostNackReported);
+            if is_reported {
+                losses.add(first..first + u64::from(count));
+            }
+            if is_reported || first < source.log_start {
+                state.count_expired(count.into());
+            } else {
+                state.count_missing(count.into(), cx);
             }
             state.write(Entry::RunRemoved(first, count));
         } else if let Some((key, backlog)) = state.backlogs.oldest()
@@ -35,6 +72,11 @@ pub(super) fn expire(
             let cursor = source.log_start;
             let missing = write_backlog(state, key, Backlog { cursor, ..backlog });
             state.count_expired(missing);
+        } else if cx.subscription.kind == SubscriptionKind::Share
+            && let Lookup::Deleted(end) = source.lookup(state.progress.frontier)
+        {
+            state.count_expired(end - state.progress.frontier);
+            state.progress.frontier = end;
         } else {
             break;
         }

@@ -157,8 +157,7 @@ impl State {
 
     /// Counts messages that are missing above the log start. In a compacted topic, that is not a loss.
     pub fn count_missing(&mut self, count: u64, cx: &ShareContext) {
-        let source = cx.image.topic(cx.subscription.source);
-        if source.is_some_and(|it| it.settings.is_compacted()) {
+        if cx.is_source_compacted() {
             let totals = &mut self.progress.totals;
             totals.skipped = totals.skipped.saturating_add(count);
         } else {

@@ -117,6 +117,18 @@ impl Window {
         })
     }
 
+    /// Whether a failed message at these offsets has its content only in the source.
+    pub fn has_failed_without_copy(&self, offsets: &Range<u64>) -> bool {
+        if offsets.is_empty() {
+            return false;
+        }
+        let start = self
+            .find(offsets.start)
+            .map_or(offsets.start, |(first, _)| first);
+        let mut failed = self.failed.range(start..offsets.end);
+        failed.any(|first| self.unparked.contains(first))
+    }
+
     /// The offsets of the pending messages of `key`.
     pub fn queue(&self, key: KeyHash) -> impl Iterator<Item = u64> {
         self.queues.range((key, 0)..=(key, u64::MAX)).map(|it| it.1)

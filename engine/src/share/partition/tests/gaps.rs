@@ -116,7 +116,8 @@ fn compaction_skips_only_messages_that_have_no_lease_or_copy() {
         delivered.sort_unstable();
         assert_eq!((delivered, world.dead_offsets()), (vec![0, 4, 5], vec![]));
         let status = world.status();
-        assert_eq!((status.unfinished, status.totals.skipped), (0, 2));
+        assert_eq!((status.unfinished, status.totals.skipped), (0, 1));
+        assert_eq!(status.totals.expired, 1);
     }
 }
 
@@ -135,4 +136,81 @@ fn backlog_of_a_key_ends_when_compaction_has_removed_it() {
         unfinished, totals, ..
     } = world.status();
     assert_eq!((unfinished, totals.skipped, totals.expired), (0, 6, 0));
+}
+
+#[test]
+fn leased_messages_are_copied_when_the_source_may_remove_them() {
+    for contract in [Contract::DeadLetter, Contract::PauseKey] {
+        for is_compacted in [false, true] {
+            let mut world = World::new(contract);
+            world.publish("abc");
+            let [a, b, c] = world.expect([0, 1, 2]);
+            world.sleep(1_000);
+            assert_eq!(world.partition.as_ref().unwrap().state.parked.len(), 0);
+            if is_compacted {
+                world.enable_compaction();
+                (0..3).for_each(|offset| world.compact(offset));
+            } else {
+                world.source.start = 3;
+            }
+            world.sleep(1_000);
+            let status = world.status();
+            assert_eq!((status.unfinished, status.leased), (3, 3));
+            assert_eq!((status.delayed, status.retrying), (0, 0));
+
+            world.fail_over();
+            world.settle([&a], reject());
+            world.settle([&b], release());
+            world.settle([&c], Outcome::Ack);
+            world.sleep(1_000);
+            let [retried] = world.expect([1]);
+            assert_eq!((retried.attempt, world.dead_offsets()), (2, vec![0]));
+            assert_eq!(world.status().totals.expired, 0);
+        }
+    }
+}
+
+#[test]
+fn failure_without_content_is_reported_as_a_loss() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("a");
+    world.publish("b");
+    let leased = world.expect([0, 1]);
+    world.fail_over();
+    world.source.start = 1;
+    world.settle(&leased, release());
+    assert!(world.partition.as_ref().unwrap().is_copying(&(0..1)));
+    world.run();
+    let partition = world.partition.as_ref().unwrap();
+    assert!(!partition.is_copying(&(0..2)));
+    assert!(partition.has_lost(&(0..1)) && !partition.has_lost(&(1..2)));
+    assert_eq!(
+        (world.status().retrying, world.status().totals.expired),
+        (1, 1)
+    );
+}
+
+#[test]
+fn deleted_messages_are_counted_without_a_fetch() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.fail_over();
+    world.publish("abc");
+    world.source.start = 2;
+    world.sleep(5_000);
+    let status = world.status();
+    assert_eq!((status.read_offset.0, status.totals.expired), (2, 2));
+}
+
+#[test]
+fn tombstone_behind_a_paused_key_does_not_depend_on_the_source() {
+    let mut world = World::new(Contract::PauseKey);
+    world.enable_compaction();
+    world.publish("a");
+    world.drain(reject());
+    let mut builder = corelog_batch::BatchBuilder::new(world.batch_options);
+    builder.append(1, Some(b"a"), None, &[]).unwrap();
+    world.source.append(&builder.build().unwrap());
+    world.expect([]);
+    let status = world.status();
+    assert_eq!((status.unfinished, status.source_cursor.0), (2, 2));
 }

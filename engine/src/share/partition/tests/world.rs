@@ -12,7 +12,9 @@ use crate::disk::DiskLevel;
 use crate::ids::PartitionIndex;
 use crate::metadata::Image;
 use crate::metadata::tests::{apply_all, create, image_with_broker, request, sequential_ids};
-use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, Request, Response};
+use crate::request::{
+    Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription, Request, Response,
+};
 use crate::share::message::messages;
 use crate::share::{
     DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareEffect, Subscription,
@@ -330,6 +332,16 @@ impl World {
             }
             // The test passes it to the retry log of another partition.
             Request::Share(..) => None,
+            Request::DescribePartition(_) => Some(Ok(Response::Partition(PartitionDescription {
+                leader_epoch: Default::default(),
+                log_start_offset: Offset(self.source.start),
+                high_watermark: Offset(self.source.end),
+                log_end_offset: Offset(self.source.end),
+                log_bytes: 0,
+                remote: None,
+                last_stable_offset: None,
+                compaction: None,
+            }))),
             other => panic!("unexpected call {other:?}"),
         }
     }

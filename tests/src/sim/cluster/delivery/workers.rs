@@ -304,6 +304,7 @@ impl World {
                 Ok(Settled::Duplicate) => (Reply::Duplicate, "duplicate settlement"),
                 Err(Rejection::StaleReceipt) if range.len() == 1 => (Reply::Stale, "stale receipt"),
                 Err(Rejection::StaleReceipt) => (Reply::Rejected, "stale receipt"),
+                Err(Rejection::MessageLost) => (Reply::Unknown, "lost message"),
                 Err(Rejection::LeaseLimitReached) => (Reply::Rejected, "lease limit"),
                 Err(
                     Rejection::StorageFull

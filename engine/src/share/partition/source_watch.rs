@@ -1,0 +1,152 @@
+//! Follows the removal of source records, also while no worker fetches.
+//!
+//! The content of a leased message is only in the source and in the buffers, which a failover loses. Once the
+//! source has deleted it, or compaction may remove it, the message is copied into the retry log. It is then
+//! in the same state as a leased delayed message.
+//!
+//! Invariant 1: a copy changes neither the lease nor the order of its key.
+
+use core::ops::Range;
+
+use super::Budget;
+use super::entry::{Entry, Phase, Reason, Run};
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::ids::PartitionId;
+use crate::limits::COPY_BYTES_MAX;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::request::{Request, RequestResult, Response};
+use crate::share::{CallToken, ShareContext, ShareEffect, SubscriptionKind};
+use crate::time::Monotonic;
+
+/// The interval between checks of the source while messages are leased, in milliseconds.
+const LEASED_INTERVAL_MS: u64 = 250;
+
+/// The interval between checks at other times, in milliseconds.
+const IDLE_INTERVAL_MS: u64 = 5_000;
+
+/// A younger lease is not copied, because most leases end sooner. In milliseconds.
+const COPIED_LEASE_AGE_MS: u64 = 100;
+
+#[derive(Debug)]
+pub(super) struct SourceWatch {
+    source: PartitionId,
+    checked_at: Monotonic,
+    is_querying: bool,
+    /// The offsets whose leased messages remain to be copied.
+    endangered: Range<u64>,
+}
+
+impl SourceWatch {
+    pub const TOKEN: CallToken = CallToken(u64::MAX - 16);
+
+    pub fn new(source: PartitionId, now: Monotonic) -> Self {
+        Self {
+            source,
+            checked_at: now,
+            is_querying: false,
+            endangered: 0..0,
+        }
+    }
+
+    /// Queries the log start offset if that is due, and copies the leased messages that need it.
+    pub fn poll(
+        &mut self,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &mut ShareContext,
+    ) {
+        let idle_check = self.checked_at.plus_ms(IDLE_INTERVAL_MS);
+        if cx.subscription.kind == SubscriptionKind::Share
+            && !self.is_querying
+            && cx.now.monotonic >= self.next_wake(state).unwrap_or(idle_check)
+        {
+            (self.checked_at, self.is_querying) = (cx.now.monotonic, true);
+            let request = Request::DescribePartition(self.source);
+            cx.effects
+                .push(ShareEffect::Call(Self::TOKEN, self.source, request));
+        }
+        self.copy_leased(state, source, budget, cx);
+    }
+
+    pub fn on_response(
+        &mut self,
+        result: &RequestResult,
+        state: &State,
+        source: &mut SourceCache,
+        cx: &ShareContext,
+    ) {
+        self.is_querying = false;
+        if let Ok(Response::Partition(described)) = result
+            && holds(Rule::IdleExpiryCounted)
+        {
+            source.log_start = source.log_start.max(described.log_start_offset.0);
+        }
+        if self.endangered.is_empty()
+            && holds(Rule::LeasedMessageCopied)
+            && let Some((first, _)) = state.window.first_unparked()
+        {
+            self.endangered = if cx.is_source_compacted() {
+                first..state.window.end()
+            } else {
+                first..source.log_start
+            };
+        }
+    }
+
+    /// When the next check is due, unless the poll of every second suffices.
+    pub fn next_wake(&self, state: &State) -> Option<Monotonic> {
+        let counts = state.window.counts();
+        (counts.leased > 0 && counts.messages > 0 && !self.is_querying)
+            .then(|| self.checked_at.plus_ms(LEASED_INTERVAL_MS))
+    }
+
+    fn copy_leased(
+        &mut self,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &mut ShareContext,
+    ) {
+        while !self.endangered.is_empty() && !budget.is_spent() {
+            let (window, cursor) = (&state.window, self.endangered.start);
+            let next = window.find(cursor).or_else(|| window.next(cursor));
+            let has_room = !cx.is_congested && !cx.is_over_quota && !state.is_full(cx);
+            let Some((first, run)) = next.filter(|_| has_room) else {
+                self.endangered = 0..0;
+                return;
+            };
+            let (offset, run) = (first.max(cursor), run.clone());
+            self.endangered.start = run.end(first);
+            budget.spend_row(0);
+            if offset < self.endangered.end
+                && is_worth_copying(&run, cx)
+                && let Lookup::Batch(batch) = source.lookup(offset)
+                && let Some(message) = batch.messages(offset).next()
+            {
+                self.endangered.start = offset + 1;
+                if message.offset.0 == offset && message.bytes() <= COPY_BYTES_MAX {
+                    budget.spend(message.bytes());
+                    state.write(Entry::Parked(run.key, Reason::Delayed, 0, message));
+                    let copied = Run {
+                        count: 1,
+                        message_bytes: 0,
+                        is_parked: true,
+                        ..run
+                    };
+                    state.write(Entry::Run(offset, copied));
+                    state.end_transition(cx);
+                }
+            }
+        }
+    }
+}
+
+fn is_worth_copying(run: &Run, cx: &ShareContext) -> bool {
+    let Phase::Leased(lease) = run.phase else {
+        return false;
+    };
+    let remaining_ms = lease.deadline.ms_since(cx.now.monotonic);
+    !run.is_parked && lease.total_ms.saturating_sub(remaining_ms) >= COPIED_LEASE_AGE_MS
+}

@@ -1,0 +1,154 @@
+//! Messages that retention, DeleteRecords or compaction removes before a share group has finished them.
+
+use corelog_tests::wait;
+use serde_json::{Value, json};
+
+use super::{Fixture, payloads, receipts};
+
+const NACK: &str = "/v1/groups/g/messages:nack";
+
+fn compacted(contract: &str) -> Value {
+    json!({
+        "corelog.on_failure": contract,
+        "corelog.retry.backoff.ms": "10",
+        "cleanup.policy": "compact",
+        "segment.ms": "300",
+        "max.compaction.lag.ms": "500",
+        "delete.retention.ms": "0",
+    })
+}
+
+impl Fixture {
+    fn delete_before(&self, offset: u64) {
+        let offsets = json!({ "offsets": [{ "partition": 0, "offset": offset }] });
+        self.post("/v1/topics/t/messages:delete", offsets);
+    }
+
+    fn has_record(&self, offset: u64) -> bool {
+        let positions = json!({ "positions": [{ "partition": 0, "offset": offset }] });
+        self.post("/v1/topics/t/messages:read", positions)["messages"][0]["offset"] == offset
+    }
+
+    fn expired_records(&self) -> Value {
+        self.get("/v1/groups/g")["partitions"][0]["expired_records"].clone()
+    }
+
+    /// Waits until the unfinished messages are in the retry log, where they count with the overhead of a copy.
+    fn wait_for_copies(&self, count: u64) {
+        wait::until("the messages are copied", || {
+            self.get("/v1/groups/g")["lag_bytes"].as_u64() > Some(150 * count)
+        });
+    }
+
+    /// Rejects the first message and releases the second, and expects a dead letter and a retry.
+    fn expect_dead_letter_and_retry(&self, leased: &[Value]) {
+        self.nack("g", &leased[..1], "permanent", "");
+        self.nack("g", &leased[1..], "transient", "");
+        wait::until("the message is retried", || {
+            payloads(&self.poll("g", "t", 10)).contains(&"retry")
+        });
+        wait::until("the dead letter is stored", || {
+            self.get("/v1/groups/g/dead-letters?topic=t")["dead_letters"][0]["payload"] == "dead"
+        });
+        assert_eq!(self.expired_records(), 0);
+    }
+}
+
+#[test]
+fn message_that_is_deleted_during_its_lease_survives_a_failover() {
+    let mut fixture = Fixture::zones();
+    let settings = json!({ "corelog.on_failure": "pause-key", "corelog.retry.backoff.ms": "10" });
+    fixture.create_topic("t", 1, settings);
+    fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
+    let leased = fixture.lease("g", "t", 2);
+    fixture.delete_before(2);
+    fixture.wait_for_copies(2);
+    // An extension is committed after the copies.
+    fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
+    fixture.restart();
+    fixture.expect_dead_letter_and_retry(&leased);
+}
+
+#[test]
+fn message_that_is_compacted_during_its_lease_survives_a_restart() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, compacted("dead-letter"));
+    fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
+    let leased = fixture.lease("g", "t", 2);
+    fixture.wait_for_copies(2);
+    fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
+    fixture.publish("t", &[("a", "new"), ("b", "new")]);
+    wait::until("the records are removed", || !fixture.has_record(1));
+    fixture.restart();
+    fixture.expect_dead_letter_and_retry(&leased);
+}
+
+#[test]
+fn nack_reports_a_message_that_has_no_copy_as_lost() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.publish("t", &[("a", "lost"), ("b", "kept")]);
+    let leased = fixture.lease("g", "t", 2);
+    fixture.restart();
+    fixture.delete_before(1);
+    let (_, nacked) = fixture.request("POST", NACK, &json!({ "receipts": receipts(&leased) }));
+    let results = &nacked["results"];
+    assert_eq!(results[0]["error"]["type"], "message_lost", "{nacked}");
+    assert_eq!(nacked["failed"], 1, "{nacked}");
+    assert_eq!(fixture.expired_records(), 1);
+    assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["kept"]);
+}
+
+#[test]
+fn delay_beyond_the_retention_is_rejected() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "retention.ms": "60000" }));
+    let delayed = |delay_ms| json!([{ "payload": "x", "delay_ms": delay_ms }]);
+    fixture.publish_json("t", delayed(60_000));
+    let body = json!({ "messages": delayed(60_001) });
+    let (status, problem) = fixture.request("POST", "/v1/topics/t/messages:publish", &body);
+    assert_eq!(status, 400, "{problem}");
+    assert!(problem.to_string().contains("retention.ms"), "{problem}");
+
+    let script = "corelog publish t x --delay 1h 2>&1 || true";
+    let printed = crate::readme::run(script, &fixture.cluster.addresses().join(","));
+    assert!(printed.contains("retention.ms"), "{printed}");
+    assert!(!fixture.has_record(1));
+}
+
+#[test]
+fn loss_to_a_lowered_retention_is_reported_without_a_fetch() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.poll("g", "t", 1);
+    // The restart ends the reads that follow a fetch.
+    fixture.restart();
+    fixture.publish_json("t", json!([{ "payload": "x", "delay_ms": 3_600_000 }]));
+    let settings = json!({ "settings": { "retention.ms": "1" } });
+    fixture.call("PATCH", "/v1/topics/t", &settings);
+    wait::until("the loss is reported", || fixture.expired_records() == 1);
+}
+
+#[test]
+fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, compacted("pause-partition"));
+    fixture.publish("t", &[("alice", "paris")]);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
+    fixture.publish_json("t", json!([{ "message_key": "alice", "payload": null }]));
+    // Each of these is removed by a later pass than the one before.
+    for offset in 2..5 {
+        fixture.publish("t", &[("bob", "rome")]);
+        let previous = if offset == 2 { 0 } else { offset - 1 };
+        wait::until("a pass completes", || !fixture.has_record(previous));
+    }
+    assert!(fixture.has_record(1));
+
+    fixture.post("/v1/groups/g/redrives", json!({ "topic": "t" }));
+    for expected in [json!("paris"), Value::Null, json!("rome")] {
+        let leased = fixture.lease("g", "t", 1);
+        assert_eq!(leased[0]["payload"], expected);
+        fixture.ack("g", &leased);
+    }
+    wait::until("the tombstone is removed", || !fixture.has_record(1));
+}
