@@ -333,6 +333,7 @@ pub struct ConsumerFailure {
 
 /// The response to a [`ShareAction`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "responses are boxed")]
 pub enum ShareResponse {
     /// Response to `Settle`, with one result per settlement, and to `DeadLetter`.
     #[n(0)]

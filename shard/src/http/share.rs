@@ -8,8 +8,8 @@ use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupState, OffsetQuery};
 use corelog_engine::share::{
-    Contract, DescribeShare, LeaseRequest, Leased, LeasedRange, ListPaused, Outcome, Receipt,
-    ResetShare, Skip, SubscriptionKind,
+    Contract, DescribeShare, LeaseRequest, Leased, LeasedRange, ListPaused, Outcome, Receipt, Skip,
+    SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
@@ -285,20 +285,9 @@ pub(super) async fn reset(
         let offsets =
             BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
         let topic = service.subscribe_at(group, source.topic, &offsets).await?;
-        // An added partition asks its sources for their unfinished keys, so they must be reset first.
-        let mut by_epoch: BTreeMap<u32, Vec<_>> = BTreeMap::new();
-        for (partition, offset) in offsets {
-            let epoch = service.slot_epoch_of(PartitionId {
-                partition,
-                ..*source
-            });
-            let reset = (PartitionId { topic, partition }, ResetShare(offset));
-            by_epoch.entry(epoch).or_default().push(reset);
-        }
-        for resets in by_epoch.into_values() {
-            for result in service.call_shares(resets).await {
-                result?;
-            }
+        let errors = service.reset_shares(topic, &offsets).await;
+        if let Some(error) = errors.into_values().next() {
+            return Err(error.into());
         }
     }
     Ok(previous)

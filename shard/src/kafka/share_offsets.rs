@@ -9,7 +9,7 @@ use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::{DescribeGroup, DescribePartition};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::GroupState;
-use corelog_engine::share::{DescribeShare, ResetShare, SubscriptionKind};
+use corelog_engine::share::{DescribeShare, SubscriptionKind};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
 use corelog_net::kafka::group_heartbeats::{coordinator_error, require_type};
@@ -235,13 +235,8 @@ async fn alter_topic(
     {
         match service.subscribe_at(group, source.topic, &offsets).await {
             Ok(topic) => {
-                let resets = offsets.iter().map(|(&partition, offset)| {
-                    (PartitionId { topic, partition }, ResetShare(*offset))
-                });
-                let results = offsets.keys().zip(service.call_shares(resets).await);
-                errors.extend(
-                    results.filter_map(|(index, result)| Some((*index, result.err()?.into()))),
-                );
+                let failed = service.reset_shares(topic, &offsets).await.into_iter();
+                errors.extend(failed.map(|(index, error)| (index, error.into())));
             }
             Err(error) => errors.extend(offsets.keys().map(|index| (*index, error.clone()))),
         }

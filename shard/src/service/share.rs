@@ -6,13 +6,14 @@
 //! 2. Requests reach the log's leader on any broker, because clients cannot see retry logs.
 //! 3. Neither a quota nor the disk level applies to an operation.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    Holder, Outcome, RECEIPT_BYTES, Receipt, Settle, Settled, Settlement, ShareAction,
+    Holder, Outcome, RECEIPT_BYTES, Receipt, ResetShare, Settle, Settled, Settlement, ShareAction,
     ShareOperation, ShareResponse, SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
@@ -71,14 +72,6 @@ impl Service {
         })
     }
 
-    /// The slot epoch in which a partition was added, or zero if no cutover added it.
-    pub fn slot_epoch_of(&self, source: PartitionId) -> u32 {
-        self.shard.image(|image| {
-            let map = image.slot_map(source.topic);
-            map.map_or(0, |map| map.epoch_of(source.partition.get()))
-        })
-    }
-
     /// Performs an operation on the leader of a retry log.
     pub fn call_share<O: ShareOperation>(
         &self,
@@ -128,6 +121,42 @@ impl Service {
             self.call_share(log, operation)
         })
         .await
+    }
+
+    /// Restarts the retry logs of `topic` at `offsets`, and returns the error of each partition that failed.
+    ///
+    /// An added partition asks its sources for their unfinished keys, so it is reset only after all older partitions.
+    pub async fn reset_shares(
+        &self,
+        topic: TopicId,
+        offsets: &BTreeMap<PartitionIndex, Offset>,
+    ) -> BTreeMap<PartitionIndex, Rejection> {
+        let mut by_epoch: BTreeMap<u32, Vec<PartitionIndex>> = BTreeMap::new();
+        self.shard.image(|image| {
+            let subscription = image.subscription(topic);
+            let map = subscription.and_then(|subscription| image.slot_map(subscription.source));
+            for &partition in offsets.keys() {
+                let epoch = map.map_or(0, |map| map.epoch_of(partition.get()));
+                by_epoch.entry(epoch).or_default().push(partition);
+            }
+        });
+        let mut errors: BTreeMap<PartitionIndex, Rejection> = BTreeMap::new();
+        for partitions in by_epoch.into_values() {
+            if let Some(&error) = errors.values().next() {
+                errors.extend(partitions.into_iter().map(|partition| (partition, error)));
+                continue;
+            }
+            let resets = Vec::from_iter(partitions.iter().map(|&partition| {
+                (
+                    PartitionId { topic, partition },
+                    ResetShare(offsets[&partition]),
+                )
+            }));
+            let results = partitions.into_iter().zip(self.call_shares(resets).await);
+            errors
+                .extend(results.filter_map(|(partition, result)| Some((partition, result.err()?))));
+        }
+        errors
     }
 
     /// Settles deliveries, and returns one result for each settlement.
