@@ -157,8 +157,8 @@ pub struct FetchRequest {
     pub topics: BTreeSet<String>,
     /// Explicit start offsets, by topic and partition.
     pub positions: BTreeMap<TopicPartition, Offset>,
-    /// The start position for partitions with neither an explicit nor a committed offset.
-    pub from: FetchFrom,
+    /// The start position for partitions with neither an explicit nor a committed offset, if the request has one.
+    pub from: Option<FetchFrom>,
     /// Which records are readable.
     pub isolation: Isolation,
     /// The caller's identity, if it is a group member.
@@ -179,7 +179,7 @@ impl FetchRequest {
         Self {
             topics: BTreeSet::new(),
             positions: BTreeMap::new(),
-            from: FetchFrom::Earliest,
+            from: None,
             isolation,
             fence: None,
             messages_max: 1,
@@ -268,7 +268,7 @@ impl FetchBody {
         Ok(FetchRequest {
             topics,
             positions,
-            from: self.from.unwrap_or_default(),
+            from: self.from,
             isolation: self.isolation.unwrap_or_default().into(),
             fence,
             messages_max: messages_max as usize,
@@ -389,7 +389,7 @@ pub fn plan_fetch(
             partition: key.1,
             start: match (
                 request.positions.get(key).or(committed.get(key)),
-                request.from,
+                request.from.unwrap_or_default(),
             ) {
                 (Some(&offset), _) => FetchStart::At(offset),
                 (None, FetchFrom::Earliest) => FetchStart::Earliest,

@@ -71,6 +71,15 @@ pub struct JoiningClient {
 }
 
 impl JoinBody {
+    /// Applies the session timeout of the group's settings, unless the body has its own.
+    #[must_use]
+    pub fn or_session_timeout(self, session_timeout_ms: Option<u32>) -> Self {
+        Self {
+            session_timeout_ms: self.session_timeout_ms.or(session_timeout_ms),
+            ..self
+        }
+    }
+
     /// Converts the body to a join request. The rebalance timeout defaults to the session timeout.
     ///
     /// # Errors
@@ -290,6 +299,8 @@ pub struct PartitionLag {
     pub committed: Option<Offset>,
     /// The state of a share group, whose `committed` is its oldest unfinished offset.
     pub share: Option<ShareStatus>,
+    /// From its position up to this offset, the partition has no message that the group would receive.
+    pub empty_until: Option<Offset>,
     /// The partition's log statistics, or the error from querying them.
     pub stats: Result<LogStats, Rejection>,
 }
@@ -338,13 +349,24 @@ impl PartitionLag {
         self.stats.ok()?.offsets_from(next).next().map(Offset)
     }
 
+    /// The first retained offset that the group has not read, unless that is the high watermark.
+    pub fn first_unread(&self) -> Option<Offset> {
+        let mut offsets = self.stats.ok()?.offsets_from(self.unread_from());
+        offsets.next().map(Offset)
+    }
+
+    fn unread_from(&self) -> Option<Offset> {
+        let read = self.share.as_ref().map(|share| share.read_offset);
+        read.or(self.committed).max(self.empty_until)
+    }
+
     /// The number of unfinished records, including parked ones.
     pub fn records(&self, stats: &LogStats) -> u64 {
         match &self.share {
             Some(it) => it
                 .unfinished
-                .saturating_add(stats.records_from(Some(it.read_offset))),
-            None => stats.records_from(self.committed),
+                .saturating_add(stats.records_from(self.unread_from())),
+            None => stats.records_from(self.unread_from()),
         }
     }
 
@@ -353,8 +375,8 @@ impl PartitionLag {
         match &self.share {
             Some(it) => it
                 .unfinished_bytes
-                .saturating_add(stats.bytes_from(Some(it.read_offset))),
-            None => stats.bytes_from(self.committed),
+                .saturating_add(stats.bytes_from(self.unread_from())),
+            None => stats.bytes_from(self.unread_from()),
         }
     }
 

@@ -222,7 +222,7 @@ async fn withhold_undrained(
             // A reader that has started must not skip the messages that arrived while a partition was withheld.
             let reads_all = |index| has_started && map.epoch_of(index) > 0;
             let unread = |index| {
-                if request.from == FetchFrom::Earliest || reads_all(index) {
+                if request.from != Some(FetchFrom::Latest) || reads_all(index) {
                     Offset::ZERO
                 } else {
                     Offset(u64::MAX)

@@ -40,7 +40,10 @@ pub(super) async fn join(
         client_id: client_id(context),
         client_host: context.client.to_string(),
     };
-    let mut join = body.parse::<JoinBody>()?.validate(client)?;
+    let mut join = body
+        .parse::<JoinBody>()?
+        .or_session_timeout(context.service.session_timeout_ms(group))
+        .validate(client)?;
     let lease_ms = join.session_timeout_ms;
     let rebalance_ms = u64::from(join.rebalance_timeout_ms);
     let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);

@@ -18,7 +18,7 @@ use futures_lite::future::zip;
 
 use super::context::RequestContext;
 use super::fetch::read_next;
-use crate::service::{Positions, Service, ShareStatuses};
+use crate::service::{Positions, ReadPosition, Service, ShareStatuses};
 
 /// Maximum partitions per request whose oldest unread record is looked up, because each lookup
 /// costs a read. The age of the others is reported as unknown.
@@ -26,6 +26,9 @@ const AGE_LOOKUPS_MAX: usize = 1_000;
 
 /// Ages that are not looked up within this time are also reported as unknown.
 const AGE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Once this many partitions have messages, the lag of the others may include offsets without one.
+const SEARCHED_BACKLOGS_MAX: usize = 64;
 
 /// The lag of a group by partition.
 pub(super) type Lags = BTreeMap<PartitionId, PartitionLag>;
@@ -65,7 +68,8 @@ pub(super) async fn partition_lags(
         .reserve_entries(reserved_entries + 2 * offsets.len())
         .await?;
     let logs = service.describe_partitions(offsets.keys()).await;
-    let lags = combine(&offsets, &shares, logs);
+    let mut lags = combine(&offsets, &shares, logs);
+    skip_empty_offsets(service, group, &mut lags).await;
     let net_rate = net_rate(service, group, &lags).await;
     let mut timestamps = oldest_unread_timestamps(context, &lags).await;
     let mut named = Vec::with_capacity(lags.len());
@@ -114,6 +118,7 @@ pub(super) fn combine(
                 partition: id.partition.get(),
                 committed: share.as_ref().map(|it| it.start_offset).or(*committed),
                 share,
+                empty_until: None,
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,
                     high_watermark: log.high_watermark,
@@ -124,6 +129,24 @@ pub(super) fn combine(
             (*id, lag)
         });
     lags.collect()
+}
+
+/// Excludes the markers and the aborted or compacted records that the group would pass next.
+async fn skip_empty_offsets(service: &Service, group: &str, lags: &mut Lags) {
+    let mut positions = Vec::new();
+    for (&partition, lag) in lags.iter() {
+        consume_budget().await;
+        positions.extend(lag.first_unread().map(|offset| ReadPosition {
+            partition,
+            offset,
+            isolation: service.lag_isolation(group, partition),
+        }));
+    }
+    let found = service.next_messages(&positions, SEARCHED_BACKLOGS_MAX);
+    for (partition, next) in found.await {
+        lags.entry(partition)
+            .and_modify(|lag| lag.empty_until = Some(next.offset));
+    }
 }
 
 /// The records per second by which the total lag shrinks, if it is known for all partitions.

@@ -25,7 +25,7 @@ use super::decoder::{BatchDecoder, Decoded};
 use super::fetch::all_partitions;
 use super::payloads;
 use crate::randomness::random_id;
-use crate::service::{Delivery, Service, ShareFetchParameters};
+use crate::service::{Delivery, Service, ShareFetchParameters, Start};
 
 /// Maximum number of failures in flight per request, because each has a copy of the error text.
 const NACKS_MAX: usize = 1_000;
@@ -49,24 +49,29 @@ pub(super) async fn fetch(
     let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     // All topics are checked before the first subscription is created.
     let (partitions, _) = all_partitions(context, &request.topics).await?;
+    for name in &request.topics {
+        consume_budget().await;
+        // The response has no field for the granted duration, so a worker would outlast a shortened lease.
+        let lease_ms_max =
+            service.limit_lease_ms(group, service.topic(name, |topic| topic.id)?, lease_ms);
+        if lease_ms_max < lease_ms {
+            return Err(Problem::rejected(Rejection::InvalidLease).with_detail(format!(
+                "lease_ms is {lease_ms}, but corelog.lease.max.ms is {lease_ms_max} for topic {name}; request a shorter lease"
+            )));
+        }
+    }
     let from = match request.from {
-        FetchFrom::Earliest => OffsetQuery::Earliest,
-        FetchFrom::Latest => OffsetQuery::Latest,
+        Some(FetchFrom::Earliest) => Start::At(OffsetQuery::Earliest),
+        Some(FetchFrom::Latest) => Start::At(OffsetQuery::Latest),
+        None => Start::ConfiguredOr(OffsetQuery::Earliest),
     };
     let (mut sources, mut retry_topics) = (BTreeMap::new(), BTreeMap::new());
     for name in &request.topics {
         consume_budget().await;
         let (id, contract) = service.topic(name, |topic| (topic.id, topic.settings.contract()))?;
         let retry_topic = service
-            .subscribe(group, id, SubscriptionKind::Share, Some(from))
+            .subscribe(group, id, SubscriptionKind::Share, from)
             .await?;
-        // The response has no field for the granted duration, so a worker would outlast a shortened lease.
-        let lease_ms_max = service.limit_lease_ms(retry_topic, lease_ms);
-        if lease_ms_max < lease_ms {
-            return Err(Problem::rejected(Rejection::InvalidLease).with_detail(format!(
-                "lease_ms is {lease_ms}, but corelog.lease.max.ms is {lease_ms_max} for topic {name}; request a shorter lease"
-            )));
-        }
         sources.insert(retry_topic, Source { name, id, contract });
         retry_topics.insert(name.as_str(), retry_topic);
     }

@@ -225,10 +225,14 @@ impl Fetch<'_> {
                             from,
                         )
                         .await
-                        .inspect(|&topic| {
+                        .inspect(|_| {
                             // The response must not report a longer lease than the one granted.
                             let lease = &mut self.parameters.lease;
-                            lease.lease_ms = call.service.limit_lease_ms(topic, lease.lease_ms);
+                            lease.lease_ms = call.service.limit_lease_ms(
+                                &self.request.group_id,
+                                source.topic,
+                                lease.lease_ms,
+                            );
                         })
                 }
             };

@@ -24,7 +24,10 @@ use corelog_wire::{
 };
 
 use super::call::Call;
-use crate::service::{Routing, Service};
+use crate::service::{ReadPosition, Routing, Service};
+
+/// Once this many partitions of a topic have messages, the lag of the others may include offsets without one.
+const SEARCHED_BACKLOGS_MAX: usize = 16;
 
 /// DescribeShareGroupOffsets.
 pub(super) async fn describe(
@@ -110,7 +113,35 @@ async fn describe_topic(
         .await;
     let sources = service.describe_partitions(logs.keys()).await;
     let is_shadow = logs.keys().any(|source| shadowed.contains(&source.topic));
-    let states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
+    let mut states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
+    let mut positions = Vec::new();
+    for (&&partition, state) in &mut states {
+        consume_budget().await;
+        let (Ok(status), Ok(source)) = state else {
+            continue;
+        };
+        // A shadow group receives only redrives, so the source is not part of its lag.
+        if is_shadow {
+            status.read_offset = source.high_watermark;
+        }
+        let offset = status.read_offset.max(source.log_start_offset);
+        if offset < source.high_watermark {
+            let isolation = service.lag_isolation(group, partition);
+            positions.push(ReadPosition {
+                partition,
+                offset,
+                isolation,
+            });
+        }
+    }
+    for (partition, next) in service
+        .next_messages(&positions, SEARCHED_BACKLOGS_MAX)
+        .await
+    {
+        if let Some((Ok(status), _)) = states.get_mut(&partition) {
+            status.read_offset = next.offset;
+        }
+    }
     let partitions = topic
         .partitions
         .iter()

@@ -3,27 +3,57 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_batch::BatchHeader;
+use bytes::Bytes;
+use corelog_batch::{BatchHeader, batches, decompress, record_refs};
 use corelog_engine::fairness::Share;
-use corelog_engine::ids::{Offset, PartitionId, TenantId};
+use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::lag::LagSeries;
 use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Fetched, Request, Response};
 use corelog_engine::share::{DescribeShare, ShareStatus, SubscriptionKind};
-use corelog_engine::tenant::Action;
+use corelog_engine::tenant::TopicAccess;
+use corelog_engine::transaction::Isolation;
 use corelog_runtime::channel::reply;
-use corelog_runtime::timeout;
+use corelog_runtime::{spawn_local, timeout};
 
 use super::Service;
+use super::routing::fan_out;
 use crate::forwarding::Origin;
 use crate::mesh::ToCore;
 
 /// Rates are unknown if the core that keeps the history does not respond within this time.
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of markers and empty batches that precede the record whose age is looked up.
-const SKIPPED_BATCHES_MAX: usize = 8;
+/// Maximum number of reads that search one partition for its next message, and their size after the first, in bytes.
+const SEARCH_READS_MAX: usize = 64;
+const SEARCH_READ_BYTES: usize = 512 << 10;
+
+/// The partitions that are searched at the same time. The size of a batch is unknown until it is in memory.
+const SEARCHES_MAX: usize = 4;
+
+/// The searches of one call end after this time.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The position from which a group reads a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadPosition {
+    /// The partition.
+    pub partition: PartitionId,
+    /// A retained offset below the high watermark.
+    pub offset: Offset,
+    /// The records that the group receives.
+    pub isolation: Isolation,
+}
+
+/// What follows the markers and the aborted or compacted records at a [`ReadPosition`].
+#[derive(Clone, Copy, Debug)]
+pub struct NextMessage {
+    /// The group has nothing to receive below this offset.
+    pub offset: Offset,
+    /// The first timestamp of the next batch with messages, or `None` if no such batch was found.
+    pub timestamp_ms: Option<i64>,
+}
 
 /// The state of a group's retry logs, by source partition.
 pub type ShareStatuses = BTreeMap<PartitionId, (SubscriptionKind, Result<ShareStatus, Rejection>)>;
@@ -56,33 +86,94 @@ impl Service {
         timeout(RATE_TIMEOUT, rates).await?.ok()
     }
 
-    /// The first timestamp of the first batch with records at or after `offset`, or the current time if there is
-    /// none. The operator needs no read access, because the records stay in the broker.
-    pub async fn batch_timestamp_ms(
-        &self,
-        partition: PartitionId,
-        mut offset: Offset,
-    ) -> Option<u64> {
-        for _ in 0..=SKIPPED_BATCHES_MAX {
-            let fetched = self.fetch_one_batch(partition, offset).await?;
-            let header = BatchHeader::parse(fetched.batches.first()?).ok()?;
-            if header.record_count > 0 && !header.attributes.is_control() {
-                let timestamp_ms = match header.attributes.is_log_append_time() {
-                    true => header.max_timestamp_ms,
-                    false => header.base_timestamp_ms,
-                };
-                return timestamp_ms.try_into().ok();
-            }
-            offset = Offset::from_wire(header.next_offset())?;
-            if offset >= fetched.high_watermark {
-                return Some(self.shard.now().wall.0);
-            }
-        }
-        None
+    /// The records that count toward the lag of a group in the topic of `source`. The isolation level of a consumer group is
+    /// known only to its members, so aborted records do not count for it.
+    pub fn lag_isolation(&self, group: &str, source: PartitionId) -> Isolation {
+        self.shard.image(|image| {
+            let retry_topic = image.retry_topic(group, source.topic).map(|topic| topic.id);
+            let is_share = |id: &TopicId| {
+                let subscription = image.subscription(*id);
+                subscription.is_some_and(|found| found.kind != SubscriptionKind::Consumer)
+            };
+            let policy = retry_topic
+                .filter(is_share)
+                .and_then(|id| image.retry_policy(id));
+            policy.map_or(Isolation::ReadCommitted, |policy| policy.isolation)
+        })
     }
 
-    async fn fetch_one_batch(&self, partition: PartitionId, offset: Offset) -> Option<Fetched> {
-        self.authorize(Action::DescribeCluster).ok()?;
+    /// Finds the next message at each position, in order, until `found_max` partitions have one. The lag of a group with
+    /// nothing left to receive is therefore exact, and a backlog costs few reads. Partitions that cannot be read are omitted.
+    ///
+    /// The principal needs no read access, because the records stay in the broker.
+    pub async fn next_messages(
+        &self,
+        positions: &[ReadPosition],
+        found_max: usize,
+    ) -> BTreeMap<PartitionId, NextMessage> {
+        let (mut results, mut found) = (BTreeMap::new(), 0);
+        let search_all = async {
+            for chunk in positions.chunks(SEARCHES_MAX) {
+                let searches = fan_out(SEARCHES_MAX, chunk, |&position| {
+                    let service = self.clone();
+                    spawn_local(async move { service.next_message(position).await })
+                });
+                for (position, next) in chunk.iter().zip(searches.await) {
+                    found += usize::from(next.is_none_or(|next| next.timestamp_ms.is_some()));
+                    results.extend(next.map(|next| (position.partition, next)));
+                }
+                if found >= found_max {
+                    return;
+                }
+            }
+        };
+        timeout(SEARCH_TIMEOUT, search_all).await;
+        results
+    }
+
+    async fn next_message(&self, mut position: ReadPosition) -> Option<NextMessage> {
+        // Most positions have a message, which the first batch proves.
+        let mut bytes_max = 1;
+        for _ in 0..SEARCH_READS_MAX {
+            let fetched = self.fetch_as_broker(position, bytes_max).await?;
+            let mut visibility = fetched.visibility();
+            for batch in fetched.batches.iter().cloned().flat_map(batches) {
+                let (header, batch) = batch.ok()?;
+                if visibility.is_visible(&header, &batch)
+                    && has_record_from(&header, &batch, position.offset)
+                {
+                    let timestamp_ms = if header.attributes.is_log_append_time() {
+                        header.max_timestamp_ms
+                    } else {
+                        header.base_timestamp_ms
+                    };
+                    return Some(NextMessage {
+                        offset: position.offset,
+                        timestamp_ms: Some(timestamp_ms),
+                    });
+                }
+                position.offset = Offset::from_wire(header.next_offset())?.max(position.offset);
+            }
+            if fetched.batches.is_empty() || position.offset >= fetched.high_watermark {
+                break;
+            }
+            bytes_max = SEARCH_READ_BYTES;
+        }
+        Some(NextMessage {
+            offset: position.offset,
+            timestamp_ms: None,
+        })
+    }
+
+    async fn fetch_as_broker(&self, position: ReadPosition, bytes_max: usize) -> Option<Fetched> {
+        let ReadPosition {
+            partition,
+            offset,
+            isolation,
+        } = position;
+        if !self.permits_topic(TopicAccess::Describe, partition.topic) {
+            return None;
+        }
         let origin = self.shard.image(|image| {
             image.require_feature_level(FeatureLevel::DELIVERY).ok()?;
             Some(Origin::Broker(
@@ -93,15 +184,15 @@ impl Service {
             partitions: vec![FetchPartition {
                 partition,
                 offset,
-                bytes_max: 1,
+                bytes_max,
                 leader_epoch: None,
                 last_fetched_epoch: None,
             }],
             bytes_min: 0,
-            bytes_max: 1,
+            bytes_max,
             wait_until: self.shard.now().monotonic,
             client_zone: None,
-            isolation: Default::default(),
+            isolation,
         });
         let Ok(Response::Fetched(mut fetched)) = self
             .shard
@@ -112,4 +203,17 @@ impl Service {
         };
         fetched.pop()?.result.ok()
     }
+}
+
+/// Whether a batch has a record at or after `offset`. Compaction may have removed its last ones.
+fn has_record_from(header: &BatchHeader, batch: &Bytes, offset: Offset) -> bool {
+    let is_complete = header.record_count > header.last_offset_delta;
+    if header.record_count == 0 || is_complete || offset.to_wire() <= header.base_offset {
+        return header.record_count > 0;
+    }
+    let Ok(body) = decompress(batch, SEARCH_READ_BYTES) else {
+        return true;
+    };
+    let mut records = record_refs(header, &body).map_while(Result::ok);
+    records.any(|record| record.offset(header) >= offset.to_wire())
 }

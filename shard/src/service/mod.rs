@@ -59,10 +59,11 @@ use crate::shard::Shard;
 
 pub use self::fetch::{Delivery, FetchParameters};
 pub use self::groups::Positions;
-pub use self::lag::ShareStatuses;
+pub use self::lag::{ReadPosition, ShareStatuses};
 pub use self::produce::{PendingPublish, Produce};
 pub use self::routing::{IN_FLIGHT_REQUESTS_MAX, Routing};
 pub use self::share_fetch::{Leases, ShareFetchParameters};
+pub use self::subscriptions::Start;
 pub use self::transactions::TransactionFilter;
 pub use self::transfers::{Download, Upload};
 

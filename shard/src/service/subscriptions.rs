@@ -17,7 +17,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::group::GroupType;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{
-    DetailedRejection, GroupConfig, GroupConfigChange, GroupSetting, Image, Topic,
+    DetailedRejection, GroupConfig, GroupConfigChange, GroupSetting, Image, Setting, Topic,
 };
 use corelog_engine::operation::{ClaimShareGroup, DeleteGroup, DescribeGroup};
 use corelog_engine::rejection::Rejection;
@@ -36,22 +36,43 @@ use crate::shard::Shard;
 /// Maximum concurrent group deletions of one request.
 const IN_FLIGHT_DELETIONS_MAX: usize = 64;
 
+/// Where a new subscription starts.
+#[derive(Clone, Copy, Debug)]
+pub enum Start {
+    /// At the position that the client has chosen.
+    At(OffsetQuery),
+    /// At the group's `share.auto.offset.reset`, or at this position if the group does not set it.
+    ConfiguredOr(OffsetQuery),
+}
+
+impl From<Option<OffsetQuery>> for Start {
+    /// Without a position or a setting, a group starts at the end, as in Kafka.
+    fn from(chosen: Option<OffsetQuery>) -> Self {
+        chosen.map_or(Self::ConfiguredOr(OffsetQuery::Latest), Self::At)
+    }
+}
+
 impl Service {
     /// Returns the retry topic of a group's subscription to `source`, which is created if it is missing.
-    /// It then starts at `from`, or else at the group's `share.auto.offset.reset`.
     pub async fn subscribe(
         &self,
         group: &str,
         source: TopicId,
         kind: SubscriptionKind,
-        from: Option<OffsetQuery>,
+        from: impl Into<Start>,
     ) -> Result<TopicId, DetailedRejection> {
         match self.find_subscription(group, source, kind)? {
             Some(retry_topic) => Ok(retry_topic),
             // Boxed to keep the future of each fetch small.
             None => {
-                Box::pin(self.create_subscription(group, source, kind, from, &BTreeMap::new()))
-                    .await
+                Box::pin(self.create_subscription(
+                    group,
+                    source,
+                    kind,
+                    from.into(),
+                    &BTreeMap::new(),
+                ))
+                .await
             }
         }
     }
@@ -67,7 +88,7 @@ impl Service {
         match self.find_subscription(group, source, kind)? {
             Some(retry_topic) => Ok(retry_topic),
             None => {
-                self.create_subscription(group, source, kind, None, offsets)
+                self.create_subscription(group, source, kind, Start::from(None), offsets)
                     .await
             }
         }
@@ -90,7 +111,7 @@ impl Service {
         group: &str,
         source: TopicId,
         kind: SubscriptionKind,
-        from: Option<OffsetQuery>,
+        from: Start,
         explicit: &BTreeMap<PartitionIndex, Offset>,
     ) -> Result<TopicId, DetailedRejection> {
         self.admit(RequestClass::Creation)?;
@@ -108,8 +129,12 @@ impl Service {
             return Ok(retry_topic);
         }
         let now_ms = self.shard.now().wall.0;
-        let from =
-            from.unwrap_or_else(|| self.with_group_config(group, |config| config.start(now_ms)));
+        let from = match from {
+            Start::At(chosen) => chosen,
+            Start::ConfiguredOr(default) => self
+                .with_group_config(group, |config| config.start(now_ms))
+                .unwrap_or(default),
+        };
         let mut start_offsets = match kind {
             SubscriptionKind::Share => cluster.start_offsets(source, from).await?,
             SubscriptionKind::Shadow | SubscriptionKind::Consumer => Vec::new(),
@@ -301,11 +326,22 @@ impl Service {
         self.with_group_config(group, GroupConfig::lease_ms)
     }
 
-    /// Shortens a lease to the subscription's `corelog.lease.max.ms`, as its retry logs do.
-    pub fn limit_lease_ms(&self, retry_topic: TopicId, lease_ms: u32) -> u32 {
-        let policy = self.shard.image(|image| image.retry_policy(retry_topic));
-        policy.map_or(lease_ms, |policy| {
-            policy.lease_total_ms_max.min(lease_ms.into()) as u32
+    /// Shortens a lease to the `corelog.lease.max.ms` of the group or the topic, as the retry logs do.
+    pub fn limit_lease_ms(&self, group: &str, source: TopicId, lease_ms: u32) -> u32 {
+        let of_topic = || {
+            self.shard
+                .image(|image| Some(image.topic(source)?.settings.integer(Setting::LeaseMaxMs)))
+        };
+        self.with_group_config(group, |config| config.explicit(GroupSetting::LeaseMaxMs))
+            .or_else(of_topic)
+            .and_then(|limit_ms| u32::try_from(limit_ms).ok())
+            .map_or(lease_ms, |limit_ms| limit_ms.min(lease_ms))
+    }
+
+    /// The group's session timeout for consumers that do not choose one, if it is set.
+    pub fn session_timeout_ms(&self, group: &str) -> Option<u32> {
+        self.with_group_config(group, |config| {
+            config.session_timeout_ms(GroupType::Consumer)
         })
     }
 

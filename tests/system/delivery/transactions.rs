@@ -107,3 +107,64 @@ fn workers_receive_only_the_records_of_their_isolation_level() {
         );
     }
 }
+
+#[test]
+fn group_with_only_markers_and_aborted_records_left_has_no_lag() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("ledger", 1, json!({}));
+    transact(&fixture, "ledger", &[("a", "a1")], true);
+    transact(
+        &fixture,
+        "ledger",
+        &[("b", "aborted"), ("c", "aborted")],
+        false,
+    );
+    let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
+    fixture.call("PATCH", "/v1/groups/committed/settings", &settings);
+    let offsets = json!({ "offsets": [{ "topic": "ledger", "partition": 0, "offset": 1 }] });
+    fixture.post("/v1/groups/consumer/offsets:commit", offsets);
+    let mut kafka = Connection::open(&fixture.cluster.addresses()[0]).unwrap();
+    for group in ["committed", "uncommitted"] {
+        let partition = message!(AlterShareOffsetsPartition { start_offset: 1 });
+        let topic = message!(AlterShareOffsetsTopic {
+            topic_name: "ledger",
+            partitions: [partition]
+        });
+        let request = message!(AlterShareGroupOffsetsRequest {
+            group_id: group,
+            topics: [topic]
+        });
+        wait::until("the group has a position", || {
+            let response = kafka.request(&request, 0).unwrap();
+            response.error_code.is_none()
+                && response.responses[0].partitions[0].error_code.is_none()
+        });
+    }
+    // The group that receives aborted records lags by those two and their marker.
+    for (group, lag) in [("uncommitted", 3), ("committed", 0), ("consumer", 0)] {
+        wait::for_state(
+            || fixture.get(&format!("/v1/groups/{group}")),
+            |found| found["partitions"][0]["high_watermark"] == 5 && found["lag_records"] == lag,
+        );
+        let series = format!(
+            "corelog_group_lag_records{{tenant=\"default\",group=\"{group}\",topic=\"ledger\"}} {lag}\n"
+        );
+        wait::until(&series, || {
+            let response = fixture
+                .broker()
+                .http()
+                .unwrap()
+                .request("GET", "/metrics", b"");
+            String::from_utf8_lossy(&response.unwrap().body).contains(&series)
+        });
+        let request = message!(DescribeShareGroupOffsetsRequest {
+            groups: [message!(DescribeShareOffsetsGroup { group_id: group })]
+        });
+        let described = kafka.request(&request, 1).unwrap();
+        let lags = described.groups[0]
+            .topics
+            .iter()
+            .map(|topic| topic.partitions[0].lag);
+        assert!(group == "consumer" || lags.eq([lag]), "{described:?}");
+    }
+}

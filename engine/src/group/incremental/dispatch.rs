@@ -103,6 +103,7 @@ impl Group {
         let scope = Scope {
             metadata,
             tenant: &tenant.ok_or(Rejection::CoordinatorUnavailable)?.name,
+            config: metadata.image.group_config(self.id.tenant, &self.id.name),
             bytes_max: ctx
                 .settings
                 .bytes_max

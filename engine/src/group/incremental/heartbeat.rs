@@ -80,7 +80,10 @@ impl IncrementalGroup {
         // A client repeats its subscription after any failed request.
         let is_full = request.topics.is_some() || request.pattern.is_some();
         let (owned, principal) = (request.owned.take(), request.principal.take());
-        profile.session_timeout_ms = ctx.settings.member_session_timeout_ms;
+        let group_type = request.group_type;
+        let session_ms = scope.config.session_timeout_ms(group_type);
+        let session_ms = session_ms.unwrap_or(ctx.settings.member_session_timeout_ms);
+        profile.session_timeout_ms = session_ms;
         apply_fields(&mut profile, &mut scan, request);
         scan.advance(&mut profile, principal.as_ref(), scope)?;
         self.put_member(&member_id, &previous_id, profile, scope, ctx)?;
@@ -99,14 +102,19 @@ impl IncrementalGroup {
             || owned.is_some_and(|it| it != member.assigned);
         let is_settled =
             self.has_current_target() && member.is_reconciled() && !member.scan.is_incomplete();
+        let settled_ms = scope
+            .config
+            .heartbeat_interval_ms(group_type)
+            .filter(|interval_ms| *interval_ms < session_ms)
+            .unwrap_or(HEARTBEAT_INTERVAL_MS.min(session_ms / 3));
         let interval_ms = if is_settled {
-            HEARTBEAT_INTERVAL_MS
+            settled_ms
         } else {
-            RECONCILING_INTERVAL_MS
+            settled_ms.min(RECONCILING_INTERVAL_MS)
         };
         let status = MemberStatus {
             member_epoch: member.epoch.get().cast_signed(),
-            heartbeat_interval_ms: interval_ms.min(member.profile.session_timeout_ms / 3),
+            heartbeat_interval_ms: interval_ms,
             assignment: (is_full || is_outdated)
                 .then(|| self.assignment_by_id(member, &member.assigned)),
         };

@@ -53,6 +53,7 @@ pub(super) type Topics = BTreeMap<TopicId, SubscribedTopic>;
 pub(super) struct Scope<'a> {
     pub metadata: GroupMetadata<'a>,
     pub tenant: &'a str,
+    pub config: &'a crate::metadata::GroupConfig,
     pub bytes_max: usize,
     /// The committed offsets. `None` for a share group, whose retry logs enforce draining.
     pub offsets: Option<&'a BTreeMap<PartitionId, StoredOffset>>,

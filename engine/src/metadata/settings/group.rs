@@ -12,6 +12,7 @@ use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::catalog::{int, settings};
 use super::{Domain, Setting, SettingDescription, invalid};
+use crate::group::GroupType;
 use crate::limits::SESSION_TIMEOUT_MS;
 use crate::metadata::DetailedRejection;
 use crate::request::OffsetQuery;
@@ -117,12 +118,27 @@ impl GroupConfig {
             .filter(|name| !name.is_empty())
     }
 
-    /// The start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
-    pub fn start(&self, now_ms: u64) -> OffsetQuery {
-        let value = self.value(GroupSetting::AutoOffsetReset);
-        value
-            .and_then(|it| start_position(it, now_ms))
-            .unwrap_or(OffsetQuery::Latest)
+    /// The configured start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
+    pub fn start(&self, now_ms: u64) -> Option<OffsetQuery> {
+        start_position(self.value(GroupSetting::AutoOffsetReset)?, now_ms)
+    }
+
+    /// The configured session timeout of the members of a group of this type.
+    pub fn session_timeout_ms(&self, group_type: GroupType) -> Option<u32> {
+        let setting = match group_type {
+            GroupType::Share => GroupSetting::ShareSessionTimeoutMs,
+            GroupType::Classic | GroupType::Consumer => GroupSetting::ConsumerSessionTimeoutMs,
+        };
+        self.explicit(setting)?.try_into().ok()
+    }
+
+    /// The configured heartbeat interval of the members of a group of this type.
+    pub fn heartbeat_interval_ms(&self, group_type: GroupType) -> Option<u32> {
+        let setting = match group_type {
+            GroupType::Share => GroupSetting::ShareHeartbeatIntervalMs,
+            GroupType::Classic | GroupType::Consumer => GroupSetting::ConsumerHeartbeatIntervalMs,
+        };
+        self.explicit(setting)?.try_into().ok()
     }
 
     /// Describes all settings, sorted by name.

@@ -331,7 +331,7 @@ fn group_settings_override_the_topic_and_are_validated() {
     .unwrap();
     assert_eq!(
         shop.image.group_config(SHOP, "new").start(86_460_507),
-        OffsetQuery::AtOrAfterMs(7)
+        Some(OffsetQuery::AtOrAfterMs(7))
     );
     assert_eq!(shop.subscribe("new", orders), Err(Rejection::InvalidConfig));
     shop.assert_consistent();

@@ -7,8 +7,8 @@ use corelog_engine::rejection::Rejection;
 use serde_json::json;
 
 use super::super::fetch::{
-    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, TopicPartition,
-    fetch_response, plan_fetch,
+    FetchBody, FetchRequest, FetchStart, FetchedPartition, TopicPartition, fetch_response,
+    plan_fetch,
 };
 use super::super::limits::{FETCH_BYTES_MAX, TOPICS_MAX};
 use super::super::offsets::CommitBody;
@@ -43,7 +43,7 @@ fn fetch_with_only_a_topic_uses_defaults() {
         (request.messages_max, request.bytes_max, request.wait_ms),
         (500, 1 << 20, 0)
     );
-    assert_eq!(request.from, FetchFrom::Earliest);
+    assert_eq!(request.from, None);
     assert_eq!(request.fence, None);
 }
 

@@ -186,6 +186,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
         partition: 0,
         committed: committed.map(Offset),
         share: None,
+        empty_until: None,
         stats: Ok(LogStats {
             log_start_offset: Offset(100),
             high_watermark: Offset(200),

@@ -9,6 +9,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
@@ -22,7 +23,7 @@ use super::groups::ShareMetrics;
 use super::selection::{magnitude, select_fairly};
 use crate::http::lag::combine;
 use crate::mesh::CoreReport;
-use crate::service::{Positions, Routing, Service, ShareStatuses};
+use crate::service::{Positions, ReadPosition, Routing, Service, ShareStatuses};
 
 /// Maximum number of groups queried.
 const GROUPS_MAX: usize = 1_000;
@@ -40,8 +41,11 @@ const RANKED_LAG_MIN: u64 = 1_000;
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The age of unread records costs a read, so it covers this many partitions per series: those with the
-/// largest backlog.
+/// largest backlog. Partitions without a message do not count.
 const AGE_LOOKUPS_MAX: usize = 16;
+
+/// Maximum number of further partitions, over all series, that are searched in case the first ones have no message.
+const SPARE_CURSORS_MAX: usize = 100_000;
 
 /// The state of the source partitions.
 type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
@@ -108,18 +112,51 @@ struct Series {
     metrics: GroupMetrics,
     retention_ms: Option<u64>,
     oldest_parked_ms: Option<u64>,
-    /// The size, partition and first offset of the unread records, largest first.
-    cursors: Vec<(u64, PartitionId, Offset)>,
+    group: String,
+    /// The partitions with records that must still be read, the largest backlog first.
+    cursors: Vec<Cursor>,
     /// The partition, committed offset and lag of each partition with a commit.
     offsets: Vec<(u32, Offset, u64)>,
 }
 
+/// The oldest record that a group must still read from a partition.
+struct Cursor {
+    partition: PartitionId,
+    offset: Offset,
+    /// The size of the records from there.
+    bytes: u64,
+    /// The offsets that count toward the lag without having been read.
+    unread: Range<u64>,
+}
+
 impl Series {
+    /// Also removes the offsets without a message from the lag, as far as it passes them.
     async fn look_up_age(&mut self, service: &Service) -> Option<()> {
         let age = |timestamp_ms| clock::now().wall.0.saturating_sub(timestamp_ms);
+        let positions = Vec::from_iter(self.cursors.iter().map(|cursor| ReadPosition {
+            partition: cursor.partition,
+            offset: cursor.offset,
+            isolation: service.lag_isolation(&self.group, cursor.partition),
+        }));
+        let found = service.next_messages(&positions, AGE_LOOKUPS_MAX).await;
+        for Cursor {
+            partition, unread, ..
+        } in &self.cursors
+        {
+            let end = found.get(partition).map_or(0, |next| next.offset.get());
+            let empty = end.min(unread.end).saturating_sub(unread.start);
+            self.metrics.records = self.metrics.records.saturating_sub(empty);
+        }
+        if self.metrics.records == 0 {
+            (self.metrics.bytes, self.metrics.retention_percent) = (0, 0);
+        }
+        let mut largest = self.cursors.iter().take(AGE_LOOKUPS_MAX);
+        if !largest.all(|cursor| found.contains_key(&cursor.partition)) {
+            return None;
+        }
         let mut age_ms = 0;
-        for (_, partition, offset) in &self.cursors {
-            age_ms = age(service.batch_timestamp_ms(*partition, *offset).await?).max(age_ms);
+        for timestamp_ms in found.values().filter_map(|next| next.timestamp_ms) {
+            age_ms = age(timestamp_ms.try_into().ok()?).max(age_ms);
         }
         let metrics = &mut self.metrics;
         metrics.retention_percent = metrics
@@ -144,6 +181,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
     let mut result = GroupLags::default();
     let collect_all = async {
         let mut limit = SharedLimit::new(LAGS_MAX);
+        let mut spare_cursors = SPARE_CURSORS_MAX;
         let groups = service.coordinated_groups().await;
         result.omitted_groups = groups.len();
         for (tenant, group) in select_groups(groups) {
@@ -173,11 +211,15 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
                         ("group", group.clone()),
                         ("topic", topic.name.clone()),
                     ];
-                    let unread_bytes = series.cursors.first().map_or(0, |it| it.0);
+                    let unread_bytes = series.cursors.first().map_or(0, |cursor| cursor.bytes);
                     series.metrics.retention_percent =
                         percent(unread_bytes, topic.settings.retention_bytes);
                     series.retention_ms = topic.settings.retention_ms;
-                    observed.push(((tenant, group.clone(), id), series.metrics.records));
+                    series.group.clone_from(&group);
+                    series.cursors.truncate(AGE_LOOKUPS_MAX + spare_cursors);
+                    series.cursors.shrink_to_fit();
+                    spare_cursors -= series.cursors.len().saturating_sub(AGE_LOOKUPS_MAX);
+                    observed.push((tenant, group.clone(), id));
                     let offsets = std::mem::take(&mut series.offsets).into_iter();
                     result.add_offsets(offsets.map(|(partition, offset, lag)| CommittedOffset {
                         tenant,
@@ -194,16 +236,18 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
     };
     // On timeout, return the values collected so far.
     timeout(COLLECT_TIMEOUT, collect_all).await;
-    let rates = service.lag_rates(observed).await.unwrap_or_default();
-    for (series, rate) in collected.iter_mut().zip(rates) {
-        series.metrics.net_rate = rate;
-    }
     let look_up_ages = async {
         for series in &mut collected {
             series.look_up_age(service).await;
         }
     };
     timeout(COLLECT_TIMEOUT, look_up_ages).await;
+    let records = collected.iter().map(|series| series.metrics.records);
+    let observed = observed.into_iter().zip(records).collect();
+    let rates = service.lag_rates(observed).await.unwrap_or_default();
+    for (series, rate) in collected.iter_mut().zip(rates) {
+        series.metrics.net_rate = rate;
+    }
     result.trim_offsets();
     result.series = collected.into_iter().map(|it| it.metrics).collect();
     result
@@ -254,10 +298,13 @@ fn topic_series(
                 let stats = lag.stats.ok()?;
                 metrics.records = metrics.records.saturating_add(lag.records(&stats));
                 metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
-                series.cursors.extend(
-                    lag.cursor()
-                        .map(|offset| (stats.bytes_from(Some(offset)), *id, offset)),
-                );
+                let unread_from = lag.first_unread().unwrap_or(stats.high_watermark);
+                series.cursors.extend(lag.cursor().map(|offset| Cursor {
+                    partition: *id,
+                    offset,
+                    bytes: stats.bytes_from(Some(offset)),
+                    unread: unread_from.get()..stats.high_watermark.get(),
+                }));
                 let offset = |offset| (lag.partition, offset, lag.records(&stats));
                 series.offsets.extend(lag.committed.map(offset));
                 statuses.extend(shares.get(id).and_then(|it| it.1.as_ref().ok()));
@@ -267,9 +314,7 @@ fn topic_series(
                 .iter()
                 .filter_map(|it| it.oldest_timestamp_ms)
                 .min();
-            series.cursors.sort_unstable_by(|a, b| b.cmp(a));
-            series.cursors.truncate(AGE_LOOKUPS_MAX);
-            series.cursors.shrink_to_fit();
+            series.cursors.sort_by_key(|cursor| Reverse(cursor.bytes));
             Some((lags[0].0.topic, series))
         });
     topics.collect()

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod sessions;
+mod settings;
 mod suspects;
 
 use corelog_tests::{kafka, wait};
