@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::group::{MemberHeartbeat, MemberStatus};
+use crate::group::{GroupProgress, MemberHeartbeat, MemberStatus};
 use crate::ids::{Generation, LogId, Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::{
@@ -121,6 +121,10 @@ pub struct DeleteOffsets {
     pub partitions: Vec<PartitionId>,
 }
 
+/// Describes the added partitions that are withheld from a group.
+#[derive(Debug)]
+pub struct DescribeProgress;
+
 /// The response to [`Join`].
 #[derive(Debug)]
 pub enum JoinOutcome {
@@ -189,6 +193,8 @@ group_operations! {
         GroupResponse::Offsets(offsets) => offsets;
     DescribeGroup => GroupDescription, |_| GroupAction::Describe,
         GroupResponse::Described(description) => description;
+    DescribeProgress => GroupProgress, |_| GroupAction::DescribeProgress,
+        GroupResponse::Progress(progress) => progress;
     DeleteGroup => (), |_| GroupAction::Delete,
         GroupResponse::Deleted => ();
     DeleteOffsets => PartitionResults, |it| match it.generation {

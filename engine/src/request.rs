@@ -19,6 +19,7 @@ use crate::ids::{
 use crate::metadata::FeatureLevel;
 use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
 use crate::partition::query::{Query, QueryResponse};
+use crate::partition::readers::ReaderId;
 use crate::rejection::Rejection;
 use crate::share::{ShareAction, ShareFetch, ShareFetched, ShareResponse};
 use crate::time::Monotonic;
@@ -257,6 +258,9 @@ pub struct Fetch {
     /// Which records are readable.
     #[cbor(n(4), skip_if = "Isolation::is_uncommitted")]
     pub isolation: Isolation,
+    /// The client, if it may be a member of a consumer group.
+    #[n(5)]
+    pub reader: Option<ReaderId>,
 }
 
 /// One partition of a [`Fetch`].
@@ -361,6 +365,9 @@ pub struct FindOffset {
     /// Which records are readable.
     #[cbor(n(3), skip_if = "Isolation::is_uncommitted")]
     pub isolation: Isolation,
+    /// The client, if it may be a member of a consumer group.
+    #[n(4)]
+    pub reader: Option<ReaderId>,
 }
 
 /// The target of an offset lookup.
@@ -566,6 +573,9 @@ pub enum GroupAction {
     /// response is empty only if none follows.
     #[n(17)]
     ListAfter(#[n(0)] String),
+    /// Describe the added partitions that are withheld from the group.
+    #[n(18)]
+    DescribeProgress,
 }
 
 impl GroupAction {
@@ -581,6 +591,7 @@ impl GroupAction {
                 Some(FeatureLevel::DELIVERY)
             }
             Self::ListAfter(_) => Some(FeatureLevel::HARDENING),
+            Self::DescribeProgress => Some(FeatureLevel::KEY_ORDER),
             Self::Commit(commit) if commit.has_negative_offset() => Some(FeatureLevel::HARDENING),
             Self::CommitInTransaction(request) if request.commit.has_negative_offset() => {
                 Some(FeatureLevel::HARDENING)
@@ -789,6 +800,9 @@ pub enum GroupResponse {
     /// Response to [`GroupAction::EndTransaction`].
     #[n(14)]
     TransactionEnded,
+    /// Response to [`GroupAction::DescribeProgress`].
+    #[n(15)]
+    Progress(#[n(0)] crate::group::GroupProgress),
 }
 
 /// A successful JoinGroup response.

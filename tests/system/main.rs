@@ -22,6 +22,7 @@ mod end_to_end;
 mod error_values;
 mod fault_matrix;
 mod faults;
+mod group_growth;
 mod health;
 mod http;
 mod kafka;

@@ -39,7 +39,7 @@ pub async fn connect(bootstrap: &str) -> Client {
 }
 
 /// A member of a classic group, which uses the Kafka protocol.
-async fn classic_member(bootstrap: &str, group: &str, start: StartAt) -> Consumer {
+pub async fn classic_member(bootstrap: &str, group: &str, start: StartAt) -> Consumer {
     let mut consumer = Consumer::new(connect(bootstrap).await, ConsumerSettings::default());
     let settings = GroupSettings {
         session_timeout_ms: 6_000,
@@ -52,7 +52,7 @@ async fn classic_member(bootstrap: &str, group: &str, start: StartAt) -> Consume
 }
 
 /// A key that murmur2 maps to `partition` of `count`.
-fn key_of(partition: u32, count: u32) -> String {
+pub fn key_of(partition: u32, count: u32) -> String {
     let mut keys = (0..).map(|it| format!("k{it}"));
     keys.find(|it| partition_for_key(it.as_bytes(), count.try_into().unwrap()) == partition)
         .unwrap()
@@ -66,7 +66,7 @@ pub fn grow(fixture: &Fixture, total: u64) {
     });
 }
 
-fn commit(fixture: &Fixture, group: &str, mut body: Value, partition: u32, offset: u64) {
+pub fn commit(fixture: &Fixture, group: &str, mut body: Value, partition: u32, offset: u64) {
     body["topic"] = json!("t");
     body["offsets"] = json!([{ "partition": partition, "offset": offset }]);
     fixture.post(&format!("/v1/groups/{group}/offsets:commit"), body);

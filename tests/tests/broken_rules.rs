@@ -180,6 +180,8 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::IdleExpiryCounted => (delivery::COUNTS, Delivery),
         Rule::DelayWithinRetention => (delivery::COMPLETION, Delivery),
         Rule::TombstoneDelivered => (delivery::COMPLETION, Delivery),
+        Rule::GapFinished => (cutovers::DRAINING, Cutovers),
+        Rule::StartAtEndNoticed => (cutovers::DRAINING, Cutovers),
         Rule::MovedKeyRejected | Rule::NarrowedBeforeAppend => (cutovers::MOVED_KEYS, Cutovers),
         Rule::SourcesCommitted => (cutovers::DRAINING, Cutovers),
         Rule::VersionedCutover => (delivery::KEY_ORDER, Cutovers),

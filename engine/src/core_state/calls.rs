@@ -110,6 +110,7 @@ pub(super) fn replay_read(replica: &Replica, offset: Offset, now: Monotonic) -> 
         wait_until: now.plus_ms(REPLAY_WAIT_MS),
         client_zone: None,
         isolation: Default::default(),
+        reader: None,
     }))
 }
 

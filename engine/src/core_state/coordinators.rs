@@ -6,6 +6,7 @@
 //!    the step in which that leadership ends.
 //! 2. A coordinator whose log is unreadable is unavailable. It never starts with empty state.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,11 +15,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 
+use super::calls::Calls;
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
-use crate::effect::{Effect, Report};
+use crate::effect::{CallId, Effect, Report};
 use crate::group::{
     AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoad, GroupMetadata, GroupRecord,
+    Probe,
 };
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
@@ -26,7 +29,8 @@ use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
 use crate::metadata::{Applied, OFFSETS_TOPIC};
 use crate::partition::{Partitions, Replica, Waiter};
 use crate::rejection::Rejection;
-use crate::request::{GroupRequest, RequestId, Response};
+use crate::request::{GroupRequest, RequestId, RequestResult, Response};
+use crate::share::CallToken;
 use crate::tenant::Quota;
 use crate::time::{Monotonic, Now};
 
@@ -45,6 +49,10 @@ pub(super) struct Coordinators {
     remote_groups: BTreeMap<TenantId, u64>,
     /// See [`GroupMetadata::version`].
     metadata_version: u64,
+    calls: Calls,
+    /// The probe of each call.
+    probes: BTreeMap<CallToken, Probe>,
+    last_probe: u64,
 }
 
 /// A group coordinator and its loading progress.
@@ -150,6 +158,42 @@ impl Coordinators {
         let is_due = |wake| wake <= now.monotonic;
         for id in self.select(|state| state.coordinator.next_wake().is_some_and(is_due)) {
             self.run(id, partitions, cx, |it, effects| it.tick(now, effects));
+        }
+    }
+
+    /// Times out probes, and starts those that are due. Called once a second.
+    pub fn probe(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        for call in self.calls.overdue(cx) {
+            self.on_response(call, Err(Rejection::RequestTimedOut), partitions, cx);
+        }
+        let env = cx.env;
+        for id in self.select(|state| state.status == Status::Active) {
+            self.run(id, partitions, cx, |coordinator, effects| {
+                coordinator.plan_probes(&env.image, env.now, effects);
+            });
+        }
+    }
+
+    pub fn owns_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    /// Passes the result of a probe to its coordinator.
+    pub fn on_response(
+        &mut self,
+        call: CallId,
+        result: RequestResult,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
+        let env = cx.env;
+        if let Some((id, token)) = self.calls.finish(call)
+            && let Some(probe) = self.probes.remove(&token)
+            && self.states.contains_key(&id)
+        {
+            self.run(id, partitions, cx, |coordinator, effects| {
+                coordinator.complete_probe(&probe, result, &env.image, env.now, effects);
+            });
         }
     }
 
@@ -263,6 +307,13 @@ impl Coordinators {
                     }
                 }
             }
+        }
+        for probe in coordinator.take_probes() {
+            self.last_probe += 1;
+            let (token, request) = (CallToken(self.last_probe), Box::new(probe.request(cx.now)));
+            self.calls
+                .send(partition, token, probe.partition(), request, cx);
+            self.probes.insert(token, probe);
         }
     }
 

@@ -157,6 +157,9 @@ impl Subsystems {
             Event::Response { id, result } if self.share_cursors.owns_call(id) => {
                 self.share_cursors.on_response(id, result, partitions, cx)
             }
+            Event::Response { id, result } if self.coordinators.owns_call(id) => {
+                self.coordinators.on_response(id, result, partitions, cx)
+            }
             Event::Response { id, result } => {
                 let producers = &mut self.producers;
                 self.pins.on_response(
@@ -354,7 +357,7 @@ impl Subsystems {
             }
             Request::Query(partition, query) => {
                 let leader = partitions.readable_leader(partition, None, env)?;
-                return Ok(Some(Response::Query(query.evaluate(leader))));
+                return Ok(Some(Response::Query(query.evaluate(leader, cx.now))));
             }
             Request::DescribeReplicas(partition) => {
                 let replica = partitions.resolve(partition, env)?;
@@ -437,6 +440,7 @@ impl Subsystems {
             partitions.maintain_storage(cx);
             self.deliver_events(cx);
             self.coordinators.retry_loads(&mut self.partitions, cx);
+            self.coordinators.probe(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
             self.share_cursors.maintain(&mut self.partitions, cx);
             self.cutovers.maintain(&self.partitions, cx);

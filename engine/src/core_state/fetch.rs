@@ -152,6 +152,9 @@ impl Fetches {
             Ok(replica) => replica,
             Err(rejection) => return Some(Err(missing_partition_error(rejection))),
         };
+        if let Some(reader) = state.fetch.reader {
+            replica.readers.on_fetch(reader, offset);
+        }
         match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx) {
             Ok(None) => {}
             Ok(Some(response)) => return Some(Ok(response)),

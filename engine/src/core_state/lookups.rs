@@ -11,6 +11,7 @@ use crate::fairness::{FairQueue, Share, SharedLimit};
 use crate::ids::{Offset, PartitionId};
 use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
 use crate::log::{FoundRecord, ReadId, ReadStatus, TimeQuery};
+use crate::metadata::Topic;
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
 use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, Response};
@@ -89,6 +90,12 @@ impl Lookups {
             replica.check_high_watermark()?;
         }
         let end = replica.store.readable_end(request.isolation);
+        if let Some(reader) = request.reader
+            && (cx.env.image.topic(partition.topic)).is_some_and(Topic::keeps_key_order)
+        {
+            let end = (request.query == OffsetQuery::Latest).then_some(end);
+            replica.readers.on_lookup(reader, end, cx.now);
+        }
         let query = match request.query {
             OffsetQuery::Earliest => {
                 return Ok(Some(offset_at(replica.store.log_start(), replica)));

@@ -1,10 +1,10 @@
-//! Withholds the partitions of a cutover from a group until it has committed the cutover offsets of their sources
+//! Withholds the partitions of a cutover from a group until it has finished their sources up to the cutover offsets
 //! ([`crate::metadata::slots`]).
 //!
 //! The coordinator removes these partitions from the assignment of a classic group's leader, and starts a rebalance when
 //! one of them is released. A consumer group omits them from its target assignment.
 //!
-//! Invariant: the decision depends only on the committed offsets and the metadata, so it survives a failover.
+//! Invariant: the decision depends only on the metadata and on the group's positions (`progress`).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -16,36 +16,14 @@ use super::GroupType;
 use super::incremental::{decode_assignment, decode_subscription, replace_partitions};
 use super::pending::Context;
 use super::rebalance::Phase;
-use super::record::StoredOffset;
 use super::state::Group;
-use crate::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::{Image, Topic};
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::request::{CommittedOffset, GroupAction};
 
 /// Partition indexes by topic.
 pub(super) type Withheld = BTreeMap<TopicId, BTreeSet<u32>>;
-
-/// The partitions of `topic` that a group with these offsets must not read yet.
-pub(super) fn undrained(
-    topic: &Topic,
-    offsets: &BTreeMap<PartitionId, StoredOffset>,
-) -> BTreeSet<u32> {
-    let committed = |index| {
-        let id = PartitionId {
-            topic: topic.id,
-            partition: PartitionIndex(index),
-        };
-        let position = offsets.get(&id).and_then(|stored| stored.offset.position());
-        position.unwrap_or(Offset::ZERO)
-    };
-    let map = topic
-        .slot_map
-        .as_deref()
-        .filter(|_| holds(Rule::SourcesCommitted));
-    map.map(|it| it.undrained(committed)).unwrap_or_default()
-}
 
 impl Group {
     /// Prepares a SyncGroup or Heartbeat request of a classic group.
@@ -70,7 +48,7 @@ impl Group {
                 let withheld = withheld.unwrap_or_else(|| self.find_unassigned(image));
                 let is_released = withheld.iter().any(|(id, indexes)| {
                     image.topic(*id).is_some_and(|topic| {
-                        let undrained = undrained(topic, &self.offsets);
+                        let undrained = self.positions().undrained(topic);
                         let mut known = indexes.range(..topic.partition_count());
                         known.any(|it| !undrained.contains(it))
                     })
@@ -101,7 +79,7 @@ impl Group {
                 };
                 let undrained = by_topic
                     .entry(topic.id)
-                    .or_insert_with(|| undrained(topic, &self.offsets));
+                    .or_insert_with(|| self.positions().undrained(topic));
                 // The group's leader may have newer metadata than this core.
                 let unknown = topic.partition_count()..TOPIC_PARTITIONS_MAX;
                 for index in
@@ -147,27 +125,34 @@ impl Group {
         unassigned
     }
 
-    /// Offset 0 for each added partition that a group that reads its topic has not committed yet. A consumer that starts
-    /// at the latest offset would otherwise skip the messages that arrived while the partition was withheld.
+    /// The offset at which the group starts a partition of a grown topic that it has not committed yet. A consumer that starts
+    /// at the latest offset would otherwise skip the messages that arrived while a partition was withheld or reassigned.
+    pub(super) fn initial_offset(&self, id: PartitionId, image: &Image) -> Option<Offset> {
+        let map = image.slot_map(id.topic).filter(|map| map.epoch() > 0)?;
+        if self.offsets.contains_key(&id) {
+            return None;
+        }
+        let starts_at_zero = map.epoch_of(id.partition.get()) > 0
+            && (self.has_topic(id.topic) || self.progress.has_start_in(id.topic));
+        let start = self.progress.start_of(id);
+        start.or(starts_at_zero.then_some(Offset::ZERO))
+    }
+
+    /// The results of [`Self::initial_offset`]. They have no commit time.
     pub(super) fn initial_offsets(
         &self,
         requested: &[PartitionId],
         image: &Image,
     ) -> Vec<CommittedOffset> {
-        let is_added = |id: &&PartitionId| {
-            (image.slot_map(id.topic)).is_some_and(|map| map.epoch_of(id.partition.get()) > 0)
+        let initial = |id: &PartitionId| {
+            Some(CommittedOffset {
+                partition: *id,
+                offset: self.initial_offset(*id, image)?.into(),
+                leader_epoch: None,
+                metadata: String::new(),
+                commit_time_ms: 0,
+            })
         };
-        let missing = requested.iter().filter(|id| !self.offsets.contains_key(id));
-        let added = missing
-            .filter(is_added)
-            .filter(|id| self.has_topic(id.topic));
-        let initial = |id: &PartitionId| CommittedOffset {
-            partition: *id,
-            offset: Offset::ZERO.into(),
-            leader_epoch: None,
-            metadata: String::new(),
-            commit_time_ms: 0,
-        };
-        added.map(initial).collect()
+        requested.iter().filter_map(initial).collect()
     }
 }

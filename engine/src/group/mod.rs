@@ -34,6 +34,7 @@ mod load;
 mod offsets;
 mod completion;
 mod pending;
+mod progress;
 mod protocol;
 mod rebalance;
 mod record;
@@ -55,6 +56,7 @@ use bytes::Bytes;
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
 pub use incremental::{GroupMetadata, Pattern};
 pub use load::GroupLoad;
+pub use progress::{GroupProgress, Probe, WithheldPartition};
 pub use protocol::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::{HTTP_USER_DATA_PREFIX, Settings};
@@ -69,8 +71,9 @@ use self::settings::{LISTED_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotSchedule;
 use self::state::Group;
 use crate::ids::{Offset, TenantId, TopicId};
+use crate::metadata::Image;
 use crate::rejection::Rejection;
-use crate::request::{GroupAction, GroupRequest, GroupResponse, RequestId};
+use crate::request::{GroupAction, GroupRequest, GroupResponse, RequestId, RequestResult};
 use crate::time::{Monotonic, Now};
 
 /// The lifecycle state of a coordinator.
@@ -96,6 +99,10 @@ pub struct Coordinator {
     /// The next timer of each group, ordered by deadline.
     wakes: BTreeSet<(Monotonic, GroupId)>,
     outstanding: PendingOperations,
+    /// The groups that may need probes.
+    probed_groups: BTreeSet<GroupId>,
+    /// The probes that the caller has not taken yet.
+    probes: Vec<Probe>,
     modified: ModifiedKeys,
     snapshots: SnapshotSchedule,
     /// Deleted topics whose offsets are being removed.
@@ -122,6 +129,8 @@ impl Coordinator {
             groups: BTreeMap::new(),
             tenant_loads: BTreeMap::new(),
             wakes: BTreeSet::new(),
+            probed_groups: BTreeSet::new(),
+            probes: Vec::new(),
             modified: ModifiedKeys::default(),
             snapshots: SnapshotSchedule::default(),
             purging_topics: BTreeSet::new(),
@@ -282,6 +291,56 @@ impl Coordinator {
             }
         }
         self.begin_snapshot_if_due(now, out);
+    }
+
+    /// Starts the probes that groups need to find out whether their added partitions can be released. Called once a second.
+    pub fn plan_probes(&mut self, image: &Image, now: Now, out: &mut GroupEffects) {
+        for name in core::mem::take(&mut self.probed_groups) {
+            let mut is_waiting = false;
+            self.with_probes(&name, now, out, |group, _| {
+                is_waiting = group.plan_probes(image, now.monotonic);
+            });
+            if is_waiting {
+                self.probed_groups.insert(name);
+            }
+        }
+    }
+
+    /// The probes to send. The result of each must be passed to [`Coordinator::complete_probe`].
+    pub fn take_probes(&mut self) -> Vec<Probe> {
+        core::mem::take(&mut self.probes)
+    }
+
+    /// Reports the response to a probe, or its failure.
+    pub fn complete_probe(
+        &mut self,
+        probe: &Probe,
+        result: RequestResult,
+        image: &Image,
+        now: Now,
+        out: &mut GroupEffects,
+    ) {
+        if self.status == Status::Serving {
+            self.with_probes(&probe.group, now, out, |group, _| {
+                group.on_probe(probe, result, image, now.monotonic);
+            });
+        }
+    }
+
+    /// Like [`Self::with_group`], for a change after which the group may have probes to send.
+    fn with_probes(
+        &mut self,
+        name: &GroupId,
+        now: Now,
+        out: &mut GroupEffects,
+        change: impl FnOnce(&mut Group, &mut Context<'_>),
+    ) {
+        let mut probes = Vec::new();
+        self.with_group(name, now, out, |group, ctx| {
+            change(group, ctx);
+            probes = group.next_probes();
+        });
+        self.probes.append(&mut probes);
     }
 
     /// When [`Coordinator::tick`] is due next.
@@ -511,6 +570,7 @@ impl Coordinator {
             }
             GroupAction::FetchOffsets(_) => Ok(GroupResponse::Offsets(Vec::new())),
             GroupAction::Describe => Ok(GroupResponse::Described(describe::dead_group())),
+            GroupAction::DescribeProgress => Ok(GroupResponse::Progress(GroupProgress::default())),
             GroupAction::List | GroupAction::ListAfter(_) | GroupAction::ListAll => {
                 unreachable!("a listing has no group")
             }
@@ -530,7 +590,9 @@ impl Coordinator {
         now: Now,
         out: &mut GroupEffects,
     ) {
-        self.with_group(name, now, out, |group, ctx| {
+        self.probed_groups.insert(name.clone());
+        self.with_probes(name, now, out, |group, ctx| {
+            group.forget_starts_if_empty();
             if let Some(mut action) = group.dispatch_incremental(id, action, metadata, ctx) {
                 group.enforce_draining(&mut action, metadata.image, ctx);
                 Self::dispatch_common(id, action, group, metadata, ctx);
@@ -563,7 +625,17 @@ impl Coordinator {
             }
             GroupAction::Commit(commit) => group.commit(id, commit, ctx),
             GroupAction::FetchOffsets(request) => {
-                ctx.reply(id, group.fetch_offsets(&request, metadata.image))
+                let response = group.fetch_offsets(&request, metadata.image);
+                if let (Ok(_), Some(requested)) = (&response, &request.partitions)
+                    && group.expect_starts(requested, metadata.image, ctx)
+                {
+                    group.plan_probes(metadata.image, ctx.now.monotonic);
+                }
+                ctx.reply(id, response)
+            }
+            GroupAction::DescribeProgress => {
+                let progress = group.describe_progress(metadata.image);
+                ctx.reply(id, Ok(GroupResponse::Progress(progress)));
             }
             GroupAction::Describe => {
                 ctx.reply(id, Ok(GroupResponse::Described(group.describe())));
@@ -675,6 +747,7 @@ impl Coordinator {
                 self.tenant_loads.insert(name.tenant, load);
             }
             self.bytes -= group.bytes;
+            self.probed_groups.remove(name);
             if let Some(scheduled) = group.scheduled_wake {
                 self.wakes.remove(&(scheduled, name.clone()));
             }

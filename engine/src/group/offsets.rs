@@ -41,6 +41,7 @@ impl Group {
         let mut capacity = self.remaining_offset_capacity(ctx);
         let mut offsets = Vec::new();
         let mut results = Vec::with_capacity(commit.offsets.len());
+        let starts = self.unstored_starts(&commit.offsets);
         for entry in commit.offsets {
             let result = self.check_offset(&entry, &mut capacity, ctx);
             results.push((entry.partition, result));
@@ -52,6 +53,13 @@ impl Group {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
         keep_last(&mut offsets, |(partition, _)| *partition);
+        for entry in starts {
+            if !self.keys_exceed_append(2 * (offsets.len() + 1), ctx)
+                && self.check_offset(&entry, &mut capacity, ctx).is_ok()
+            {
+                offsets.push((entry.partition, to_stored_offset(entry, ctx)));
+            }
+        }
         self.append_offsets(id, offsets, results, ctx);
     }
 
@@ -294,7 +302,7 @@ pub(super) fn keep_last<T>(entries: &mut Vec<T>, partition: impl Fn(&T) -> Parti
     entries.reverse();
 }
 
-fn topic_range(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
+pub(super) fn topic_range(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
     let partition = |index| PartitionId {
         topic,
         partition: PartitionIndex(index),

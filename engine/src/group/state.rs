@@ -79,6 +79,7 @@ pub(super) struct Group {
     pub pending_offsets: PendingOffsets,
     /// The partitions that were removed from the leader's assignment. `None` after a failover.
     pub withheld: Option<super::draining::Withheld>,
+    pub progress: super::progress::Progress,
     /// When the group became empty, if it ever had members.
     pub empty_since_ms: Option<u64>,
     pub recorded: Option<Bytes>,
@@ -222,6 +223,7 @@ impl Group {
             id,
             incremental: None,
             withheld: None,
+            progress: Default::default(),
             phase: Phase::Empty,
             generation: Generation::ZERO,
             max_used_generation: Generation::ZERO,

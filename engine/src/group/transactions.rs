@@ -153,7 +153,8 @@ impl Group {
         self.pending_offsets.next_order += 1;
         let mut changes = OffsetChanges::default();
         let mut results = Vec::with_capacity(commit.offsets.len());
-        for entry in commit.offsets {
+        let (requested, starts) = (commit.offsets.len(), self.unstored_starts(&commit.offsets));
+        for entry in commit.offsets.into_iter().chain(starts) {
             let partition = entry.partition;
             let result = self
                 .check_offset(&entry, &mut capacity, ctx)
@@ -175,6 +176,7 @@ impl Group {
                 });
             results.push((partition, result));
         }
+        results.truncate(requested);
         if results.iter().all(|it| it.1.is_err()) {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }

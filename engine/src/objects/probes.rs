@@ -136,6 +136,7 @@ impl Probes {
             wait_until: cx.now.monotonic,
             client_zone: None,
             isolation: Isolation::ReadUncommitted,
+            reader: None,
         };
         self.call = Some((
             cx.call(key.0, Request::Fetch(fetch)),

@@ -157,6 +157,7 @@ impl Replica {
     /// last append precedes `idle_before_ms` can expire.
     pub(super) fn maintain(&mut self, idle_before_ms: u64, cx: &mut Context) {
         self.store.meter.tick(cx.now);
+        self.readers.expire(cx.now);
         self.tracked_producers = None;
         if self.store.log.phase() != LogPhase::Ready {
             return;

@@ -35,6 +35,7 @@ mod peer_reads;
 mod produce;
 pub mod protocol;
 pub mod query;
+pub mod readers;
 mod reads;
 mod reopen;
 mod repair;
@@ -97,6 +98,7 @@ pub enum Role {
 #[derive(Debug)]
 pub struct Replica {
     pub(crate) store: Store,
+    pub(crate) readers: readers::Readers,
     role: Role,
     publishes: Publishes,
     deletions: Deletions,
@@ -205,6 +207,7 @@ impl Replica {
             repair: Repair::default(),
             segment_repair: None,
             compaction: Compaction::default(),
+            readers: readers::Readers::default(),
             last_read_at: None,
             recent_conflict: None,
             is_role_stale: !is_unreplicated,

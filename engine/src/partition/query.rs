@@ -14,11 +14,12 @@ use crate::operation::PartitionOperation;
 use crate::producer::ActiveProducer;
 use crate::request::{Request, Response};
 use crate::tenant::TopicAccess;
+use crate::time::Monotonic;
 
 macro_rules! queries {
     ($(
         $(#[$doc:meta])*
-        $name:ident = $number:tt => $response:ty, $access:ident, |$leader:ident| $body:expr;
+        $name:ident = $number:tt => $response:ty, $access:ident, |$leader:ident $(, $now:ident)?| $body:expr;
     )*) => {
         /// The kind of a [`Request::Query`].
         #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -40,10 +41,11 @@ macro_rules! queries {
                 }
             }
 
-            pub(crate) fn evaluate(self, leader: &Replica) -> QueryResponse {
+            pub(crate) fn evaluate(self, leader: &Replica, now: Monotonic) -> QueryResponse {
                 match self {
                     $(Self::$name => {
                         let $leader = leader;
+                        $(let $now = now;)?
                         QueryResponse::$name($body)
                     })*
                 }
@@ -90,4 +92,7 @@ queries! {
     /// The latest publish that was rejected for its partitioner. Requires feature level 10.
     DescribeConflict = 4 => Option<crate::metadata::placement::RecentConflict>, Describe,
         |leader| leader.recent_conflict;
+    /// Where clients have recently started to read, oldest first. Requires feature level 10.
+    DescribeReaders = 5 => Vec<super::readers::ReaderStart>, Read,
+        |leader, now| leader.readers.starts(now);
 }

@@ -15,6 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_engine::group::HTTP_USER_DATA_PREFIX;
+use corelog_engine::group::WithheldPartition;
 use corelog_engine::ids::Offset;
 use corelog_engine::lag::catch_up_ms;
 use corelog_engine::limits::{MEMBER_BLOB_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX};
@@ -526,6 +527,33 @@ pub(super) struct GroupView<'a> {
     #[cfg_attr(test, schema(required))]
     catch_up_ms: Option<u64>,
     partitions: Vec<LagView<'a>>,
+    withheld: &'a [WithheldView],
+}
+
+/// An added partition that a consumer group gets once it has finished the source up to the cutover offset.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = WithheldPartition))]
+pub struct WithheldView {
+    topic: String,
+    partition: u32,
+    source: u32,
+    /// Null until the leader of the source has recorded it.
+    #[cfg_attr(test, schema(required))]
+    cutover_offset: Option<u64>,
+    position: u64,
+}
+
+impl WithheldView {
+    /// Describes a partition of `topic`.
+    pub fn new(topic: &str, withheld: &WithheldPartition) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            partition: withheld.partition.partition.get(),
+            source: withheld.source.get(),
+            cutover_offset: withheld.cutover_offset.map(Offset::get),
+            position: withheld.position.get(),
+        }
+    }
 }
 
 /// Returns 200 with the group's state, members and per-partition lag.
@@ -533,6 +561,7 @@ pub fn describe_group_response(
     group: &str,
     description: &GroupDescription,
     lags: &[PartitionLag],
+    withheld: &[WithheldView],
     net_records_per_s: Option<f64>,
     now_ms: u64,
 ) -> HttpResponse {
@@ -584,6 +613,7 @@ pub fn describe_group_response(
             .fold(0, u64::saturating_add),
         lag_ms: metrics().filter_map(|lag| lag.lag_ms).max(),
         partitions,
+        withheld,
     };
     HttpResponse::json(200, &view)
 }

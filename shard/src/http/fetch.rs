@@ -1,6 +1,7 @@
 //! `POST /v1/groups/{group}/messages:fetch`, and `POST /v1/topics/{topic}/messages:read`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::Heartbeat;
+use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     FetchPartition, FetchRejection, Fetched, FindOffset, MemberFence, OffsetFetch, OffsetQuery,
@@ -101,13 +103,13 @@ pub(super) async fn fetch(
         }
     }
     if request.fence.is_none()
-        && withhold_undrained(context, &request, &committed, &mut planned).await
+        && withhold_undrained(context, group, &request, &committed, &mut planned).await
     {
         wait_until = wait_until.min(context.shard.now().monotonic.plus_ms(DRAINING_WAIT_MS));
     }
     let mut starts = Vec::new();
     let mut read = loop {
-        starts.extend(resolve_starts(context, &planned[starts.len()..], request.isolation).await);
+        starts.extend(resolve_starts(context, &planned[starts.len()..], &request).await);
         context.retain_entries(readable.len().max(request.topics.len()));
         let read_future = async {
             if planned.is_empty() {
@@ -172,7 +174,7 @@ pub(super) async fn read_positions(
     let readable: BTreeSet<TopicPartition> = request.positions.keys().cloned().collect();
     let rotation = next_request_number() as usize;
     let planned = plan_fetch(&request, &readable, &BTreeMap::new(), rotation)?;
-    let mut starts = resolve_starts(context, &planned, request.isolation).await;
+    let mut starts = resolve_starts(context, &planned, &request).await;
     context.retain_entries(planned.len());
     let mut read = read_visible(context, &request, &planned, &mut starts, wait_until).await;
     payloads::link(context, &mut read.messages).await;
@@ -201,47 +203,84 @@ async fn respond(context: &mut RequestContext, read: ReadResult) -> HttpResponse
 /// The coordinator does this for members.
 async fn withhold_undrained(
     context: &RequestContext,
+    group: &str,
     request: &FetchRequest,
     committed: &BTreeMap<TopicPartition, Offset>,
     planned: &mut Vec<PlannedFetch>,
 ) -> bool {
-    let (mut withheld, mut from_earliest) = (BTreeSet::new(), BTreeSet::new());
-    for name in &request.topics {
-        consume_budget().await;
-        // The read reports a deleted topic.
-        let _ = context.service.topic(name, |topic| {
-            let Some(map) = &topic.slot_map else { return };
-            let name = Arc::<str>::from(name.as_str());
-            let key = |index| (name.clone(), PartitionIndex(index));
-            let position = |index| {
-                let key = key(index);
-                request.positions.get(&key).or(committed.get(&key)).copied()
-            };
-            let indexes = 0..topic.partition_count();
-            let has_started = indexes.clone().any(|index| position(index).is_some());
-            // A reader that has started must not skip the messages that arrived while a partition was withheld.
-            let reads_all = |index| has_started && map.epoch_of(index) > 0;
-            let unread = |index| {
-                if request.from != Some(FetchFrom::Latest) || reads_all(index) {
-                    Offset::ZERO
-                } else {
-                    Offset(u64::MAX)
-                }
-            };
-            let undrained = map.undrained(|index| position(index).unwrap_or(unread(index)));
-            withheld.extend(undrained.into_iter().map(key));
-            from_earliest.extend(indexes.filter(|index| reads_all(*index)).map(key));
-        });
+    let mut added = AddedPartitions::find(context, request, committed, &BTreeMap::new()).await;
+    if !added.withheld.is_empty()
+        && let Ok(progress) = context.service.group_progress(group).await
+        && !progress.gaps.is_empty()
+    {
+        added = AddedPartitions::find(context, request, committed, &progress.gaps).await;
     }
     let count = planned.len();
     planned.retain_mut(|part| {
         let key = (part.topic.clone(), part.partition);
-        if part.start == FetchStart::Latest && from_earliest.contains(&key) {
+        if part.start == FetchStart::Latest && added.from_earliest.contains(&key) {
             part.start = FetchStart::Earliest;
         }
-        !withheld.contains(&key)
+        !added.withheld.contains(&key)
     });
     planned.len() < count
+}
+
+/// How a reader without membership treats the partitions that cutovers have added.
+struct AddedPartitions {
+    withheld: BTreeSet<TopicPartition>,
+    from_earliest: BTreeSet<TopicPartition>,
+}
+
+impl AddedPartitions {
+    /// `gaps` are offsets without a record to process.
+    async fn find(
+        context: &RequestContext,
+        request: &FetchRequest,
+        committed: &BTreeMap<TopicPartition, Offset>,
+        gaps: &BTreeMap<PartitionId, Range<Offset>>,
+    ) -> Self {
+        let (mut withheld, mut from_earliest) = (BTreeSet::new(), BTreeSet::new());
+        for name in &request.topics {
+            consume_budget().await;
+            // The read reports a deleted topic.
+            let _ = context.service.topic(name, |topic| {
+                let Some(map) = &topic.slot_map else { return };
+                let name = Arc::<str>::from(name.as_str());
+                let key = |index| (name.clone(), PartitionIndex(index));
+                let position = |index| {
+                    let key = key(index);
+                    request.positions.get(&key).or(committed.get(&key)).copied()
+                };
+                let indexes = 0..topic.partition_count();
+                let has_started = indexes.clone().any(|index| position(index).is_some());
+                // A reader that has started must not skip the messages that arrived while a partition was withheld.
+                let reads_all = |index| has_started && map.epoch_of(index) > 0;
+                let unread = |index| {
+                    if request.from != Some(FetchFrom::Latest) || reads_all(index) {
+                        Offset::ZERO
+                    } else {
+                        Offset(u64::MAX)
+                    }
+                };
+                let undrained = map.undrained(|index| {
+                    let position = position(index).unwrap_or(unread(index));
+                    let id = PartitionId {
+                        topic: topic.id,
+                        partition: PartitionIndex(index),
+                    };
+                    let gap = gaps.get(&id).filter(|gap| gap.contains(&position));
+                    gap.map_or(position, |gap| gap.end)
+                });
+                withheld.extend(undrained.into_iter().map(key));
+                from_earliest.extend(indexes.filter(|index| reads_all(*index)).map(key));
+            });
+        }
+        Self {
+            withheld,
+            from_earliest,
+        }
+    }
 }
 
 /// Renews the lease if the request is from a group member. Fails if its generation is stale, or if the
@@ -344,6 +383,7 @@ async fn read_from(
         rotation: 0,
         isolation: request.isolation,
         delivery: Delivery::Decoded,
+        reader: reader_id(request),
     };
     let fetched = context.service.fetch(&requested, &parameters).await;
     let mut decoder = BatchDecoder::new(&context.service, request.reader(), fetched.reservation);
@@ -516,11 +556,17 @@ async fn committed_offsets(
     Ok((committed, uncommitted))
 }
 
+/// The id under which the coordinator finds out where a member has started.
+fn reader_id(request: &FetchRequest) -> Option<ReaderId> {
+    let fence = request.fence.as_ref()?;
+    Some(ReaderId::of_member(&fence.member_id))
+}
+
 /// Resolves the partition id and start offset of each planned fetch.
 async fn resolve_starts(
     context: &RequestContext,
     planned: &[PlannedFetch],
-    isolation: Isolation,
+    request: &FetchRequest,
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
     let mut starts = Vec::with_capacity(planned.len());
     let mut lookups = Vec::new();
@@ -538,7 +584,8 @@ async fn resolve_starts(
                 partition,
                 query,
                 leader_epoch: None,
-                isolation,
+                isolation: request.isolation,
+                reader: reader_id(request),
             };
             lookups.push((index, lookup));
         }

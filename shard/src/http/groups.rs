@@ -9,8 +9,8 @@ use corelog_engine::operation::{DescribeGroup, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
-    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
-    join_response, list_groups_response, subscribed_topics,
+    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, WithheldView, assign_as_leader,
+    describe_group_response, join_response, list_groups_response, subscribed_topics,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsBody, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
@@ -192,10 +192,30 @@ pub(super) async fn describe(
         .sum();
     context.reserve_entries(entries).await?;
     let (lags, net_rate) = partition_lags(context, group, &description, entries).await?;
+    let withheld = withheld_partitions(context, group).await?;
     let (group, now_ms) = (group.to_owned(), context.shard.now().wall.0);
-    let work = entry_work(entries + lags.len());
-    let encode = move || describe_group_response(&group, &description, &lags, net_rate, now_ms);
+    let work = entry_work(entries + lags.len() + withheld.len());
+    let encode =
+        move || describe_group_response(&group, &description, &lags, &withheld, net_rate, now_ms);
     Ok(offload_if_large(&context.service, work, encode).await)
+}
+
+/// The withheld partitions of the topics that the principal may describe.
+async fn withheld_partitions(
+    context: &RequestContext,
+    group: &str,
+) -> Result<Vec<WithheldView>, Rejection> {
+    let service = &context.service;
+    let mut views = Vec::new();
+    for withheld in service.group_progress(group).await?.withheld {
+        consume_budget().await;
+        let view = service.catalog(|catalog| {
+            let topic = catalog.unaudited().topic(withheld.partition.topic);
+            topic.map(|topic| WithheldView::new(&topic.name, &withheld))
+        });
+        views.extend(view);
+    }
+    Ok(views)
 }
 
 /// Removes an empty group with its offsets, subscriptions and settings.

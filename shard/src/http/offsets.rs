@@ -154,6 +154,7 @@ async fn find_offsets(
         query,
         leader_epoch: None,
         isolation: request.isolation,
+        reader: None,
     });
     let results = context.service.call_each(lookups.map(Ok)).await;
     results.into_iter().map(|found| Ok(Some(found?))).collect()

@@ -6,10 +6,12 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 
+use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_net::auth::AuthError;
 use corelog_net::kafka::Addressing;
 use corelog_runtime::tenants::consume_bytes;
+use corelog_wire::WireString;
 use corelog_wire::frame::{FrameError, HeaderError, encode_throttled_response};
 use corelog_wire::{ApiKey, DecodeError, EncodedBytes, Limit, Value};
 
@@ -205,6 +207,12 @@ impl fmt::Display for Disconnect {
 }
 
 impl Call {
+    /// The id under which group coordinators know this client.
+    pub fn reader(&self, client_id: Option<WireString>) -> ReaderId {
+        let host = format!("/{}", self.peer.ip());
+        ReaderId::of_client(&client_id.unwrap_or_default(), &host)
+    }
+
     /// Waits until the response may grow by `bytes`, and yields in proportion. Only a deferred handler
     /// may call this.
     pub async fn reserve(&self, bytes: usize) {

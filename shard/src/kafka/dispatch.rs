@@ -78,8 +78,16 @@ pub(super) async fn handle_request(
             drop(client_id);
             return produce::produce(connection, call, body).await;
         }
-        ApiKey::Fetch => fetch::fetch(connection, call, decode(body, version)?),
-        ApiKey::ListOffsets => deferred(call, body, offsets::list_offsets)?,
+        ApiKey::Fetch => {
+            let reader = call.reader(client_id);
+            fetch::fetch(connection, call, reader, decode(body, version)?)
+        }
+        ApiKey::ListOffsets => {
+            let reader = call.reader(client_id);
+            deferred(call, body, async move |call: &Call, request| {
+                offsets::list_offsets(call, reader, request).await
+            })?
+        }
         ApiKey::Metadata => deferred(call, body, cluster::metadata)?,
         ApiKey::OffsetCommit => group_offsets::commit(call, decode(body, version)?).await,
         ApiKey::OffsetFetch => deferred(call, body, group_offsets::fetch)?,

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, Fetched};
 use corelog_engine::tenant::TopicAccess;
@@ -33,7 +34,12 @@ struct SessionContext {
 }
 
 /// Reads from the requested partitions, waiting for data if there is none.
-pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) -> Pending {
+pub(super) fn fetch(
+    connection: &Connection,
+    call: Call,
+    reader: ReaderId,
+    request: FetchRequest,
+) -> Pending {
     let options = FetchOptions::from_request(&request);
     let wait_until = call.shard.now().monotonic.plus_ms(options.wait_ms);
     let (requested, session) = match resolve_session(&connection.sessions, &request, call.version) {
@@ -56,6 +62,7 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
             rotation,
             isolation: options.isolation,
             delivery: Delivery::ZeroCopy,
+            reader: Some(reader),
         };
         let resolved = collect_yielding(requested.iter().map(|it| resolve(&call, it))).await;
         let fetched = call.service.fetch(&resolved, &parameters).await;

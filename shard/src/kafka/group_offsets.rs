@@ -87,6 +87,9 @@ async fn fetch_group(
     if matches!(result, Err(Rejection::UnstableOffsetCommit)) {
         result = fetch_each(call, &mut plan, partitions).await;
     }
+    if let Ok(offsets) = &mut result {
+        service.raise_initial_offsets(offsets).await;
+    }
     let stored = result.iter().flatten().map(|offset| &offset.partition);
     let stored = stored
         .chain(&plan.unstable)

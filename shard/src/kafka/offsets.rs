@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FindOffset, OffsetQuery};
 use corelog_engine::tenant::TransactionAccess;
@@ -23,7 +24,11 @@ use super::call::Call;
 const NOT_AVAILABLE_FROM: i16 = 5;
 
 /// ListOffsets: looks up offsets by timestamp or position.
-pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub(super) async fn list_offsets(
+    call: &Call,
+    reader: ReaderId,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
     let searched = RefCell::new(BTreeSet::new());
     let operations = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
@@ -45,6 +50,7 @@ pub(super) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> Li
                 query,
                 leader_epoch: current_leader_epoch(entry),
                 isolation: isolation(request.isolation_level),
+                reader: Some(reader),
             })
         })
     });

@@ -363,7 +363,9 @@ impl Service {
             GroupAction::List | GroupAction::ListAfter(_) => {
                 self.authorize(Action::DescribeBrokers)
             }
-            GroupAction::Describe | GroupAction::FetchOffsets(_) => group(GroupAccess::Describe),
+            GroupAction::Describe
+            | GroupAction::DescribeProgress
+            | GroupAction::FetchOffsets(_) => group(GroupAccess::Describe),
             GroupAction::Join(_)
             | GroupAction::Sync(_)
             | GroupAction::Heartbeat(_)

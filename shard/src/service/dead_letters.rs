@@ -340,6 +340,7 @@ impl Service {
             rotation: 0,
             isolation: Default::default(),
             delivery: Delivery::Decoded,
+            reader: None,
         };
         let mut result = self.fetch(&[Ok(requested)], &parameters).await;
         Ok((

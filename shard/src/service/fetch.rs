@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::batches;
+use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Fetch, FetchPartition, FetchRejection, Fetched, Request, RequestResult, Response, ResponseLimit,
@@ -72,6 +73,8 @@ pub struct FetchParameters<'a> {
     pub wait_until: Monotonic,
     /// The consumer's zone, if it can be redirected to a replica in that zone (KIP-392).
     pub client_zone: Option<&'a str>,
+    /// The client, if it may be a member of a consumer group.
+    pub reader: Option<ReaderId>,
     /// The position of the partition that is served first, modulo their number. Callers vary it so
     /// that a large partition cannot starve the others.
     pub rotation: usize,
@@ -250,6 +253,7 @@ impl Service {
                 wait_until,
                 client_zone: parameters.client_zone.map(str::to_owned),
                 isolation: parameters.isolation,
+                reader: parameters.reader,
             };
             self.shard
                 .send_to_owner(*owner, Request::Fetch(fetch), &self.principal)

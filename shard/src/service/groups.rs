@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::ops::ControlFlow;
 
+use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::{FeatureLevel, Topic};
-use corelog_engine::operation::{GroupOperation, JoinIncrementally, JoinOutcome, PartitionResults};
+use corelog_engine::operation::{
+    DescribeProgress, GroupOperation, JoinIncrementally, JoinOutcome, PartitionResults,
+};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, CommittedOffset, GroupAction, GroupDescription, GroupListing, GroupRequest,
@@ -386,6 +389,32 @@ impl Service {
             positions.insert(stored.partition, stored.offset.position());
         }
         Ok(positions)
+    }
+
+    /// Describes the added partitions that are withheld from a group. During an upgrade, none are listed.
+    pub async fn group_progress(&self, group: &str) -> Result<GroupProgress, Rejection> {
+        match self.call_group(group, DescribeProgress).await {
+            Err(Rejection::UnsupportedVersion) => Ok(GroupProgress::default()),
+            result => result,
+        }
+    }
+
+    /// Raises the offsets that the coordinator has supplied for added partitions to their log start. A consumer would
+    /// otherwise find them out of range, and might skip to the end.
+    pub async fn raise_initial_offsets(&self, offsets: &mut [CommittedOffset]) {
+        let initial = offsets.iter_mut().filter(|entry| entry.commit_time_ms == 0);
+        let initial = Vec::from_iter(initial);
+        if initial.is_empty() {
+            return;
+        }
+        let partitions = Vec::from_iter(initial.iter().map(|entry| entry.partition));
+        let cluster = self.with_routing(Routing::ClusterWithoutRetries);
+        let logs = cluster.describe_partitions(partitions.iter()).await;
+        for (entry, log) in initial.into_iter().zip(logs) {
+            if let (Some(offset), Ok(log)) = (entry.offset.position(), log) {
+                entry.offset = offset.max(log.log_start_offset).into();
+            }
+        }
     }
 
     /// Returns the error for each offset that is past the end of its log or cannot be checked.

@@ -193,6 +193,7 @@ impl Service {
             wait_until: self.shard.now().monotonic,
             client_zone: None,
             isolation,
+            reader: None,
         });
         let Ok(Response::Fetched(mut fetched)) = self
             .shard

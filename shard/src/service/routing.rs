@@ -310,6 +310,7 @@ fn is_read_only(request: &Request) -> bool {
         Request::Group(group) => matches!(
             group.action,
             GroupAction::Describe
+                | GroupAction::DescribeProgress
                 | GroupAction::List
                 | GroupAction::ListAfter(_)
                 | GroupAction::ListAll

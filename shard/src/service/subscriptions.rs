@@ -25,9 +25,8 @@ use corelog_engine::request::{FindOffset, OffsetQuery};
 use corelog_engine::share::{Redrive, RedriveId, RedriveState, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::spawn_local;
-use corelog_runtime::tenants::retain_yielding;
+use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
 
-use super::routing::fan_out;
 use super::{Routing, Service};
 use crate::mesh::{PlanResult, Proposal, ToSupport};
 use crate::randomness::random_id;
@@ -182,6 +181,7 @@ impl Service {
                     query,
                     leader_epoch: None,
                     isolation: Default::default(),
+                    reader: None,
                 })
             });
             for (offset, found) in offsets.iter_mut().zip(self.call_each(lookups).await) {
@@ -262,19 +262,9 @@ impl Service {
         if !description.members.is_empty() {
             return Err(Rejection::NonEmptyGroup);
         }
-        // Boxed, so that the deletion of a plain group does not allocate this large future.
-        Box::pin(self.delete_group_with_metadata(group, is_share_group)).await
-    }
-
-    async fn delete_group_with_metadata(
-        &self,
-        group: &str,
-        is_share_group: bool,
-    ) -> Result<(), Rejection> {
         for (_, retry_topic, _) in self.all_subscriptions(group) {
             self.require_no_leases(retry_topic).await?;
         }
-        let tenant = self.principal.tenant_id;
         let remove = || {
             let group = group.to_owned();
             self.propose(move |image, _, _| Ok(controller::remove_group(image, tenant, &group)))
@@ -308,11 +298,29 @@ impl Service {
         &self,
         groups: impl Iterator<Item = &str>,
     ) -> Vec<Result<(), Rejection>> {
-        fan_out(IN_FLIGHT_DELETIONS_MAX, groups, |group| {
-            let (service, group) = (self.clone(), group.to_owned());
-            spawn_local(async move { service.delete_group(&group).await })
-        })
-        .await
+        // A task takes kilobytes, so each deletes several groups.
+        let mut groups = collect_yielding(groups.map(str::to_owned))
+            .await
+            .into_iter();
+        let groups_per_task = groups.len().div_ceil(IN_FLIGHT_DELETIONS_MAX);
+        let mut tasks = Vec::new();
+        while groups.len() > 0 {
+            let part = Vec::from_iter(groups.by_ref().take(groups_per_task));
+            let service = self.clone();
+            tasks.push(spawn_local(async move {
+                let mut results = Vec::with_capacity(part.len());
+                for group in part {
+                    consume_budget().await;
+                    results.push(service.delete_group(&group).await);
+                }
+                results
+            }));
+        }
+        let mut results = Vec::new();
+        for task in tasks {
+            results.extend(task.await);
+        }
+        results
     }
 
     /// A group's explicit settings. The group need not exist.

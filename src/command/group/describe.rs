@@ -41,8 +41,20 @@ struct HttpGroup {
     lag_ms: Option<u64>,
     net_records_per_s: Option<f64>,
     catch_up_ms: Option<u64>,
+    #[serde(default)]
+    withheld: Vec<WithheldPartition>,
     #[serde(skip_serializing)]
     partitions: Vec<PartitionPosition>,
+}
+
+/// An added partition that a consumer group does not get yet.
+#[derive(Deserialize, Serialize)]
+struct WithheldPartition {
+    topic: String,
+    partition: i32,
+    source: i32,
+    cutover_offset: Option<u64>,
+    position: u64,
 }
 
 #[derive(Serialize)]
@@ -247,11 +259,34 @@ fn format_description(description: &GroupDescription) -> String {
     let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
     text.extend(tables.iter().map(|table| format!("\n\n{table}")));
     text.extend(positions.iter().filter_map(share_wait_note));
+    if !details.withheld.is_empty() {
+        text.push('\n');
+        text.extend(details.withheld.iter().map(withheld_note));
+    }
     if positions.iter().any(|position| position.past_end) {
         text += "\n\nAn offset is past the end of its partition, so the group can miss the next \
                  records. Correct it with `corelog group reset`.";
     }
     text
+}
+
+/// Says what an added partition of a consumer group waits for.
+fn withheld_note(withheld: &WithheldPartition) -> String {
+    let WithheldPartition {
+        topic,
+        partition,
+        source,
+        position,
+        ..
+    } = withheld;
+    let condition = match withheld.cutover_offset {
+        None => format!("the leader of partition {source} records its cutover offset"),
+        Some(offset) if *position < offset => {
+            format!("the group commits offset {offset} of partition {source}; it is at {position}")
+        }
+        Some(_) => format!("the group has started to read partition {source}"),
+    };
+    format!("\n{topic}/{partition} is withheld until {condition}.")
 }
 
 /// Says what an added partition of a share group waits for.

@@ -501,6 +501,7 @@ impl Broker {
             wait_until: Monotonic(0),
             client_zone: None,
             isolation: Default::default(),
+            reader: None,
         }))
     }
 

@@ -16,6 +16,7 @@ fn send_lookup(broker: &mut Broker) -> RequestId {
         query: OffsetQuery::AtOrAfterMs(500),
         leader_epoch: None,
         isolation: Default::default(),
+        reader: None,
     }))
 }
 
@@ -74,6 +75,7 @@ fn lookup_skips_records_not_yet_durable_locally() {
                 query: OffsetQuery::AtOrAfterMs(time_ms),
                 leader_epoch: None,
                 isolation: Default::default(),
+                reader: None,
             }),
         );
         cluster.stall(1, false);
@@ -100,6 +102,7 @@ fn earliest_offset_has_epoch_of_first_record() {
             query,
             leader_epoch: None,
             isolation: Default::default(),
+            reader: None,
         }));
         let Ok(Response::OffsetFound(found)) = response else {
             panic!("{response:?}");

@@ -83,6 +83,7 @@ fn find(broker: &mut Broker, query: OffsetQuery) -> Option<u64> {
         query,
         leader_epoch: None,
         isolation: Default::default(),
+        reader: None,
     });
     match broker.call(request) {
         Ok(Response::OffsetFound(found)) => found.offset.map(Offset::get),
@@ -259,6 +260,7 @@ fn wide_fetch_is_not_repeated_after_each_load() {
         wait_until: broker.now().monotonic,
         client_zone: None,
         isolation: Default::default(),
+        reader: None,
     }));
     broker.run();
     assert_eq!(broker.fetched(id), None);
@@ -294,6 +296,7 @@ fn remote_lookups_decompress_a_large_batch_in_steps() {
             query,
             leader_epoch: None,
             isolation: Default::default(),
+            reader: None,
         }))
     });
     broker.advance_ms(1_000);

@@ -151,6 +151,7 @@ fn read(broker: &mut Broker) -> (Vec<i64>, u64) {
             wait_until: Monotonic(0),
             client_zone: None,
             isolation: Isolation::ReadCommitted,
+            reader: None,
         };
         visible_offsets(broker.call(Request::Fetch(fetch)).unwrap())
     });
@@ -539,6 +540,7 @@ fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
                 wait_until: Monotonic(0),
                 client_zone: None,
                 isolation: Isolation::ReadCommitted,
+                reader: None,
             };
             let Ok(Response::Fetched(mut partitions)) = broker.call(Request::Fetch(fetch)) else {
                 panic!("the fetch failed");
@@ -577,6 +579,7 @@ fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
             query,
             leader_epoch: None,
             isolation: Isolation::ReadCommitted,
+            reader: None,
         };
         let found = broker.call(Request::FindOffset(find));
         assert!(

@@ -56,6 +56,18 @@ impl IncrementalGroup {
         named.collect()
     }
 
+    /// The subscribed topics that exist.
+    pub(in crate::group) fn topic_ids(&self) -> impl Iterator<Item = crate::ids::TopicId> {
+        self.topics.keys().copied()
+    }
+
+    /// Calls `visit` with the id, the client id and the host of each member.
+    pub(in crate::group) fn for_each_client(&self, mut visit: impl FnMut(&str, &str, &str)) {
+        for (id, member) in &self.members {
+            visit(id, &member.profile.client_id, &member.profile.client_host);
+        }
+    }
+
     pub(in crate::group) fn describe(&self) -> GroupDescription {
         let complete_members = DESCRIBED_PARTITIONS_MAX / partition_count(&self.topics).max(1);
         let members = self

@@ -6,6 +6,7 @@ use super::IncrementalGroup;
 use super::member::Protocol;
 use super::subscription::{GroupMetadata, Scope};
 use crate::group::pending::Context;
+use crate::group::progress::Positions;
 use crate::group::state::Group;
 use crate::group::{GroupType, MemberHeartbeat};
 use crate::rejection::Rejection;
@@ -36,9 +37,10 @@ impl Group {
             return Ok(());
         };
         let required = match action {
-            GroupAction::Describe | GroupAction::Delete | GroupAction::EndTransaction(_) => {
-                group.group_type
-            }
+            GroupAction::Describe
+            | GroupAction::DescribeProgress
+            | GroupAction::Delete
+            | GroupAction::EndTransaction(_) => group.group_type,
             GroupAction::FetchOffsets(it) if it.partitions.is_none() => group.group_type,
             GroupAction::MemberHeartbeat(it) => it.group_type,
             GroupAction::ClaimShareGroup => GroupType::Share,
@@ -108,7 +110,10 @@ impl Group {
                 .settings
                 .bytes_max
                 .saturating_sub(ctx.other_bytes + self.bytes - own_bytes),
-            offsets: (group_type != GroupType::Share).then_some(&self.offsets),
+            positions: (group_type != GroupType::Share).then_some(Positions {
+                offsets: &self.offsets,
+                progress: &self.progress,
+            }),
         };
         if let Some(group) = &mut self.incremental {
             group.handle(id, action, &scope, ctx)?;

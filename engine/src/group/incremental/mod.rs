@@ -106,7 +106,7 @@ impl IncrementalGroup {
         self.group_type
     }
 
-    fn is_share(&self) -> bool {
+    pub(super) fn is_share(&self) -> bool {
         self.group_type == GroupType::Share
     }
 

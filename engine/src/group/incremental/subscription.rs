@@ -12,9 +12,8 @@ use regex_automata::util::syntax;
 use super::consumer_protocol::NamedPartitions;
 use super::member::{Profile, by_topic};
 use super::{Partitions, check_partition_count};
-use crate::group::draining::undrained;
-use crate::group::record::StoredOffset;
-use crate::ids::{PartitionId, TopicId};
+use crate::group::progress::Positions;
+use crate::ids::TopicId;
 use crate::metadata::{Image, OFFSETS_TOPIC, Topic};
 use crate::rejection::Rejection;
 use crate::tenant::{AccessPolicy, Action, Authorizer, Principal, TopicAccess};
@@ -55,8 +54,8 @@ pub(super) struct Scope<'a> {
     pub tenant: &'a str,
     pub config: &'a crate::metadata::GroupConfig,
     pub bytes_max: usize,
-    /// The committed offsets. `None` for a share group, whose retry logs enforce draining.
-    pub offsets: Option<&'a BTreeMap<PartitionId, StoredOffset>>,
+    /// `None` for a share group, whose retry logs enforce draining.
+    pub positions: Option<Positions<'a>>,
 }
 
 impl Scope<'_> {
@@ -78,7 +77,7 @@ impl Scope<'_> {
                 SubscribedTopic {
                     name: it.name.clone(),
                     partitions: it.partition_count(),
-                    withheld: (self.offsets.map(|offsets| undrained(it, offsets)))
+                    withheld: (self.positions.map(|positions| positions.undrained(it)))
                         .unwrap_or_default(),
                 },
             )

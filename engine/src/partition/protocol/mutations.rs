@@ -216,6 +216,10 @@ pub enum Rule {
     DelayWithinRetention,
     /// A tombstone stays until every share group has it. If broken, it expires regardless.
     TombstoneDelivered,
+    /// Markers, aborted records and deleted records do not keep an added partition withheld. If broken, only a commit passes them.
+    GapFinished,
+    /// A group that starts at the end of a source gets its added partitions from their end. If broken, it gets them late and in full.
+    StartAtEndNoticed,
     /// After a cutover, a source rejects the moved keys. If broken, it appends them.
     MovedKeyRejected,
     /// A batch on which the candidate partitioners differ is appended once they are narrowed. If broken, it is appended at once.
@@ -234,7 +238,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 99] = [
+    pub const ALL: [Self; 101] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -327,6 +331,8 @@ impl Rule {
         Self::IdleExpiryCounted,
         Self::DelayWithinRetention,
         Self::TombstoneDelivered,
+        Self::GapFinished,
+        Self::StartAtEndNoticed,
         Self::MovedKeyRejected,
         Self::NarrowedBeforeAppend,
         Self::SourcesCommitted,

@@ -260,6 +260,7 @@ impl Redrives {
             wait_until: cx.now.monotonic.plus_ms(READ_BACKOFF_MS),
             client_zone: None,
             isolation: Default::default(),
+            reader: None,
         };
         cx.effects.push(ShareEffect::Call(
             Self::TOKEN,

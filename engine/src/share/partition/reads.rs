@@ -123,6 +123,7 @@ impl Reader {
             wait_until: wait_until.unwrap_or(now),
             client_zone: None,
             isolation: self.isolation,
+            reader: None,
         };
         cx.effects.push(ShareEffect::Call(
             self.token,

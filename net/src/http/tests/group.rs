@@ -222,6 +222,7 @@ fn describe(lags: &[PartitionLag]) -> Value {
         "billing",
         &description,
         lags,
+        &[],
         None,
         10_000,
     ))

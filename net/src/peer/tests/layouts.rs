@@ -52,12 +52,14 @@ fn requests() -> Vec<Request> {
         wait_until: Monotonic(10),
         client_zone: Some("not serialized".into()),
         isolation: Default::default(),
+        reader: None,
     };
     let find = FindOffset {
         partition: PARTITION,
         query: OffsetQuery::AtOrAfterMs(11),
         leader_epoch: None,
         isolation: Default::default(),
+        reader: None,
     };
     let group_actions = [
         GroupAction::Commit(commit),

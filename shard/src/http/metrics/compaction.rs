@@ -60,7 +60,7 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_compaction_lagging_partitions",
-            "Partitions that the core leads and that another replica has not compacted as far",
+            "Partitions that the core leads and that another replica has not compacted, or a share group has not read, as far",
             self.by_core(|core| {
                 compacted(core)
                     .filter(|it| it.horizon < it.clean_offset)

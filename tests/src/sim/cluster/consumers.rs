@@ -131,6 +131,7 @@ impl World {
             query: OffsetQuery::Latest,
             leader_epoch: Some(epoch),
             isolation: self.isolation_of(client),
+            reader: None,
         };
         self.send_request(pending, Request::FindOffset(find))
     }
@@ -178,6 +179,7 @@ impl World {
             wait_until: Monotonic::default(),
             client_zone: reader_zone.filter(|_| epoch.is_none()),
             isolation,
+            reader: None,
         };
         self.send_fetch(client, route, fetch, timeout_ms)
     }

@@ -81,6 +81,7 @@ impl World {
             query: self.random_time_query(partition),
             leader_epoch: None,
             isolation: Isolation::ReadUncommitted,
+            reader: None,
         };
         let kind = RequestKind::TimestampLookup(None);
         let pending = PendingRequest::new(client, route, partition, 1_000, kind);
@@ -113,6 +114,7 @@ impl World {
             wait_until: Monotonic::default(),
             client_zone: None,
             isolation,
+            reader: None,
         };
         let wait_ms = self.rng.pick(&[0, 0, 100, 2_000]);
         let id = self.send_fetch(client, route, fetch, wait_ms);

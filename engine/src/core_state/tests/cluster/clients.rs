@@ -110,6 +110,7 @@ impl Cluster {
             query: OffsetQuery::Latest,
             leader_epoch: None,
             isolation: Default::default(),
+            reader: None,
         });
         match self.call(broker, request)? {
             Response::OffsetFound(found) => Ok(found.offset.unwrap()),
@@ -132,6 +133,7 @@ pub fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) ->
         wait_until,
         client_zone,
         isolation: Default::default(),
+        reader: None,
     })
 }
 

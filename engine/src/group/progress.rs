@@ -1,0 +1,737 @@
+//! How far a consumer group has finished its partitions, beyond what it has committed.
+//!
+//! Committed offsets alone can keep an added partition withheld forever (`draining`). The coordinator therefore sends
+//! *probes* to partition leaders, to learn:
+//! - *gaps*: offsets after the committed one that hold only markers, aborted records or deleted records;
+//! - *starts*: the log end at which a member without a committed offset began to read. The added partitions then start
+//!   at the end that they had when the member asked for its offsets.
+//!
+//! Invariants:
+//! 1. Losing this state never releases a partition early. A new coordinator probes again, and starts are stored with the
+//!    group's next commit.
+//! 2. A start is accepted only from a member's client, and only if no such client has looked up another position.
+//! 3. A group has at most [`PROBES_IN_FLIGHT_MAX`] probes in progress.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use minicbor::{Decode, Encode};
+
+use super::id::GroupId;
+use super::offsets::topic_range;
+use super::pending::Context;
+use super::rebalance::Phase;
+use super::record::StoredOffset;
+use super::state::Group;
+use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::metadata::{FeatureLevel, Image, Topic};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::query::{Query, QueryResponse};
+use crate::partition::readers::{ReaderId, ReaderStart};
+use crate::request::{
+    Fetch, FetchPartition, FetchedPartition, FindOffset, OffsetQuery, OffsetToCommit, Request,
+    RequestResult, Response,
+};
+use crate::time::Monotonic;
+use crate::transaction::Isolation;
+
+const PROBES_IN_FLIGHT_MAX: usize = 16;
+
+/// The size of a read that looks for the next record, in bytes.
+const SCAN_BYTES: usize = 256 << 10;
+
+/// The interval between scans from an unchanged position, in milliseconds.
+const SCAN_INTERVAL_MS: u64 = 3_000;
+
+/// The time that a member gets to look up its position, in milliseconds. The coordinator does not ask before the
+/// first, because another client with the same id may be faster.
+const START_WAIT_MS: Range<u64> = 1_000..10_000;
+
+/// Covers the time that a probe takes to reach the leader, in milliseconds.
+const PROBE_DELAY_MS: u64 = 500;
+
+/// Maximum number of starts that are added to one commit.
+const STARTS_PER_COMMIT_MAX: usize = 256;
+
+/// The estimated memory for what is known about one partition, in bytes.
+const ENTRY_BYTES: usize = 128;
+
+/// What keeps added partitions from a consumer group.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub struct GroupProgress {
+    /// The withheld partitions, in order.
+    #[n(0)]
+    pub withheld: Vec<WithheldPartition>,
+    /// Offsets without a record to process, by source partition.
+    #[n(1)]
+    pub gaps: BTreeMap<PartitionId, Range<Offset>>,
+}
+
+/// An added partition, and the first of its sources that it waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WithheldPartition {
+    /// The added partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The source, which may be withheld itself.
+    #[n(1)]
+    pub source: PartitionIndex,
+    /// The offset that the group must reach in the source, or `None` until its leader has recorded it.
+    #[n(2)]
+    pub cutover_offset: Option<Offset>,
+    /// The offset up to which the group has finished the source.
+    #[n(3)]
+    pub position: Offset,
+}
+
+/// A request to a partition's leader on behalf of a group.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    pub(super) group: GroupId,
+    partition: PartitionId,
+    question: Question,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Question {
+    /// Where the log ends.
+    End,
+    /// Where its clients have started.
+    Start,
+    /// Where the next record is, up to the cutover offset.
+    NextRecord { from: Offset, cutover: Offset },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Start {
+    /// A member may be choosing its position, under this leader.
+    Unknown {
+        since: Monotonic,
+        leader_epoch: Option<LeaderEpoch>,
+    },
+    AtEnd(Offset),
+    /// Only a commit will tell.
+    Elsewhere,
+}
+
+/// A partition that was added before the group first read its topic.
+#[derive(Debug)]
+struct Added {
+    since: Monotonic,
+    end: Option<Offset>,
+    /// Whether it is withheld until its start is known, which a quick commit could otherwise precede.
+    is_withheld: bool,
+}
+
+#[derive(Debug)]
+struct Gap {
+    offsets: Range<Offset>,
+    scanned_at: Monotonic,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    starts: BTreeMap<PartitionId, Start>,
+    /// The topics in which a start is at the end.
+    topics_at_end: BTreeSet<TopicId>,
+    added: BTreeMap<PartitionId, Added>,
+    gaps: BTreeMap<PartitionId, Gap>,
+    queued: VecDeque<(PartitionId, Question)>,
+    in_flight: usize,
+    accounted_bytes: usize,
+}
+
+/// The positions of a group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Positions<'a> {
+    pub offsets: &'a BTreeMap<PartitionId, StoredOffset>,
+    pub progress: &'a Progress,
+}
+
+impl Probe {
+    /// The partition whose leader must receive the request.
+    pub fn partition(&self) -> PartitionId {
+        self.partition
+    }
+
+    /// The request, whose result goes to [`super::Coordinator::complete_probe`].
+    pub fn request(&self, now: Monotonic) -> Request {
+        let (partition, isolation) = (self.partition, Isolation::ReadCommitted);
+        match self.question {
+            Question::End => Request::FindOffset(FindOffset {
+                partition,
+                query: OffsetQuery::Latest,
+                leader_epoch: None,
+                isolation,
+                reader: None,
+            }),
+            Question::Start => Request::Query(partition, Query::DescribeReaders),
+            Question::NextRecord { from, .. } => Request::Fetch(Fetch {
+                partitions: vec![FetchPartition {
+                    partition,
+                    offset: from,
+                    bytes_max: SCAN_BYTES,
+                    leader_epoch: None,
+                    last_fetched_epoch: None,
+                }],
+                bytes_min: 0,
+                bytes_max: SCAN_BYTES,
+                wait_until: now,
+                client_zone: None,
+                isolation,
+                reader: None,
+            }),
+        }
+    }
+}
+
+impl Positions<'_> {
+    /// The partitions of `topic` that the group must not read yet.
+    pub fn undrained(self, topic: &Topic) -> BTreeSet<u32> {
+        let map = topic.slot_map.as_deref();
+        let Some(map) = map.filter(|_| holds(Rule::SourcesCommitted)) else {
+            return BTreeSet::new();
+        };
+        let mut undrained = map.undrained(|index| self.finished(partition_of(topic.id, index)));
+        let added = self.progress.added.range(topic_range(topic.id));
+        let withheld = added.filter(|(_, added)| added.is_withheld);
+        undrained.extend(withheld.map(|(id, _)| id.partition.get()));
+        undrained
+    }
+
+    fn committed(self, id: PartitionId) -> Option<Offset> {
+        self.offsets.get(&id)?.offset.position()
+    }
+
+    /// The offset up to which the group has nothing left to process.
+    fn finished(self, id: PartitionId) -> Offset {
+        let position = self.committed(id).or(self.progress.start_of(id));
+        let position = position.unwrap_or(Offset::ZERO);
+        let gap = self.progress.gaps.get(&id);
+        let gap = gap.filter(|gap| gap.offsets.contains(&position));
+        gap.map_or(position, |gap| gap.offsets.end)
+    }
+
+    /// Each withheld partition of `topic` with each of its sources.
+    fn waits(self, topic: &Topic) -> Vec<Wait> {
+        let undrained = self.undrained(topic);
+        let mut waits = Vec::new();
+        for &index in &undrained {
+            let sources = topic.slot_map.iter().flat_map(|map| map.sources(index));
+            waits.extend(sources.map(|(source, cutover_offset)| Wait {
+                withheld: WithheldPartition {
+                    partition: partition_of(topic.id, index),
+                    source: PartitionIndex(source),
+                    cutover_offset,
+                    position: self.finished(partition_of(topic.id, source)),
+                },
+                is_source_withheld: undrained.contains(&source),
+            }));
+        }
+        waits
+    }
+}
+
+struct Wait {
+    withheld: WithheldPartition,
+    is_source_withheld: bool,
+}
+
+impl Wait {
+    fn is_over(&self) -> bool {
+        let cutover_offset = self.withheld.cutover_offset;
+        !self.is_source_withheld
+            && cutover_offset.is_some_and(|offset| offset <= self.withheld.position)
+    }
+}
+
+impl Progress {
+    /// The log end at which the group started to read a partition.
+    pub fn start_of(&self, id: PartitionId) -> Option<Offset> {
+        match self.starts.get(&id) {
+            Some(Start::AtEnd(offset)) => Some(*offset),
+            _ => None,
+        }
+    }
+
+    /// Whether the group started to read `topic` at its end.
+    pub fn has_start_in(&self, topic: TopicId) -> bool {
+        self.topics_at_end.contains(&topic)
+    }
+
+    /// Ends the waits that are too old, and passes the starts of sources on to their added partitions.
+    fn resolve(&mut self, image: &Image, now: Monotonic) {
+        let is_overdue = |since| now.ms_since(since) >= START_WAIT_MS.end;
+        for start in self.starts.values_mut() {
+            if matches!(*start, Start::Unknown { since, .. } if is_overdue(since)) {
+                *start = Start::Elsewhere;
+            }
+        }
+        // Sources have lower indexes, so they are resolved first.
+        self.added.retain(|id, added| {
+            let map = image.slot_map(id.topic).into_iter();
+            let sources = map.flat_map(|map| map.sources(id.partition.get()));
+            let start_of = |(source, _)| self.starts.get(&partition_of(id.topic, source)).copied();
+            let starts = Vec::from_iter(sources.map(start_of));
+            let is_at_end = |start: &Option<Start>| matches!(start, Some(Start::AtEnd(_)));
+            let start = match added.end {
+                Some(end) if starts.iter().all(is_at_end) => Start::AtEnd(end),
+                _ if starts.contains(&Some(Start::Elsewhere)) || is_overdue(added.since) => {
+                    Start::Elsewhere
+                }
+                _ => return true,
+            };
+            self.starts.entry(*id).or_insert(start);
+            false
+        });
+    }
+
+    fn on_scanned(
+        &mut self,
+        id: PartitionId,
+        scanned: Range<Offset>,
+        fetched: &FetchedPartition,
+        now: Monotonic,
+    ) {
+        let (end, has_record) = skip_gap(scanned.start, fetched);
+        let earlier = self.gaps.get(&id);
+        let earlier = earlier.filter(|gap| gap.offsets.end == scanned.start);
+        let gap = Gap {
+            offsets: earlier.map_or(scanned.start, |gap| gap.offsets.start)..end,
+            scanned_at: now,
+        };
+        self.gaps.insert(id, gap);
+        if !has_record && scanned.start < end && end < scanned.end {
+            let question = Question::NextRecord {
+                from: end,
+                cutover: scanned.end,
+            };
+            self.queued.push_back((id, question));
+        }
+    }
+}
+
+impl Group {
+    pub(super) fn positions(&self) -> Positions<'_> {
+        Positions {
+            offsets: &self.offsets,
+            progress: &self.progress,
+        }
+    }
+
+    /// Forgets the starts once the group has no members, because the next ones choose their own.
+    pub(super) fn forget_starts_if_empty(&mut self) {
+        if self.phase == Phase::Empty {
+            self.progress.starts.clear();
+            self.progress.topics_at_end.clear();
+            self.progress.added.clear();
+        }
+    }
+
+    /// Notes that a member may now choose its position in the `requested` partitions that have no offset. Returns
+    /// whether there are new ones.
+    pub(super) fn expect_starts(
+        &mut self,
+        requested: &[PartitionId],
+        image: &Image,
+        ctx: &Context<'_>,
+    ) -> bool {
+        if self.phase == Phase::Empty
+            || image.feature_level() < FeatureLevel::KEY_ORDER
+            || !holds(Rule::StartAtEndNoticed)
+        {
+            return false;
+        }
+        let (since, count) = (ctx.now.monotonic, self.progress.starts.len());
+        let mut free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
+        for &id in requested {
+            let Some(topic) = image.topic(id.topic) else {
+                continue;
+            };
+            if !topic.keeps_key_order()
+                || self.positions().committed(id).is_some()
+                || self.progress.starts.contains_key(&id)
+                || self.initial_offset(id, image).is_some()
+            {
+                continue;
+            }
+            let is_first = !self.has_topic(id.topic)
+                && self
+                    .progress
+                    .starts
+                    .range(topic_range(id.topic))
+                    .next()
+                    .is_none();
+            let entries = if is_first { topic.partitions.len() } else { 1 };
+            let Some(rest) = free_bytes.checked_sub(entries * ENTRY_BYTES) else {
+                break;
+            };
+            free_bytes = rest;
+            if is_first {
+                self.expect_added_starts(topic, since);
+            }
+            let start = Start::Unknown {
+                since,
+                leader_epoch: leader_epoch(id, image),
+            };
+            self.progress.starts.insert(id, start);
+        }
+        self.progress.starts.len() > count
+    }
+
+    fn expect_added_starts(&mut self, topic: &Topic, since: Monotonic) {
+        let Some(map) = &topic.slot_map else { return };
+        let undrained = self.positions().undrained(topic);
+        for index in (0..topic.partition_count()).filter(|index| map.epoch_of(*index) > 0) {
+            let added = Added {
+                since,
+                end: None,
+                is_withheld: undrained.contains(&index),
+            };
+            self.progress
+                .added
+                .insert(partition_of(topic.id, index), added);
+        }
+    }
+
+    /// The starts that a commit of `committed` must also store (invariant 1).
+    pub(super) fn unstored_starts(&self, committed: &[OffsetToCommit]) -> Vec<OffsetToCommit> {
+        // An append in progress may have later offsets.
+        if self.progress.starts.is_empty() || self.is_busy() {
+            return Vec::new();
+        }
+        let committed = BTreeSet::from_iter(committed.iter().map(|entry| entry.partition));
+        let unstored = self.progress.starts.keys().filter(|id| {
+            !self.offsets.contains_key(id)
+                && !committed.contains(id)
+                && committed.range(topic_range(id.topic)).next().is_some()
+                && !self.pending_offsets.is_unstable(Some(&[**id]))
+        });
+        let entries = unstored.filter_map(|id| {
+            Some(OffsetToCommit {
+                partition: *id,
+                offset: self.progress.start_of(*id)?.into(),
+                leader_epoch: None,
+                metadata: String::new(),
+            })
+        });
+        entries.take(STARTS_PER_COMMIT_MAX).collect()
+    }
+
+    /// Starts a round of probes, unless one is in progress. Returns whether the group needs further rounds.
+    pub(super) fn plan_probes(&mut self, image: &Image, now: Monotonic) -> bool {
+        self.forget_starts_if_empty();
+        self.progress.resolve(image, now);
+        if self.progress.in_flight > 0 || !self.progress.queued.is_empty() {
+            return true;
+        }
+        let mut questions = VecDeque::new();
+        let added = self.progress.added.iter();
+        let unmeasured = added.filter(|(_, added)| added.end.is_none());
+        questions.extend(unmeasured.map(|(id, _)| (*id, Question::End)));
+        let mut is_waiting = !self.progress.added.is_empty();
+        for (id, start) in &self.progress.starts {
+            if let Start::Unknown { since, .. } = start {
+                is_waiting = true;
+                let is_due = now.ms_since(*since) >= START_WAIT_MS.start;
+                questions.extend(is_due.then_some((*id, Question::Start)));
+            }
+        }
+        for (id, unfinished) in self.unfinished_sources(image) {
+            is_waiting |= self.phase != Phase::Empty;
+            let is_recent = self.progress.gaps.get(&id).is_some_and(|gap| {
+                gap.offsets.end == unfinished.start
+                    && now.ms_since(gap.scanned_at) < SCAN_INTERVAL_MS
+            });
+            let question = Question::NextRecord {
+                from: unfinished.start,
+                cutover: unfinished.end,
+            };
+            questions.extend((!is_recent && holds(Rule::GapFinished)).then_some((id, question)));
+        }
+        self.progress
+            .gaps
+            .retain(|id, _| image.topic(id.topic).is_some());
+        self.progress.queued = questions;
+        is_waiting
+    }
+
+    /// The probes to send now (invariant 3). Also updates the size of the group.
+    pub(super) fn next_probes(&mut self) -> Vec<Probe> {
+        let progress = &mut self.progress;
+        let count = (PROBES_IN_FLIGHT_MAX - progress.in_flight).min(progress.queued.len());
+        progress.in_flight += count;
+        let entries = progress.starts.len() + progress.added.len() + progress.gaps.len();
+        self.bytes = self.bytes - progress.accounted_bytes + entries * ENTRY_BYTES;
+        progress.accounted_bytes = entries * ENTRY_BYTES;
+        let probe = |(partition, question)| Probe {
+            group: self.id.clone(),
+            partition,
+            question,
+        };
+        progress.queued.drain(..count).map(probe).collect()
+    }
+
+    /// Processes the result of a probe. One that has failed is repeated in a later round.
+    pub(super) fn on_probe(
+        &mut self,
+        probe: &Probe,
+        result: RequestResult,
+        image: &Image,
+        now: Monotonic,
+    ) {
+        let (id, progress) = (probe.partition, &mut self.progress);
+        // The group may have been deleted and created again.
+        progress.in_flight = progress.in_flight.saturating_sub(1);
+        match (probe.question, result) {
+            (Question::End, Ok(Response::OffsetFound(found))) => {
+                if let Some(added) = progress.added.get_mut(&id) {
+                    added.end = added.end.or(found.offset);
+                }
+            }
+            (Question::Start, Ok(Response::Query(QueryResponse::DescribeReaders(starts)))) => {
+                self.on_reader_starts(id, &starts, image, now);
+            }
+            (Question::NextRecord { from, cutover }, Ok(Response::Fetched(parts))) => {
+                if let Some(fetched) = parts.first() {
+                    progress.on_scanned(id, from..cutover, fetched, now);
+                }
+            }
+            _ => {}
+        }
+        if self.progress.in_flight == 0 && self.progress.queued.is_empty() {
+            self.progress.resolve(image, now);
+        }
+    }
+
+    /// Enforces invariant 2.
+    fn on_reader_starts(
+        &mut self,
+        id: PartitionId,
+        starts: &[ReaderStart],
+        image: &Image,
+        now: Monotonic,
+    ) {
+        let Some(&Start::Unknown {
+            since,
+            leader_epoch: epoch,
+        }) = self.progress.starts.get(&id)
+        else {
+            return;
+        };
+        let age_ms_max = now.ms_since(since) + PROBE_DELAY_MS;
+        let readers = self.readers();
+        let own = starts
+            .iter()
+            .filter(|start| start.age_ms <= age_ms_max && readers.contains(&start.reader));
+        // Any other position sorts before the ends.
+        let lowest = own.map(|start| start.end).min();
+        let start = match lowest {
+            // A new leader has not seen all lookups.
+            _ if leader_epoch(id, image) != epoch => Start::Elsewhere,
+            Some(Some(end)) => Start::AtEnd(end),
+            Some(None) => Start::Elsewhere,
+            None => return,
+        };
+        if matches!(start, Start::AtEnd(_)) {
+            self.progress.topics_at_end.insert(id.topic);
+        }
+        self.progress.starts.insert(id, start);
+    }
+
+    /// The ids under which partition leaders may know the members.
+    fn readers(&self) -> BTreeSet<ReaderId> {
+        let mut readers = BTreeSet::new();
+        let mut add = |member_id: &str, client_id: &str, client_host: &str| {
+            readers.insert(ReaderId::of_member(member_id));
+            readers.insert(ReaderId::of_client(client_id, client_host));
+        };
+        for (id, member) in &self.members {
+            add(id, &member.client_id, &member.client_host);
+        }
+        if let Some(group) = &self.incremental {
+            group.for_each_client(add);
+        }
+        readers
+    }
+
+    pub(super) fn describe_progress(&self, image: &Image) -> GroupProgress {
+        let mut withheld = Vec::new();
+        for topic in self.grown_topics(image) {
+            let waits = self.positions().waits(topic);
+            for waits in waits.chunk_by(|a, b| a.withheld.partition == b.withheld.partition) {
+                let open = waits.iter().find(|wait| !wait.is_over());
+                withheld.push(open.unwrap_or(&waits[0]).withheld);
+            }
+        }
+        let gaps = self.progress.gaps.iter();
+        GroupProgress {
+            withheld,
+            gaps: gaps.map(|(id, gap)| (*id, gap.offsets.clone())).collect(),
+        }
+    }
+
+    /// For each source that the group may read, the offsets that withheld partitions wait for.
+    fn unfinished_sources(&self, image: &Image) -> BTreeMap<PartitionId, Range<Offset>> {
+        let mut sources = BTreeMap::new();
+        for topic in self.grown_topics(image) {
+            for wait in self.positions().waits(topic) {
+                let WithheldPartition {
+                    source, position, ..
+                } = wait.withheld;
+                if let Some(cutover) = wait.withheld.cutover_offset
+                    && position < cutover
+                    && !wait.is_source_withheld
+                {
+                    let id = partition_of(topic.id, source.get());
+                    sources.entry(id).or_insert(position..cutover);
+                }
+            }
+        }
+        sources
+    }
+
+    /// The topics with a slot map that the group reads or has offsets of.
+    fn grown_topics<'a>(&self, image: &'a Image) -> Vec<&'a Topic> {
+        if self
+            .incremental
+            .as_ref()
+            .is_some_and(|group| group.is_share())
+        {
+            return Vec::new();
+        }
+        let mut ids = BTreeSet::from_iter(self.withheld.iter().flat_map(BTreeMap::keys).copied());
+        ids.extend(self.incremental.iter().flat_map(|group| group.topic_ids()));
+        let mut next = self.offsets.keys().next();
+        while let Some(id) = next {
+            ids.insert(id.topic);
+            let later = self.offsets.range(*topic_range(id.topic).end()..);
+            next = later
+                .map(|(id, _)| id)
+                .find(|later| later.topic != id.topic);
+        }
+        let topics = ids.into_iter().filter_map(|id| image.topic(id));
+        topics.filter(|topic| topic.slot_map.is_some()).collect()
+    }
+}
+
+/// The end of the offsets from `from` that have no committed record, and whether such a record follows.
+fn skip_gap(from: Offset, fetched: &FetchedPartition) -> (Offset, bool) {
+    let fetched = match &fetched.result {
+        Ok(fetched) => fetched,
+        Err(error) => return (from.max(error.log_start_offset.unwrap_or(from)), false),
+    };
+    let (mut end, mut visibility) = (from, fetched.visibility());
+    let chunks = fetched.batches.iter().cloned();
+    for batch in chunks.flat_map(corelog_batch::batches) {
+        let Ok((header, bytes)) = batch else { break };
+        if visibility.is_visible(&header, &bytes) && header.record_count > 0 {
+            return (end, true);
+        }
+        end = end.max(Offset::from_wire(header.next_offset()).unwrap_or(end));
+    }
+    (end, false)
+}
+
+fn partition_of(topic: TopicId, index: u32) -> PartitionId {
+    PartitionId {
+        topic,
+        partition: PartitionIndex(index),
+    }
+}
+
+fn leader_epoch(id: PartitionId, image: &Image) -> Option<LeaderEpoch> {
+    Some(image.partition(id)?.leader_epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use bytes::Bytes;
+    use corelog_batch::transaction::EndMarker;
+    use corelog_batch::{BatchBuilder, BatchOptions};
+
+    use super::*;
+    use crate::rejection::Rejection;
+    use crate::request::{FetchRejection, Fetched};
+    use crate::transaction::aborted_in;
+
+    fn source() -> PartitionId {
+        partition_of(TopicId([1; 16]), 0)
+    }
+
+    /// A response with one batch per character: a record, an aborted record or a marker.
+    fn fetched(from: i64, kinds: &str) -> FetchedPartition {
+        let batch = |(offset, kind)| {
+            let mut builder = BatchBuilder::new(BatchOptions {
+                producer_id: 7,
+                producer_epoch: 0,
+                base_sequence: 0,
+                transactional: kind == 'a',
+                ..BatchOptions::default()
+            });
+            builder.append(1, None, None, &[]).unwrap();
+            let marker = EndMarker {
+                is_commit: false,
+                serial: None,
+            };
+            let mut bytes = match kind {
+                'm' => marker.to_batch(7, 0, 1).unwrap().to_vec(),
+                _ => builder.build().unwrap().to_vec(),
+            };
+            corelog_batch::stamp(&mut bytes, offset, 0);
+            Bytes::from(bytes)
+        };
+        let batches = Vec::from_iter((from..).zip(kinds.chars()).map(batch));
+        FetchedPartition {
+            partition: source(),
+            result: Ok(Fetched {
+                aborted: aborted_in(&batches, |_, _| true),
+                high_watermark: Offset(100),
+                log_start_offset: Offset::ZERO,
+                batches,
+                diverging: None,
+                preferred_replica: None,
+                last_stable_offset: None,
+            }),
+        }
+    }
+
+    #[test]
+    fn gap_spans_deleted_records_markers_and_aborted_records() {
+        let deleted = FetchedPartition {
+            partition: source(),
+            result: Err(FetchRejection {
+                rejection: Rejection::OffsetOutOfRange(None),
+                log_start_offset: Some(Offset(5)),
+                high_watermark: None,
+            }),
+        };
+        let mut progress = Progress::default();
+        for (from, response, follow_ups) in [
+            (2, deleted, 1),
+            (5, fetched(5, "ma"), 1),
+            (7, fetched(7, "amrm"), 0),
+        ] {
+            progress.on_scanned(source(), Offset(from)..Offset(11), &response, Monotonic(0));
+            assert_eq!(progress.queued.drain(..).count(), follow_ups);
+        }
+        for (committed, finished) in [(1, 1), (2, 9), (8, 9), (9, 9), (10, 10)] {
+            let stored = StoredOffset {
+                offset: Offset(committed).into(),
+                leader_epoch: None,
+                metadata: String::new(),
+                commit_time_ms: 1,
+            };
+            let positions = Positions {
+                offsets: &BTreeMap::from([(source(), stored)]),
+                progress: &progress,
+            };
+            assert_eq!(positions.finished(source()), Offset(finished));
+        }
+    }
+}

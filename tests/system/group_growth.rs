@@ -1,0 +1,170 @@
+//! When a consumer group gets an added partition, and where it starts to read it (`docs/partitions.md`).
+
+use corelog_client::core::StartAt;
+use corelog_tests::wait;
+use serde_json::{Value, json};
+
+use crate::delivery::transactions::transact;
+use crate::delivery::{Fixture, payloads};
+use crate::partitions::{block_on, classic_member, commit, grow, key_of};
+
+fn ordered_topic(fixture: &Fixture) {
+    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+}
+
+fn withheld(fixture: &Fixture, group: &str) -> Value {
+    fixture.get(&format!("/v1/groups/{group}"))["withheld"].clone()
+}
+
+/// An HTTP member of the group `g`, which never commits by itself.
+struct Member<'a> {
+    fixture: &'a Fixture,
+    joined: Value,
+}
+
+impl<'a> Member<'a> {
+    fn join(fixture: &'a Fixture) -> Self {
+        let joined = fixture.post("/v1/groups/g/members:join", json!({ "topics": ["t"] }));
+        Self { fixture, joined }
+    }
+
+    fn fence(&self) -> Value {
+        json!({ "member_id": self.joined["member_id"], "generation": self.joined["generation"] })
+    }
+
+    fn fetch(&self, from: &str) -> Vec<Value> {
+        let mut body = self.fence();
+        (body["from"], body["max_wait_ms"]) = (json!(from), json!(0));
+        self.fixture.fetch("g", body)
+    }
+
+    fn wait_for_both_partitions(&mut self) {
+        let body = json!({ "topics": ["t"], "member_id": self.joined["member_id"] });
+        wait::until("the member gets the added partition", || {
+            self.joined = self.fixture.post("/v1/groups/g/members:join", body.clone());
+            self.joined["assignment"][0]["partitions"] == json!([0, 1])
+        });
+    }
+}
+
+#[test]
+fn markers_and_aborted_records_do_not_withhold_a_partition() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    transact(&fixture, "t", &[(&key, "1")], true);
+    transact(&fixture, "t", &[(&key, "aborted")], false);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "2")]);
+
+    let mut member = Member::join(&fixture);
+    let expected =
+        json!([{ "topic": "t", "partition": 1, "source": 0, "cutover_offset": 4, "position": 0 }]);
+    wait::until("the partition is withheld", || {
+        withheld(&fixture, "g") == expected
+    });
+    let bootstrap = fixture.cluster.addresses().join(",");
+    let described = crate::readme::run("corelog group describe g", &bootstrap);
+    let note = "t/1 is withheld until the group commits offset 4 of partition 0; it is at 0.";
+    assert!(described.contains(note), "{described}");
+    commit(&fixture, "g", member.fence(), 0, 1);
+    member.wait_for_both_partitions();
+    assert_eq!(withheld(&fixture, "g"), json!([]));
+
+    commit(&fixture, "reader", json!({}), 0, 1);
+    let fetch = json!({ "topic": "t", "isolation": "read_committed", "max_wait_ms": 200 });
+    wait::until("a reader without membership gets the partition", || {
+        payloads(&fixture.fetch("reader", fetch.clone())) == ["2"]
+    });
+
+    commit(&fixture, "classic", json!({}), 0, 1);
+    block_on(async {
+        let mut consumer = classic_member(&bootstrap, "classic", StartAt::Latest).await;
+        loop {
+            let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
+            if batch.unwrap().unwrap().partition == 1 {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn new_group_at_the_latest_offset_skips_the_history_of_added_partitions() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "before growth")]);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "history")]);
+    let bootstrap = fixture.cluster.addresses().join(",");
+    block_on(async {
+        let mut consumer = classic_member(&bootstrap, "g", StartAt::Latest).await;
+        let deadline = std::time::Instant::now() + wait::TIMEOUT;
+        let assigned = || {
+            let (_, group) = fixture.request("GET", "/v1/groups/g", &Value::Null);
+            group["members"][0]["assignment"][0]["partitions"].clone()
+        };
+        while assigned() != json!([0, 1]) {
+            assert!(std::time::Instant::now() < deadline, "{}", assigned());
+            assert!(consumer.next(100).await.unwrap().is_none());
+        }
+        fixture.publish("t", &[(&key, "new")]);
+        let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
+        let value = batch.unwrap().unwrap().records[0].value.clone();
+        assert_eq!(value.as_deref(), Some(&b"new"[..]));
+    });
+}
+
+#[test]
+fn start_at_the_latest_offset_is_stored_with_the_next_commit() {
+    let fixture = Fixture::zones();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "before growth")]);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "history")]);
+    let mut member = Member::join(&fixture);
+    assert!(member.fetch("latest").is_empty());
+    member.wait_for_both_partitions();
+    fixture.publish("t", &[(&key, "new")]);
+    assert_eq!(payloads(&member.fetch("latest")), ["new"]);
+    wait::until("the start is stored", || {
+        commit(&fixture, "g", member.fence(), 0, 1);
+        fixture.get("/v1/groups/g")["partitions"][1]["committed_offset"] == 1
+    });
+}
+
+#[test]
+fn group_that_has_read_nothing_gets_a_partition_that_is_added_later() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "history")]);
+    let mut member = Member::join(&fixture);
+    assert!(member.fetch("latest").is_empty());
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "new")]);
+    member.wait_for_both_partitions();
+    assert_eq!(payloads(&member.fetch("latest")), ["new"]);
+}
+
+#[test]
+fn kafka_consumer_starts_an_added_partition_at_its_log_start() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "deleted")]);
+    fixture.publish("t", &[(&key, "kept")]);
+    let offsets = json!({ "offsets": [{ "partition": 1, "offset": 1 }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+    commit(&fixture, "g", json!({}), 0, 0);
+    let bootstrap = fixture.cluster.addresses().join(",");
+    block_on(async {
+        let mut consumer = classic_member(&bootstrap, "g", StartAt::Latest).await;
+        let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
+        let value = batch.unwrap().unwrap().records[0].value.clone();
+        assert_eq!(value.as_deref(), Some(&b"kept"[..]));
+    });
+}
