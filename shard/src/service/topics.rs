@@ -15,9 +15,11 @@ use corelog_runtime::timeout;
 use super::{Routing, Service};
 use crate::mesh::{ToSupport, TopicResult};
 
-/// How long an operation waits for the leaders of new partitions. There may be thousands, and one
-/// may depend on an unavailable zone.
-const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an operation waits for the leaders of new partitions. There may be thousands, and the brokers may be busy.
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same while a broker is down, because a partition may then have no leader until it returns.
+const DEGRADED_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Service {
     /// Passes `visit` the topics after the name `after` that the principal may describe, in name
@@ -142,6 +144,15 @@ impl Service {
         let service = self.with_routing(Routing::Cluster);
         let partitions = (0..partitions).map(PartitionIndex);
         let elected = service.wait_for_leaders(topic, partitions);
-        timeout(LEADER_WAIT_TIMEOUT, elected).await;
+        let is_degraded = self.shard.image(|image| {
+            let mut brokers = image.brokers();
+            brokers.any(|(_, broker)| broker.fenced && !broker.is_decommissioned())
+        });
+        let limit = if is_degraded {
+            DEGRADED_LEADER_WAIT_TIMEOUT
+        } else {
+            LEADER_WAIT_TIMEOUT
+        };
+        timeout(limit, elected).await;
     }
 }
