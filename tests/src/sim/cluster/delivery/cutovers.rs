@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use corelog_batch::BatchHeader;
+use corelog_batch::transaction::EndMarker;
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::controller::{TopicChange, TopicDefaults, change_topic};
 use corelog_engine::disk::DiskLevel;
@@ -148,15 +150,39 @@ impl World {
             let committed = self.groups.highest_commit(group, sibling(id, source));
             let committed =
                 committed.max(self.highest_transactional_commit(group, sibling(id, source)));
-            ensure(
-                offset.is_some_and(|it| it.get() <= committed),
-                DRAINING,
-                || format!("{group} has {id}, and committed {committed} of {offset:?} in {source}"),
-            )?;
+            let next = self.next_record(sibling(id, source), committed);
+            ensure(offset.is_some_and(|it| it.get() <= next), DRAINING, || {
+                format!("{group} has {id}, and committed {committed} of {offset:?} in {source}")
+            })?;
             self.trace.cover("assignment of an added partition");
             self.check_assigned(group, sibling(id, source))?;
         }
         Ok(())
+    }
+
+    /// The first offset from `from` that may hold a record which is neither deleted nor aborted.
+    fn next_record(&self, id: PartitionId, from: u64) -> u64 {
+        let replicas = self.brokers.iter().filter_map(|broker| broker.replica(id));
+        let starts = replicas.map(|(_, replica, _)| replica.describe().log_start_offset.get());
+        let observed = self.ledger.history(id).map(|log| log.log_start_offset);
+        let mut next = starts.chain(observed).fold(from, u64::max);
+        while let Some(batch) = self.invariants.batch_at(id, next)
+            && let Ok(header) = BatchHeader::parse(&batch.bytes)
+        {
+            let mut later = self.invariants.committed_from(id, batch.end);
+            let marker = later.find_map(|committed| {
+                let marker = BatchHeader::parse(&committed.batch.bytes).ok()?;
+                EndMarker::parse(&marker, &committed.batch.bytes)
+                    .filter(|_| marker.producer_id == header.producer_id)
+            });
+            let is_aborted = header.attributes.is_transactional()
+                && marker.is_some_and(|marker| !marker.is_commit);
+            if !is_aborted && !header.attributes.is_control() {
+                break;
+            }
+            next = batch.end;
+        }
+        next
     }
 
     /// Checks that the keys of each added partition end below the cutover offsets of its sources, and that share
