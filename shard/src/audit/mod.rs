@@ -33,6 +33,9 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 /// The share of one tenant in a file of actions, in bytes.
 const TENANT_BYTES_MAX: u64 = FILE_BYTES_MAX / 8;
 
+/// The initial capacity of an entry, in bytes.
+const TYPICAL_LINE_BYTES: usize = 256;
+
 /// The name and the limits of one of the two logs.
 #[derive(Debug)]
 struct Kind {
@@ -103,17 +106,24 @@ impl Queue {
 
     fn format(&self, event: &str, fields: &[(&str, &dyn Display)]) -> String {
         let (time_ms, broker) = (clock::wall().0, self.broker);
-        let mut line = format!(r#"{{"time_ms":{time_ms},"broker":{broker},"event":"{event}""#);
+        // One request can cause thousands of entries, so the buffers rarely grow.
+        let mut line = String::with_capacity(TYPICAL_LINE_BYTES);
+        let mut buffer = BoundedText {
+            text: String::with_capacity(TYPICAL_LINE_BYTES / 4),
+            bytes_max: self.kind.value_bytes_max,
+        };
+        let _ = write!(
+            line,
+            r#"{{"time_ms":{time_ms},"broker":{broker},"event":"{event}""#
+        );
         for (name, value) in fields {
-            let mut buffer = BoundedText {
-                text: String::new(),
-                bytes_max: self.kind.value_bytes_max,
-            };
+            buffer.text.clear();
             if write!(buffer, "{value}").is_err() {
                 buffer.text += "...";
             }
             if !buffer.text.is_empty() {
-                line += &format!(r#","{name}":{}"#, serde_json::Value::from(buffer.text));
+                let text = serde_json::Value::from(buffer.text.as_str());
+                let _ = write!(line, r#","{name}":{text}"#);
             }
         }
         line + "}\n"
