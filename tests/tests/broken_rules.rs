@@ -10,7 +10,9 @@ use corelog_tests::sim::cluster::{objects, transactions};
 use corelog_tests::sim::features::{Feature, Selection};
 use corelog_tests::sim::{Run, Workload, search};
 
-use Runs::{Cutovers, Delivery, Payloads, Replicated, Scripted, Tiering, Transactions};
+use Runs::{
+    Cutovers, Delivery, GrownGroups, Payloads, Replicated, Scripted, Tiering, Transactions,
+};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -27,6 +29,8 @@ enum Runs {
     Replicated,
     Delivery,
     Cutovers,
+    /// Consumer groups on a topic that grows.
+    GrownGroups,
     Tiering,
     Payloads,
     Transactions,
@@ -103,9 +107,9 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::ExpiryCounted => (delivery::COUNTS, Delivery),
         Rule::ReceiptOfLease => (delivery::RECEIPTS, Delivery),
         Rule::CommittedSettlement => (delivery::DURABILITY, Delivery),
-        Rule::ForwardedHeadersRemoved => (delivery::IDENTITY, Delivery),
-        Rule::SuspectsSplit => (delivery::STARVATION, Delivery),
-        Rule::WorkerReserved => (delivery::ATTEMPTS, Delivery),
+        Rule::ForwardedHeadersRemoved => (delivery::FORWARDING, Delivery),
+        Rule::SuspectsSplit => (delivery::SUSPECTS, Scripted("expired-batch")),
+        Rule::WorkerReserved => (delivery::BYSTANDERS, Scripted("suspect-beside-other-lease")),
         Rule::ParkedBlocksKey => (delivery::KEY_ORDER, Delivery),
         Rule::LeaseSurvivesFailover => (delivery::LEASES, Delivery),
         Rule::LeaseLimit => (delivery::ATTEMPTS, Delivery),
@@ -175,16 +179,17 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::PlaceholderOfEpoch => (transactions::COMPACTED_COPIES, Transactions),
         Rule::TailFlushedFirst | Rule::FlushedBeforeRetired => (STORED, Replicated),
         Rule::RecordsCanceled => (STORED, Scripted("journaled-tail-is-truncated")),
-        Rule::LeasedMessageCopied => (delivery::COMPLETION, Delivery),
-        Rule::LostNackReported => (delivery::COMPLETION, Delivery),
-        Rule::IdleExpiryCounted => (delivery::COUNTS, Delivery),
-        Rule::DelayWithinRetention => (delivery::COMPLETION, Delivery),
-        Rule::TombstoneDelivered => (delivery::COMPLETION, Delivery),
-        Rule::GapFinished => (cutovers::DRAINING, Cutovers),
-        Rule::StartAtEndNoticed => (cutovers::DRAINING, Cutovers),
-        Rule::MovedKeyRejected | Rule::NarrowedBeforeAppend => (cutovers::MOVED_KEYS, Cutovers),
-        Rule::SourcesCommitted => (cutovers::DRAINING, Cutovers),
-        Rule::VersionedCutover => (delivery::KEY_ORDER, Cutovers),
+        Rule::LeasedMessageCopied => (delivery::NACKS, Scripted("nack-after-deletion")),
+        Rule::LostNackReported => (delivery::NACKS, Scripted("nack-after-deletion")),
+        Rule::IdleExpiryCounted => (delivery::LOSSES, Scripted("deletion-without-workers")),
+        Rule::DelayWithinRetention => (delivery::DELAYS, Scripted("delay-beyond-retention")),
+        Rule::TombstoneDelivered => (delivery::TOMBSTONES, Scripted("tombstone-behind-retry")),
+        Rule::GapFinished => (cutovers::RELEASE, GrownGroups),
+        Rule::StartAtEndNoticed => (cutovers::RELEASE, GrownGroups),
+        Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
+        Rule::NarrowedBeforeAppend => (cutovers::ONE_PARTITION, Cutovers),
+        Rule::SourcesCommitted => (cutovers::DRAINING, GrownGroups),
+        Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
         Rule::DrainedByKey => (delivery::STARVATION, Cutovers),
         Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Cutovers),
@@ -211,7 +216,11 @@ fn is_detected(rule: Rule) -> bool {
         ),
         Cutovers => combined(
             &[Feature::ShareGroups, Feature::Growth],
-            &[Feature::ConsumerGroups, Feature::Delays, Feature::Retention],
+            &[Feature::Delays, Feature::Retention],
+        ),
+        GrownGroups => combined(
+            &[Feature::ConsumerGroups, Feature::Growth],
+            &[Feature::Transactions],
         ),
         Tiering => combined(
             &[Feature::Tiering],

@@ -50,6 +50,10 @@ const SITUATIONS: &[&str] = &[
     // Growth.
     "growth without a cutover",
     "repeated cutover",
+    "conflicting partitioner",
+    "partitioner other than murmur2",
+    "group that commits its last record",
+    "group that starts at the end",
     "moved slot",
     "rejected moved key",
     "draining",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES,
-    STARVATION, Status,
+    STARVATION, Status, TOMBSTONES,
 };
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
@@ -14,7 +14,19 @@ impl History {
     /// # Errors
     /// The first other unfinished message.
     pub fn check_progress(&self) -> CheckResult {
-        let has_paused_keys = self.statuses.last().is_some_and(|it| it.paused_keys > 0);
+        self.check_progress_after(&[])
+    }
+
+    /// Like [`History::check_progress`], for a partition whose keys may have been in `earlier` partitions.
+    ///
+    /// # Errors
+    /// The first other unfinished message.
+    pub fn check_progress_after(&self, earlier: &[&Self]) -> CheckResult {
+        let mut statuses = earlier
+            .iter()
+            .chain([&self])
+            .filter_map(|history| history.statuses.last());
+        let has_paused_keys = statuses.any(|status| status.paused_keys > 0);
         let invariant = if has_paused_keys {
             STARVATION
         } else {
@@ -22,8 +34,13 @@ impl History {
         };
         for offset in self.unfinished_offsets() {
             let sequence = self.policy.sequence(&self.messages[&offset].content.key);
-            let is_blocked = self.dead_letters.iter().any(|DeadLetter { message, .. }| {
-                message.offset < offset && self.policy.sequence(&message.content.key) == sequence
+            let own = self
+                .dead_letters
+                .iter()
+                .filter(|letter| letter.message.offset < offset);
+            let mut preceding = own.chain(earlier.iter().flat_map(|history| &history.dead_letters));
+            let is_blocked = preceding.any(|DeadLetter { message, .. }| {
+                self.policy.sequence(&message.content.key) == sequence
             });
             if sequence.is_none() || !is_blocked {
                 return Err(self.unfinished(invariant, offset));
@@ -42,6 +59,7 @@ impl History {
         if let Some(offset) = self.unfinished_offsets().next() {
             return Err(self.unfinished(COMPLETION, offset));
         }
+        self.check_tombstones()?;
         self.check_redrives()?;
         self.check_lag()?;
         match self.statuses.last() {
@@ -69,6 +87,28 @@ impl History {
         );
         let details = format!("offset {offset} is unfinished: {message:?}, last delivery {last:?}");
         Violation::new(invariant, details)
+    }
+
+    /// Checks that compaction has not removed the last message of a key that the group knows.
+    fn check_tombstones(&self) -> CheckResult {
+        if self.policy.is_shadow || !self.resets.is_empty() {
+            return Ok(());
+        }
+        for &offset in self.tombstones.range(self.log_start_offset..) {
+            let key = &self.messages[&offset].content.key;
+            let mut later = self.messages.range(offset + 1..);
+            let mut deliveries = self.deliveries.iter();
+            let is_needed = !later.any(|(_, message)| message.content.key == *key)
+                && deliveries.any(|delivery| delivery.message.content.key == *key);
+            // The response with its only delivery may have been lost.
+            let is_handled = self.deliveries_of(offset).next().is_some()
+                || self.dead_letters_of(offset).next().is_some()
+                || self.skipped_us(offset).is_some();
+            if is_needed && !is_handled {
+                return Err(self.unfinished(TOMBSTONES, offset));
+            }
+        }
+        Ok(())
     }
 
     fn check_redrives(&self) -> CheckResult {
@@ -192,16 +232,23 @@ impl History {
         let gaps = self.gaps.range(self.start_offset..);
         let compacted = gaps
             .clone()
-            .filter(|offset| self.messages.contains_key(offset));
+            .filter(|offset| self.messages.contains_key(offset))
+            .count();
         check(
             COUNTS,
             "skipped",
             status.skipped,
             skipped.count(),
-            self.skips.len() + compacted.count(),
+            self.skips.len() + compacted,
         )?;
         let deleted = self.log_start_offset.saturating_sub(self.start_offset);
-        check(COUNTS, "expired", status.expired, 0, deleted as usize)?;
+        check(
+            COUNTS,
+            "expired",
+            status.expired,
+            0,
+            deleted as usize + compacted,
+        )?;
         // A skipped message may also count as dead-lettered.
         let started = status.end_offset.saturating_sub(self.start_offset) + status.redriven;
         let ended = (status.acked + status.dead_lettered + status.expired) as usize;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The interval in which an operation can take effect.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
     /// When the request was sent.
     pub start_us: u64,
@@ -273,6 +273,8 @@ pub struct History {
     /// The offsets of markers and of hidden aborted records, which are not messages, and those that
     /// compaction had removed when a broker read them.
     pub gaps: BTreeSet<u64>,
+    /// The offsets of the messages that delete their key, except for aborted ones.
+    pub tombstones: BTreeSet<u64>,
     /// The deliveries. Those in lost responses may be missing.
     pub deliveries: Vec<Delivery>,
     /// The dead letters.

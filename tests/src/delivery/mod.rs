@@ -44,3 +44,19 @@ pub const STARVATION: &str = "a paused key does not block other keys";
 pub const ADMISSION: &str = "a settlement is not rejected for a quota or for disk pressure";
 /// Invariant 8.
 pub const LAG: &str = "the lag includes every unfinished message";
+/// Invariant 9.
+pub const BYSTANDERS: &str = "only a message that failed by itself is dead-lettered";
+/// A crash of a worker does not slow its group to one message per fetch.
+pub const SUSPECTS: &str = "suspects are isolated in few fetches, between other messages";
+/// Under `converge-by-version`, also across partitions.
+pub const VERSIONS: &str = "the versions of a key ascend";
+/// The alternative is an error that tells the worker of the loss.
+pub const NACKS: &str = "an applied nack leads to a retry or a dead letter";
+/// The alternative is the rejection of the publish.
+pub const DELAYS: &str = "an accepted delayed message is delivered";
+/// Whether or not workers fetch.
+pub const LOSSES: &str = "a lost message is counted";
+/// Compaction keeps it for the group.
+pub const TOMBSTONES: &str = "a worker that received a value also receives its tombstone";
+/// On every attempt.
+pub const FORWARDING: &str = "a worker can publish a message with the headers that it received";

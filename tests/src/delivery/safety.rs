@@ -5,8 +5,9 @@ use std::mem::discriminant;
 
 use super::inference::ROUNDING_US;
 use super::{
-    ADMISSION, ATTEMPTS, Action, Cause, DEAD_LETTERS, DURABILITY, DeadLetter, Delivery, History,
-    IDENTITY, KEY_ORDER, LEASES, MEMORY, Order, RECEIPTS, REDRIVES, Received, Reply,
+    ADMISSION, ATTEMPTS, Action, BYSTANDERS, Cause, DEAD_LETTERS, DURABILITY, DeadLetter, Delivery,
+    History, IDENTITY, KEY_ORDER, LEASES, MEMORY, Order, RECEIPTS, REDRIVES, Received, Reply,
+    VERSIONS,
 };
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
@@ -250,6 +251,9 @@ impl History {
     /// The first delivery that overtakes a message of `earlier`.
     pub fn check_follows(&self, earlier: &Self) -> Result<bool, Violation> {
         let mut has_moved_key = false;
+        if self.policy.has_versions {
+            return self.check_versions(earlier);
+        }
         if self.policy.is_shadow || self.policy.order == Order::Unordered {
             return Ok(false);
         }
@@ -264,6 +268,22 @@ impl History {
                     format!("{first:?} overtakes offset {offset} of an earlier partition")
                 })?;
                 has_moved_key = true;
+            }
+        }
+        Ok(has_moved_key)
+    }
+
+    fn check_versions(&self, earlier: &Self) -> Result<bool, Violation> {
+        let mut has_moved_key = false;
+        for new in &self.deliveries {
+            let key = &new.message.content.key;
+            for old in &earlier.deliveries {
+                if key.is_some() && old.message.content.key == *key {
+                    ensure(old.version < new.version, VERSIONS, || {
+                        format!("{old:?} of an earlier partition is followed by {new:?}")
+                    })?;
+                    has_moved_key = true;
+                }
             }
         }
         Ok(has_moved_key)
@@ -303,6 +323,12 @@ impl History {
             ensure(has_history, IDENTITY, details)?;
             if delivered.attempt == message.attempt {
                 self.check_cause(delivery, message)?;
+                let mut all = self.deliveries.iter();
+                let has_companion = all.any(|other| {
+                    other.span == delivery.span && other.message.offset != message.offset
+                });
+                let has_expired = message.last_error == Some(Cause::LeaseExpired);
+                ensure(!(has_expired && has_companion), BYSTANDERS, details)?;
             }
         }
         Ok(())

@@ -22,7 +22,7 @@ pub enum Feature {
     ShareGroups,
     /// A member of a consumer group committed an offset.
     ConsumerGroups,
-    /// A share group held a message until its delivery time.
+    /// A worker received a message that was delayed by more than a second.
     Delays,
     /// The topic got more partitions.
     Growth,

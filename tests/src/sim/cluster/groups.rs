@@ -215,7 +215,7 @@ impl Member {
     }
 }
 
-fn partitions_of(topics: &[TopicAssignment]) -> impl Iterator<Item = PartitionId> {
+pub(super) fn partitions_of(topics: &[TopicAssignment]) -> impl Iterator<Item = PartitionId> {
     topics.iter().flat_map(|it| {
         it.partitions.iter().map(|index| PartitionId {
             topic: it.topic,

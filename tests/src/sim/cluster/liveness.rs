@@ -61,6 +61,7 @@ impl World {
             })?;
         }
         self.check_still_uncommitted(&uncommitted)?;
+        self.check_new_groups()?;
         self.drain_compaction()?;
         self.drain_store()
     }
@@ -172,6 +173,7 @@ impl World {
         self.eventually("all publishes complete", |world| world.publishes_complete())?;
         self.drain_transactions()?;
         self.drain_share_groups()?;
+        self.check_key_placement()?;
         let partitions = self.consensus.image.partitions();
         let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
         for partition in partitions {
@@ -248,7 +250,7 @@ impl World {
     }
 
     /// Waits until the broker has completed a request. Returns the response if it succeeded.
-    fn await_response(&mut self, id: RequestId) -> Result<Option<Response>, Violation> {
+    pub(super) fn await_response(&mut self, id: RequestId) -> Result<Option<Response>, Violation> {
         self.eventually("a request completes", |world| {
             !world.requests.contains_key(&id)
         })?;

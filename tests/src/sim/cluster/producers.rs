@@ -200,8 +200,12 @@ impl World {
             self.trace.cover("rejected upload");
             producer.reset();
         }
-        if rejection == Rejection::WrongPartition && window_index.is_some() {
-            self.trace.cover("rejected moved key");
+        if is_misplaced(rejection) && window_index.is_some() {
+            self.trace.cover(if rejection == Rejection::WrongPartition {
+                "rejected moved key"
+            } else {
+                "conflicting partitioner"
+            });
             producer.reset();
         }
         if !is_sequence_error(rejection) {
@@ -221,6 +225,14 @@ impl World {
             || format!("{pending:?}: {rejection:?} at window index {window_index:?}"),
         )
     }
+}
+
+/// Whether a batch was rejected for good because of one of its keys.
+pub(super) fn is_misplaced(rejection: Rejection) -> bool {
+    matches!(
+        rejection,
+        Rejection::WrongPartition | Rejection::PartitionerConflict(_)
+    )
 }
 
 pub(super) fn is_sequence_error(rejection: Rejection) -> bool {

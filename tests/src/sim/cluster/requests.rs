@@ -14,9 +14,10 @@ use super::calls::Call;
 use super::clients::{Route, SCENARIO_CLIENT};
 use super::consumers::PendingFetch;
 use super::delivery::PendingShareRequest;
+use super::delivery::cutovers::DEFAULT_PARTITIONERS;
 use super::groups::PendingGroupRequest;
 use super::objects::{ObjectRequest, is_upload_error};
-use super::producers::is_sequence_error;
+use super::producers::{is_misplaced, is_sequence_error};
 use super::readers::ReferenceScan;
 use super::trace_format;
 use super::transactions::PendingTransactionRequest;
@@ -48,6 +49,8 @@ pub enum RequestKind {
     Transaction(PendingTransactionRequest),
     /// A request from a core.
     Call(Box<Call>),
+    /// A request whose sender checks the response.
+    Unchecked,
 }
 
 /// A request that awaits its response.
@@ -118,6 +121,21 @@ impl World {
         id
     }
 
+    /// Sends a request to the leader of a partition, and waits for it. Returns the response if it succeeded.
+    pub(super) fn ask(
+        &mut self,
+        partition: PartitionId,
+        request: Request,
+    ) -> Result<Option<Response>, Violation> {
+        let Some(route) = self.route(partition) else {
+            return Ok(None);
+        };
+        let kind = RequestKind::Unchecked;
+        let pending = PendingRequest::new(SCENARIO_CLIENT, route, partition, 5_000, kind);
+        let id = self.send_request(pending, request);
+        self.await_response(id)
+    }
+
     /// Delivers a request to its broker.
     pub(super) fn on_request(&mut self, id: RequestId, mut request: Request) -> CheckResult {
         let Some(mut pending) = self.requests.get(&id).cloned() else {
@@ -159,6 +177,7 @@ impl World {
                     .and_then(|it| self.reference_scan(find, it));
             }
             (Request::ShareFetch(fetch), _) => fetch.wait_until.0 += now.0,
+            (_, RequestKind::Unchecked) => {}
             (_, RequestKind::Transaction(expected)) => self.on_transaction_request(expected),
             (Request::Group(group), _) => pending.kind = self.on_group_request(&pending, group),
             _ => {}
@@ -255,6 +274,7 @@ impl World {
                 self.observe_call(&pending, call, &response)?;
                 self.respond_to_call(broker, call.caller, response.clone());
             }
+            RequestKind::Unchecked => {}
             _ => self.check_response(&pending, &response)?,
         }
         // The response may be lost in transit.
@@ -375,7 +395,7 @@ impl World {
         self.check_leader(broker, partition, published.leader_epoch)
     }
 
-    /// Records batches whose rejection guarantees that they are never stored. Only a moved key also excludes a retry.
+    /// Records batches whose rejection guarantees that they are never stored. Only a misplaced key also excludes a retry.
     fn record_rejection(&mut self, sent: &[BatchIndex], rejection: Rejection) {
         let is_definitive = matches!(
             rejection,
@@ -391,9 +411,7 @@ impl World {
         ) || is_upload_error(rejection);
         let is_idempotent =
             |index: &BatchIndex| self.ledger.sent(*index).batch.producer_sequence.is_some();
-        if is_definitive && !sent.iter().any(is_idempotent)
-            || rejection == Rejection::WrongPartition
-        {
+        if is_definitive && !sent.iter().any(is_idempotent) || is_misplaced(rejection) {
             self.clients.rejected.extend(sent);
         }
     }
@@ -424,8 +442,13 @@ impl World {
             Rejection::NotEnoughReplicasAfterAppend
             | Rejection::RequestTimedOut
             | Rejection::StorageFull => is_publish,
-            Rejection::WrongPartition | Rejection::SlotPaused => {
-                is_publish && self.plan.administrator.growths > 0
+            Rejection::PartitionerConflict(_) => {
+                let has_conflicts = self.plan.messages.other_hash_one_in > 0;
+                return ensure(has_conflicts, DEFAULT_PARTITIONERS, details);
+            }
+            Rejection::WrongPartition => is_publish && self.plan.administrator.growths > 0,
+            Rejection::SlotPaused | Rejection::PartitionerUndecided => {
+                is_publish && self.plan.has_keyed_messages()
             }
             Rejection::OffsetNotAvailable if is_replicated => true,
             Rejection::PolicyViolation | Rejection::NotEnoughReplicas(_) => is_replicated,

@@ -1,37 +1,45 @@
-//! Cutovers of the source topic. Producers publish each key to the partition that owns it, share groups must
-//! deliver a key in order across partitions, and consumer groups must not get a partition before its sources are drained.
+//! The placement of keys, and the growth of the source topic. Producers publish each key to the partition that their
+//! partitioner chooses, and share groups must deliver a key in order across partitions.
 
 use std::collections::BTreeSet;
 
-use corelog_batch::BatchHeader;
-use corelog_batch::transaction::EndMarker;
+use corelog_batch::KeyHash;
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::controller::{TopicChange, TopicDefaults, change_topic};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
 use corelog_engine::request::Publish;
+use corelog_engine::share::Contract;
 
 use super::messages;
 use crate::sim::cluster::combined::SOURCE_TOPIC;
 use crate::sim::cluster::world::World;
 use crate::sim::features::Feature;
-use crate::sim::violation::{CheckResult, ensure};
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
+/// The promise of a topic with an order or version contract, whichever clients publish.
+pub const ONE_PARTITION: &str = "a key changes its partition only in a cutover";
+/// The promise to an application that uses one client library.
+pub const DEFAULT_PARTITIONERS: &str = "a default partitioner works without configuration";
 /// The invariant of the sources' leaders.
 pub const MOVED_KEYS: &str = "a source has no moved key at or above its cutover offset";
 /// The invariant of group coordinators.
 pub const DRAINING: &str = "a group gets an added partition only after it has drained the sources";
+/// The promise to a consumer group, however its client commits.
+pub const RELEASE: &str = "a group that has finished the sources gets the added partitions";
+/// The promise to a new consumer group.
+pub const NO_HISTORY: &str = "a group that starts at the latest offset gets no earlier record";
 
 const PARTITIONS_MAX: u32 = 4;
 
-fn sibling(id: PartitionId, index: u32) -> PartitionId {
+pub(super) fn sibling(id: PartitionId, index: u32) -> PartitionId {
     let partition = PartitionIndex(index);
     PartitionId { partition, ..id }
 }
 
 impl World {
-    fn slot_map(&self) -> Option<&SlotMap> {
+    pub(super) fn slot_map(&self) -> Option<&SlotMap> {
         self.topic_named(SOURCE_TOPIC)?.slot_map.as_deref()
     }
 
@@ -104,16 +112,27 @@ impl World {
         }
     }
 
-    /// Whether a producer with the current metadata sends `key` to the partition.
-    pub(in crate::sim::cluster) fn key_filter(
-        &self,
-        id: PartitionId,
-    ) -> impl Fn(&str) -> bool + use<> {
+    /// Whether the producer of the next batch, which has the current metadata, sends `key` to the partition.
+    pub(super) fn key_filter(&mut self, id: PartitionId) -> impl Fn(&str) -> bool + use<> {
+        let plan = &self.plan.messages;
         let topic = self.consensus.image.topic(id.topic);
         let topic = topic.filter(|_| !self.plan.features.is_empty());
-        let table = topic.map(|it| it.current_slots().routing().table);
+        let table = topic.map(|topic| {
+            let table = topic.current_slots().table().clone();
+            let Some(candidates) = topic.checked_hashes() else {
+                return table;
+            };
+            table.with_hash(if plan.other_hash_one_in == 0 {
+                plan.hash
+            } else if !self.in_liveness_phase && self.rng.one_in(plan.other_hash_one_in) {
+                self.rng.pick(&KeyHash::ALL)
+            } else {
+                candidates.preferred()
+            })
+        });
         move |key| {
-            (table.as_ref()).is_none_or(|it| it.partition_of(key.as_bytes()) == id.partition.0)
+            let table = table.as_ref();
+            table.is_none_or(|table| table.partition_of(key.as_bytes()) == id.partition.0)
         }
     }
 
@@ -125,7 +144,9 @@ impl World {
         let topic = self.rng.pick(&cores).state.image().topic(id.topic)?;
         let bytes = publish.batches.bytes().clone();
         let mut validator = BatchValidator::new(bytes, PublishRules::PERMISSIVE);
-        validator.check_keys(topic.key_routing()?, id.partition.0, None);
+        let plan = &self.plan.messages;
+        let client_default = (plan.other_hash_one_in == 0).then_some(plan.hash);
+        validator.check_keys(topic.key_routing()?, id.partition.0, client_default);
         while let Ok(Progress::More) = validator.step(1 << 20) {}
         validator.key_check()
     }
@@ -139,77 +160,55 @@ impl World {
         cutovers.all(|it| it.2.is_some())
     }
 
-    /// Checks that a group that receives a partition may have committed the cutover offsets of all its ancestors.
-    pub(in crate::sim::cluster) fn check_assigned(
-        &mut self,
-        group: &str,
-        id: PartitionId,
-    ) -> CheckResult {
-        let map = self.consensus.image.slot_map(id.topic).into_iter();
-        for (source, offset) in Vec::from_iter(map.flat_map(|it| it.sources(id.partition.0))) {
-            let committed = self.groups.highest_commit(group, sibling(id, source));
-            let committed =
-                committed.max(self.highest_transactional_commit(group, sibling(id, source)));
-            let next = self.next_record(sibling(id, source), committed);
-            ensure(offset.is_some_and(|it| it.get() <= next), DRAINING, || {
-                format!("{group} has {id}, and committed {committed} of {offset:?} in {source}")
-            })?;
-            self.trace.cover("assignment of an added partition");
-            self.check_assigned(group, sibling(id, source))?;
+    /// The keys of the committed batches from offset `from`.
+    fn committed_keys(&self, id: PartitionId, from: u64) -> Result<BTreeSet<String>, Violation> {
+        let mut keys = BTreeSet::new();
+        for committed in self.invariants.committed_from(id, from) {
+            let records = messages::decode(&committed.batch.bytes)?;
+            keys.extend(
+                records
+                    .iter()
+                    .filter_map(|record| record.to_message().content.key),
+            );
         }
-        Ok(())
+        Ok(keys)
     }
 
-    /// The first offset from `from` that may hold a record which is neither deleted nor aborted.
-    fn next_record(&self, id: PartitionId, from: u64) -> u64 {
-        let replicas = self.brokers.iter().filter_map(|broker| broker.replica(id));
-        let starts = replicas.map(|(_, replica, _)| replica.describe().log_start_offset.get());
-        let observed = self.ledger.history(id).map(|log| log.log_start_offset);
-        let mut next = starts.chain(observed).fold(from, u64::max);
-        while let Some(batch) = self.invariants.batch_at(id, next)
-            && let Ok(header) = BatchHeader::parse(&batch.bytes)
-        {
-            let mut later = self.invariants.committed_from(id, batch.end);
-            let marker = later.find_map(|committed| {
-                let marker = BatchHeader::parse(&committed.batch.bytes).ok()?;
-                EndMarker::parse(&marker, &committed.batch.bytes)
-                    .filter(|_| marker.producer_id == header.producer_id)
-            });
-            let is_aborted = header.attributes.is_transactional()
-                && marker.is_some_and(|marker| !marker.is_commit);
-            if !is_aborted && !header.attributes.is_control() {
-                break;
-            }
-            next = batch.end;
-        }
-        next
-    }
-
-    /// Checks that the keys of each added partition end below the cutover offsets of its sources, and that share
-    /// groups have finished their earlier messages first.
-    pub(super) fn check_cutovers(&mut self) -> CheckResult {
-        let Some(map) = self.slot_map().cloned() else {
+    /// Checks that a key is in two partitions only if a cutover has moved it, and then ends below the cutover offset.
+    pub(in crate::sim::cluster) fn check_key_placement(&mut self) -> CheckResult {
+        let Some(topic) = self.topic_named(SOURCE_TOPIC) else {
             return Ok(());
         };
-        let keys = |id, from| -> Result<BTreeSet<String>, _> {
-            let mut keys = BTreeSet::new();
-            for it in self.invariants.committed_from(id, from) {
-                let records = messages::decode(&it.batch.bytes)?;
-                keys.extend(records.iter().filter_map(|it| it.to_message().content.key));
-            }
-            Ok(keys)
-        };
+        if topic.slot_map.is_none() && topic.settings.contract() == Contract::DeadLetter {
+            return Ok(());
+        }
+        let (map, hashes) = (topic.current_slots(), topic.checked_hashes());
         for id in self.source_partitions() {
+            let (keys, lineage) = (self.committed_keys(id, 0)?, map.lineage(id.partition.0));
+            for other in (0..id.partition.0).filter(|other| !lineage.contains(other)) {
+                let shared = &keys & &self.committed_keys(sibling(id, other), 0)?;
+                ensure(shared.is_empty(), ONE_PARTITION, || {
+                    format!("{id} and partition {other} have {shared:?}")
+                })?;
+            }
             for (source, offset) in map.original_sources(id.partition.0) {
                 let offset = offset.unwrap_or_default();
-                let late = &keys(id, 0)? & &keys(sibling(id, source), offset.get())?;
+                let late = &keys & &self.committed_keys(sibling(id, source), offset.get())?;
                 ensure(late.is_empty(), MOVED_KEYS, || {
                     format!("{id} and partition {source} from {offset} have {late:?}")
                 })?;
             }
         }
+        let is_narrowed = hashes.is_some_and(|hashes| hashes.preferred() != KeyHash::Murmur2);
+        self.trace
+            .cover_if(is_narrowed, "partitioner other than murmur2");
+        Ok(())
+    }
+
+    /// Checks that share groups have kept the order and the versions of the keys that have moved.
+    pub(super) fn check_moved_keys(&mut self) -> CheckResult {
         for (log, added) in &self.shares.logs {
-            for (_, earlier) in self.shares.logs.range(sibling(*log, 0)..*log) {
+            for earlier in self.shares.earlier(*log) {
                 let is_compared = added.history.check_follows(&earlier.history)?;
                 self.trace.cover_if(is_compared, "delivery of a moved key");
             }

@@ -4,7 +4,7 @@
 use corelog_engine::ids::PartitionId;
 use corelog_engine::share::{RedriveState, Stall};
 
-use super::Observed;
+use super::{Observed, ShareGroups};
 use crate::delivery::COMPLETION;
 use crate::sim::cluster::world::World;
 use crate::sim::violation::{CheckResult, ensure};
@@ -12,44 +12,46 @@ use crate::sim::violation::{CheckResult, ensure};
 /// The interval between checks, in microseconds.
 const POLL_INTERVAL_US: u64 = 500_000;
 
+/// Checks that only messages behind a paused one are unfinished, also if that one is in an earlier partition.
+fn check_progress(shares: &ShareGroups, observed: &Observed) -> CheckResult {
+    // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
+    let is_at_limit = |Observed { status, .. }: &Observed| {
+        status.stall == Some(Stall::StateLimit)
+            && status.paused_keys + status.held_keys + status.delayed > 1
+    };
+    // A source at its limit has unread messages, which may have any key.
+    if is_at_limit(observed) || shares.earlier(observed.log).any(is_at_limit) {
+        return Ok(());
+    }
+    let earlier = shares.earlier(observed.log).map(|earlier| &earlier.history);
+    observed
+        .history
+        .check_progress_after(&Vec::from_iter(earlier))
+}
+
 impl World {
     /// Checks that all groups finish all messages. Producers must have stopped.
     pub(in crate::sim::cluster) fn drain_share_groups(&mut self) -> CheckResult {
         if self.shares.logs.is_empty() {
             return Ok(());
         }
-        self.check_histories(|it| it.history.check_safety())?;
-        self.await_deliveries(|world, _| {
-            world.check_histories(
-                |Observed {
-                     history, status, ..
-                 }| {
-                    // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
-                    let is_at_limit = status.stall == Some(Stall::StateLimit)
-                        && status.paused_keys + status.held_keys + status.delayed > 1;
-                    // A paused key in a source holds back that key, or an added partition under `pause-partition`.
-                    if is_at_limit || status.held_keys > 0 || status.stall == Some(Stall::Draining)
-                    {
-                        Ok(())
-                    } else {
-                        history.check_progress()
-                    }
-                },
-            )
-        })?;
+        self.check_histories(|_, observed| observed.history.check_safety())?;
+        self.await_deliveries(|world, _| world.check_histories(check_progress))?;
         self.shares.is_draining = true;
         self.await_deliveries(|world, since_us| {
             let mut logs = world.shares.logs.iter();
             let busy = logs.find(|(log, it)| !world.is_idle(**log, it, since_us));
             let busy = busy.map(|(_, it)| (it.group, it.source));
-            world.check_histories(|it| {
-                ensure(busy != Some((it.group, it.source)), COMPLETION, || {
-                    "the group is not idle".into()
-                })
+            world.check_histories(|_, observed| {
+                ensure(
+                    busy != Some((observed.group, observed.source)),
+                    COMPLETION,
+                    || "the group is not idle".into(),
+                )
             })
         })?;
-        self.check_histories(|it| it.history.check_complete())?;
-        self.check_cutovers()
+        self.check_histories(|_, observed| observed.history.check_complete())?;
+        self.check_moved_keys()
     }
 
     /// Runs until `check` passes. It receives the time since which no message was delivered or skipped,
@@ -64,7 +66,7 @@ impl World {
         while let Err(violation) = check(self, since_us) {
             if self.now_us > deadline_us.min(since_us + self.plan.liveness_timeout_us) {
                 return self
-                    .check_histories(|it| it.history.check_safety())
+                    .check_histories(|_, observed| observed.history.check_safety())
                     .and(Err(violation));
             }
             let (before, until_us) = (progress(self), self.now_us + POLL_INTERVAL_US);

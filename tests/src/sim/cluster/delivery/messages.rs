@@ -6,15 +6,16 @@ use std::str::FromStr;
 use bytes::Bytes;
 use corelog_batch::headers::{self, dead_letter};
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
+use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::share::LeasedRange;
 
-use crate::delivery::{Cause, Content, Message, Received};
+use crate::delivery::{Cause, Content, FORWARDING, Message, Received};
 use crate::sim::batches::{self, GeneratedBatch, ProducerSequence};
 use crate::sim::cluster::broker::WALL_BASE_MS;
 use crate::sim::cluster::combined::SOURCE_TOPIC;
 use crate::sim::cluster::world::World;
-use crate::sim::violation::Violation;
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
 /// The number of further keys that a producer tries if none of those in use belongs to its partition.
 const SPARE_KEYS: u64 = 64;
@@ -113,6 +114,7 @@ pub(super) fn failure(content: &Content) -> Option<Cause> {
 #[derive(Debug)]
 pub(super) struct Record {
     pub offset: u64,
+    pub is_tombstone: bool,
     timestamp_ms: u64,
     content: Content,
     headers: BTreeMap<String, String>,
@@ -139,6 +141,7 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
                 .filter(|(name, _)| !name.starts_with("corelog."));
             records.push(Record {
                 offset: record.offset(&header) as u64,
+                is_tombstone: record.value.is_none(),
                 timestamp_ms: record.timestamp_ms(&header) as u64,
                 content: Content {
                     key: record.key.map(text),
@@ -155,6 +158,44 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
 impl Record {
     pub fn header<T: FromStr>(&self, name: &str) -> Option<T> {
         self.headers.get(name)?.parse().ok()
+    }
+
+    /// Whether its producer delayed it by more than a second.
+    pub fn is_delayed(&self) -> bool {
+        self.header::<u64>(headers::DELIVER_AT) > Some(self.timestamp_ms + 1_000)
+    }
+
+    /// Checks that a worker can publish the record with all its headers, and that the copy has no history.
+    pub fn check_forwarding(&self) -> CheckResult {
+        let mut builder = batches::builder(Codec::None, None);
+        let all = self.headers.iter().map(|(name, value)| HeaderRef {
+            key: name.as_bytes(),
+            value: Some(value.as_bytes()),
+        });
+        let key = self.content.key.as_deref().map(str::as_bytes);
+        let added = builder.append_with(0, key, Some(self.content.value.as_bytes()), all);
+        assert!(added.is_ok(), "{added:?}");
+        let bytes = builder
+            .build()
+            .unwrap_or_else(|error| unreachable!("{error}"));
+        let mut validator = BatchValidator::new(bytes.freeze(), PublishRules::PERMISSIVE);
+        let stored = loop {
+            match validator.step(1 << 20) {
+                Ok(Progress::More) => {}
+                Ok(Progress::Done(verified)) => break decode(verified.bytes())?,
+                Err(error) => {
+                    return ensure(false, FORWARDING, || format!("{error:?} for {self:?}"));
+                }
+            }
+        };
+        let is_plain = stored.iter().all(|copy| {
+            copy.content == self.content
+                && !copy.headers.contains_key(headers::ATTEMPT)
+                && copy.version().is_none()
+        });
+        ensure(is_plain, FORWARDING, || {
+            format!("{self:?} is stored as {stored:?}")
+        })
     }
 
     pub fn version(&self) -> Option<(u64, u64)> {

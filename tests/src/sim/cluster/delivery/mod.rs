@@ -1,6 +1,7 @@
 //! The workload of share groups. Workers and an operator record a [`History`] per retry log, and
 //! [`crate::delivery`] checks it. Source messages and dead letters are taken from committed batches.
 
+mod consumer_groups;
 pub mod cutovers;
 mod liveness;
 mod messages;
@@ -39,6 +40,7 @@ const REQUEST_TIMEOUT_MS: u64 = 1_500;
 #[derive(Debug)]
 struct Observed {
     group: &'static str,
+    log: PartitionId,
     source: PartitionId,
     history: History,
     /// The position of each element of `history.dead_letters`.
@@ -57,6 +59,8 @@ pub(super) struct ShareGroups {
     dead_letter_topics: Vec<TopicId>,
     /// For each of their partitions, the end of the committed batches that have been recorded.
     recorded_ends: BTreeMap<PartitionId, u64>,
+    /// The highest log start offset of each partition that a broker has learned from a call.
+    log_starts: BTreeMap<PartitionId, u64>,
     /// The number of times that the source topic has grown.
     growths: u64,
     /// Set when the operator must resume all paused keys.
@@ -68,6 +72,26 @@ impl ShareGroups {
         self.logs
             .get_mut(&log)
             .unwrap_or_else(|| unreachable!("{log} is not a retry log"))
+    }
+
+    /// The same group's retry logs with lower indexes, which may have had the keys of `log`.
+    fn earlier(&self, log: PartitionId) -> impl Iterator<Item = &Observed> {
+        let earlier = self.logs.range(cutovers::sibling(log, 0)..log);
+        earlier.map(|(_, observed)| observed)
+    }
+
+    fn log_start(&self, partition: PartitionId) -> u64 {
+        self.log_starts.get(&partition).copied().unwrap_or(0)
+    }
+
+    fn record_log_start(&mut self, partition: PartitionId, offset: u64) {
+        let offset = offset.max(self.log_start(partition));
+        self.log_starts.insert(partition, offset);
+        for observed in self.logs.values_mut() {
+            if observed.source == partition {
+                observed.history.log_start_offset = offset;
+            }
+        }
     }
 
     fn logs_of(&self, group: &str) -> Vec<PartitionId> {
@@ -173,6 +197,11 @@ impl World {
                     publish.batches.bytes(),
                 )
             }
+            (Request::DescribePartition(_), Ok(Response::Partition(described))) => {
+                let log_start = described.log_start_offset.get();
+                self.shares.record_log_start(partition, log_start);
+                Ok(())
+            }
             (Request::Fetch(fetch), Ok(Response::Fetched(parts))) => {
                 let log_start = match &parts[0].result {
                     Ok(fetched) => {
@@ -192,6 +221,7 @@ impl World {
                     }
                     Err(rejection) => rejection.log_start_offset.map_or(0, |it| it.get()),
                 };
+                self.shares.record_log_start(partition, log_start);
                 let is_local =
                     (call.caller.broker, call.caller.core) == (pending.broker, pending.core);
                 let is_only_log = self.shares.logs.len() == 1;
@@ -202,8 +232,6 @@ impl World {
                         self.trace.cover_if(log_start > 0, "replay from a snapshot");
                     }
                     if observed.source == partition {
-                        let history = &mut observed.history;
-                        history.log_start_offset = history.log_start_offset.max(log_start);
                         let is_rescan = fetch.partitions[0].offset < observed.status.read_offset;
                         self.trace
                             .cover_if(is_rescan && is_only_log, "source rescan");
@@ -276,7 +304,12 @@ impl World {
     /// Adds the newly committed source messages and dead letters to the histories.
     fn record_committed_messages(&mut self) -> CheckResult {
         for observed in self.shares.logs.values_mut() {
-            let History { messages, gaps, .. } = &mut observed.history;
+            let History {
+                messages,
+                gaps,
+                tombstones,
+                ..
+            } = &mut observed.history;
             let reads_committed = self
                 .plan
                 .delivery
@@ -293,6 +326,14 @@ impl World {
                 } else if !messages.contains_key(&base) {
                     let records = messages::decode(&sent.batch.bytes)?;
                     messages.extend((base..).zip(records.iter().map(messages::Record::to_message)));
+                    let deletions = (base..)
+                        .zip(&records)
+                        .filter(|(_, record)| record.is_tombstone);
+                    tombstones.extend(deletions.map(|(offset, _)| offset));
+                }
+                if self.transactions.is_aborted(index) {
+                    let offsets = base..base + sent.batch.timestamps.len() as u64;
+                    tombstones.retain(|offset| !offsets.contains(offset));
                 }
             }
         }
@@ -307,10 +348,13 @@ impl World {
     }
 
     /// Applies a check to the history of every retry log.
-    fn check_histories(&mut self, check: impl Fn(&Observed) -> CheckResult) -> CheckResult {
+    fn check_histories(
+        &mut self,
+        check: impl Fn(&ShareGroups, &Observed) -> CheckResult,
+    ) -> CheckResult {
         self.record_committed_messages()?;
         self.shares.logs.iter().try_for_each(|(log, observed)| {
-            check(observed).map_err(|Violation { invariant, details }| {
+            check(&self.shares, observed).map_err(|Violation { invariant, details }| {
                 let Observed { group, status, .. } = observed;
                 let (plan, settings) = (&self.plan.delivery, &self.plan.core.share);
                 let context =

@@ -238,6 +238,7 @@ impl World {
                 log,
                 Observed {
                     group,
+                    log,
                     source,
                     history,
                     positions,
@@ -458,9 +459,6 @@ impl World {
         self.trace
             .cover_if(status.stall == Some(Stall::Draining), "draining");
         self.trace.cover_if(status.held_keys > 0, "held key");
-        if status.delayed > 0 {
-            self.trace.reach(Feature::Delays);
-        }
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace
             .cover_if(status.stall == Some(Stall::StateLimit), "state limit");

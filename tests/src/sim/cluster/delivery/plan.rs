@@ -1,5 +1,6 @@
 //! The configuration of a run with share groups.
 
+use corelog_batch::KeyHash;
 use corelog_engine::share::ShareSettings;
 
 use crate::delivery::{Order, Policy};
@@ -14,6 +15,10 @@ use crate::sim::rng::Rng;
 pub struct MessagePlan {
     /// Whether the source topic has the `routed` partitioner.
     pub is_routed: bool,
+    /// The default partitioner of the producers' client library.
+    pub hash: KeyHash,
+    /// One in N batches comes from a client with a random default. The others then follow the topic's partitioner.
+    pub other_hash_one_in: u64,
     /// The number of keys in use at a time.
     pub keys: u64,
     /// After this many batches, the oldest key is never written again.
@@ -83,6 +88,11 @@ impl Plan {
         } else {
             messages.is_routed = features.has(Feature::Growth) && rng.one_in(2);
             messages.keyless_one_in = rng.pick(&[0, 3, 10]);
+        }
+        if !features.has(Feature::DeadLetter) && !messages.is_routed {
+            *settings = configured(settings, &[("corelog.partitioner", "auto")]);
+            messages.hash = rng.pick(&KeyHash::ALL);
+            messages.other_hash_one_in = rng.pick(&[0, 0, 3]);
         }
         if features.has(Feature::Delays) {
             messages.delayed_one_in = rng.pick(&[3, 10]);

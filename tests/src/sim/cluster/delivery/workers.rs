@@ -8,7 +8,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult, Response};
 use corelog_engine::share::{
     self, ErrorClass, Failure, Holder, LeaseId, LeaseRequest, Leased, SessionEnd, SessionId,
-    Settled, ShareAction, ShareFetch, ShareResponse,
+    Settled, ShareAction, ShareFetch, ShareResponse, WorkerId,
 };
 use corelog_engine::time::Monotonic;
 
@@ -202,7 +202,7 @@ impl World {
         let request = Request::ShareFetch(ShareFetch {
             logs,
             lease: (!self.rng.one_in(10)).then_some(lease),
-            worker: None,
+            worker: lease.session.map(|_| WorkerId(client as u32)),
             // The broker's clock is added on arrival.
             wait_until: Monotonic(self.rng.pick(&[0, 200_000, 1_000_000])),
         });
@@ -425,6 +425,11 @@ impl World {
                     self.trace
                         .cover_if(is_copy, "payload delivered after retention");
                     self.check_delivered_reference(&upload_id)?;
+                } else {
+                    record.check_forwarding()?;
+                }
+                if record.is_delayed() {
+                    self.trace.reach(Feature::Delays);
                 }
             }
         }

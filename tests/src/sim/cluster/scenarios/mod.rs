@@ -5,6 +5,7 @@
 //! Scenarios check the same invariants as random runs and end with a liveness phase.
 
 pub mod control_rules;
+pub mod delivery;
 pub mod disks;
 pub mod faults;
 pub mod objects;
@@ -51,6 +52,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     support::SCENARIOS,
     objects::SCENARIOS,
     transactions::SCENARIOS,
+    delivery::SCENARIOS,
     regressions::SCENARIOS,
 ];
 

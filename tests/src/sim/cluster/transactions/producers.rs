@@ -24,7 +24,7 @@ use crate::sim::batches::{ProducerSequence, sequence_after};
 use crate::sim::cluster::clients::Client;
 use crate::sim::cluster::faults::Fault;
 use crate::sim::cluster::objects::is_upload_error;
-use crate::sim::cluster::producers::is_sequence_error;
+use crate::sim::cluster::producers::{is_misplaced, is_sequence_error};
 use crate::sim::cluster::requests::{self, PendingRequest, RequestKind};
 use crate::sim::cluster::world::World;
 use crate::sim::ledger::BatchIndex;
@@ -601,7 +601,7 @@ impl World {
             }
             return Ok(());
         }
-        if rejection == Rejection::WrongPartition || is_upload_error(rejection) {
+        if is_misplaced(rejection) || is_upload_error(rejection) {
             process.abort();
             self.trace.cover("abort after a rejected write");
             return Ok(());

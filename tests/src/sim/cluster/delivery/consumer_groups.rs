@@ -1,0 +1,292 @@
+//! Consumer groups on a topic that has grown. In the safety phase, no group may get an added partition early. In the
+//! liveness phase, two new groups must get all partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_engine::group::{GroupType, MemberHeartbeat};
+use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId};
+use corelog_engine::partition::readers::ReaderId;
+use corelog_engine::request::{
+    Commit, Fetch, FetchPartition, FindOffset, GroupAction, GroupRequest, GroupResponse,
+    MemberFence, OffsetFetch, OffsetQuery, OffsetToCommit, Request, Response,
+};
+use corelog_engine::time::Monotonic;
+use corelog_engine::transaction::Isolation;
+
+use super::cutovers::{DRAINING, NO_HISTORY, RELEASE, sibling};
+use crate::sim::cluster::groups::partitions_of;
+use crate::sim::cluster::world::World;
+use crate::sim::features::Feature;
+use crate::sim::violation::{CheckResult, Violation, ensure};
+
+/// The time within which a group must get all partitions, in microseconds.
+const RELEASE_TIMEOUT_US: u64 = 40_000_000;
+
+/// The only member of a new group.
+struct Newcomer {
+    /// The name of the group, and the member id.
+    name: &'static str,
+    epoch: i32,
+    owned: BTreeSet<PartitionId>,
+    /// The offset that it has committed, or from which it reads.
+    positions: BTreeMap<PartitionId, u64>,
+}
+
+/// Why the run of a [`Newcomer`] ended early.
+enum Interruption {
+    /// A request failed, so the group may have lost what it had done.
+    FailedRequest,
+    Violation(Violation),
+}
+
+impl From<Violation> for Interruption {
+    fn from(violation: Violation) -> Self {
+        Self::Violation(violation)
+    }
+}
+
+/// Chooses the position of a newly assigned partition.
+type Start = fn(&mut World, &Newcomer, PartitionId) -> Result<u64, Interruption>;
+
+impl World {
+    /// Checks that a group that receives a partition may have finished all its ancestors up to their cutover offsets.
+    pub(in crate::sim::cluster) fn check_assigned(
+        &mut self,
+        group: &str,
+        id: PartitionId,
+    ) -> CheckResult {
+        let map = self.consensus.image.slot_map(id.topic).into_iter();
+        for (source, offset) in Vec::from_iter(map.flat_map(|map| map.sources(id.partition.0))) {
+            let source = sibling(id, source);
+            let committed = self.groups.highest_commit(group, source);
+            let committed = committed.max(self.highest_transactional_commit(group, source));
+            let finished = committed.max(self.shares.log_start(source));
+            ensure(
+                offset.is_some_and(|offset| self.records_end(source, offset.get()) <= finished),
+                DRAINING,
+                || format!("{group} has {id}, and committed {committed} of {offset:?} in {source}"),
+            )?;
+            self.trace.cover("assignment of an added partition");
+            self.check_assigned(group, source)?;
+        }
+        Ok(())
+    }
+
+    /// The end of the last batch below `offset` that is neither a marker nor aborted.
+    fn records_end(&self, id: PartitionId, offset: u64) -> u64 {
+        let history = self.ledger.history(id).into_iter();
+        let mut end = offset;
+        for (&base, &index) in history.flat_map(|history| history.by_offset.range(..offset).rev()) {
+            let sent = self.ledger.sent(index);
+            let is_hidden = sent.is_marker || self.transactions.is_aborted(index);
+            if !is_hidden || base + (sent.batch.timestamps.len() as u64) < end {
+                break;
+            }
+            end = base;
+        }
+        end
+    }
+
+    /// Checks that new groups get the added partitions. Producers must have stopped.
+    pub(in crate::sim::cluster) fn check_new_groups(&mut self) -> CheckResult {
+        let has_cutover = self.slot_map().is_some_and(|map| map.epoch() > 0);
+        if !has_cutover || !self.plan.features.has(Feature::ConsumerGroups) {
+            return Ok(());
+        }
+        let lost_response_one_in = std::mem::take(&mut self.plan.lost_response_one_in);
+        if self
+            .run_newcomer("thorough", Self::commit_last_record)?
+            .is_some()
+        {
+            self.trace.cover("group that commits its last record");
+        }
+        if let Some(positions) = self.run_newcomer("latecomer", Self::start_at_end)? {
+            self.trace.cover("group that starts at the end");
+            for (id, position) in positions {
+                let end = self.invariants.committed_end(id);
+                ensure(position == end, NO_HISTORY, || {
+                    format!("the group starts {id} at {position}, which ends at {end}")
+                })?;
+            }
+        }
+        self.plan.lost_response_one_in = lost_response_one_in;
+        Ok(())
+    }
+
+    /// Runs a member until it has all partitions, and returns its positions. Returns `None` if a request has failed
+    /// or a leader has changed, after which a group may have to commit again.
+    fn run_newcomer(
+        &mut self,
+        name: &'static str,
+        start: Start,
+    ) -> Result<Option<BTreeMap<PartitionId, u64>>, Violation> {
+        let mut member = Newcomer {
+            name,
+            epoch: MemberHeartbeat::JOIN,
+            owned: BTreeSet::new(),
+            positions: BTreeMap::new(),
+        };
+        let (epochs, sources) = (self.leader_epochs(), self.source_partitions());
+        let deadline_us = self.now_us + RELEASE_TIMEOUT_US;
+        while member.positions.len() < sources.len() && self.now_us < deadline_us {
+            match self.advance_newcomer(&mut member, &sources, start) {
+                Ok(()) => self.run_for_ms(200)?,
+                Err(Interruption::FailedRequest) => return Ok(None),
+                Err(Interruption::Violation(violation)) => return Err(violation),
+            }
+        }
+        if self.leader_epochs() != epochs {
+            return Ok(None);
+        }
+        ensure(member.positions.len() == sources.len(), RELEASE, || {
+            format!(
+                "{name} has only {:?} of {:?}",
+                member.positions,
+                self.slot_map()
+            )
+        })?;
+        Ok(Some(member.positions))
+    }
+
+    fn leader_epochs(&self) -> Vec<LeaderEpoch> {
+        let partitions = self.consensus.image.partitions();
+        partitions
+            .map(|(_, partition)| partition.leader_epoch)
+            .collect()
+    }
+
+    fn advance_newcomer(
+        &mut self,
+        member: &mut Newcomer,
+        sources: &[PartitionId],
+        start: Start,
+    ) -> Result<(), Interruption> {
+        let heartbeat = GroupAction::MemberHeartbeat(Box::new(MemberHeartbeat {
+            group_type: GroupType::Consumer,
+            member_id: member.name.into(),
+            member_epoch: member.epoch,
+            rebalance_timeout_ms: Some(10_000),
+            pattern: Some(".*".into()),
+            owned: Some(member.owned.clone()),
+            principal: Some(self.principal()),
+            ..MemberHeartbeat::default()
+        }));
+        let GroupResponse::MemberStatus(status) = self.ask_coordinator(member, heartbeat)? else {
+            return Err(Interruption::FailedRequest);
+        };
+        member.epoch = status.member_epoch;
+        if let Some(assignment) = &status.assignment {
+            member.owned = partitions_of(assignment).collect();
+        }
+        for id in sources {
+            if member.owned.contains(id) && !member.positions.contains_key(id) {
+                let position = start(self, member, *id)?;
+                member.positions.insert(*id, position);
+            }
+        }
+        Ok(())
+    }
+
+    fn ask_coordinator(
+        &mut self,
+        member: &Newcomer,
+        action: GroupAction,
+    ) -> Result<GroupResponse, Interruption> {
+        let coordinator = self.consensus.image.group_coordinator(member.name);
+        let coordinator = coordinator.ok_or(Interruption::FailedRequest)?;
+        let request = Request::Group(GroupRequest {
+            tenant: Some(self.plan.tenant_id()),
+            coordinator,
+            group: member.name.into(),
+            action,
+        });
+        match self.ask(coordinator, request)? {
+            Some(Response::Group(response)) => Ok(response),
+            _ => Err(Interruption::FailedRequest),
+        }
+    }
+
+    /// Commits the offset after the last record below the partition's cutover offsets, and not the consumer's position.
+    fn commit_last_record(
+        &mut self,
+        member: &Newcomer,
+        id: PartitionId,
+    ) -> Result<u64, Interruption> {
+        let cutovers = self
+            .slot_map()
+            .into_iter()
+            .flat_map(|map| map.retained_cutovers());
+        let own = cutovers.filter(|(_, source, _)| *source == id.partition.0);
+        let cutover = own.filter_map(|(_, _, offset)| offset).max();
+        let end = self.records_end(id, cutover.unwrap_or_default().get());
+        if end == 0 {
+            return Ok(0);
+        }
+        let commit = GroupAction::Commit(Commit {
+            fence: Some(MemberFence {
+                generation: Generation(member.epoch.cast_unsigned()),
+                member_id: member.name.into(),
+                instance_id: None,
+            }),
+            offsets: vec![OffsetToCommit {
+                partition: id,
+                offset: Offset(end).into(),
+                leader_epoch: None,
+                metadata: String::new(),
+            }],
+        });
+        match self.ask_coordinator(member, commit)? {
+            GroupResponse::Committed(parts) if parts.iter().all(|(_, result)| result.is_ok()) => {
+                Ok(end)
+            }
+            _ => Err(Interruption::FailedRequest),
+        }
+    }
+
+    /// Starts to read as a consumer with `auto.offset.reset=latest` does, and commits nothing.
+    fn start_at_end(&mut self, member: &Newcomer, id: PartitionId) -> Result<u64, Interruption> {
+        let fetch_offsets = GroupAction::FetchOffsets(OffsetFetch {
+            fence: None,
+            partitions: Some(vec![id]),
+            requires_stable: false,
+        });
+        let GroupResponse::Offsets(offsets) = self.ask_coordinator(member, fetch_offsets)? else {
+            return Err(Interruption::FailedRequest);
+        };
+        if let Some(offset) = offsets
+            .first()
+            .and_then(|stored| u64::try_from(stored.offset.0).ok())
+        {
+            return Ok(offset);
+        }
+        let reader = Some(ReaderId::of_member(member.name));
+        let find = Request::FindOffset(FindOffset {
+            partition: id,
+            query: OffsetQuery::Latest,
+            leader_epoch: None,
+            isolation: Isolation::ReadUncommitted,
+            reader,
+        });
+        let Some(Response::OffsetFound(found)) = self.ask(id, find)? else {
+            return Err(Interruption::FailedRequest);
+        };
+        let offset = found.offset.ok_or(Interruption::FailedRequest)?;
+        let fetch = Request::Fetch(Fetch {
+            partitions: vec![FetchPartition {
+                partition: id,
+                offset,
+                bytes_max: 1,
+                leader_epoch: None,
+                last_fetched_epoch: None,
+            }],
+            bytes_min: 0,
+            bytes_max: 1,
+            wait_until: Monotonic::default(),
+            client_zone: None,
+            isolation: Isolation::ReadUncommitted,
+            reader,
+        });
+        self.ask(id, fetch)?.ok_or(Interruption::FailedRequest)?;
+        Ok(offset.get())
+    }
+}
