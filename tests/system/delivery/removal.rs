@@ -55,8 +55,8 @@ impl Fixture {
 }
 
 #[test]
-fn message_that_is_deleted_during_its_lease_survives_a_failover() {
-    let mut fixture = Fixture::zones();
+fn message_that_is_deleted_during_its_lease_survives_a_restart() {
+    let mut fixture = Fixture::standalone();
     let settings = json!({ "corelog.on_failure": "pause-key", "corelog.retry.backoff.ms": "10" });
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
