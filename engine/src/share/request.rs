@@ -55,9 +55,9 @@ pub enum WorkerState {
     /// It holds messages.
     #[n(1)]
     Busy,
-    /// A log with a lower id has also reserved it.
+    /// A log with a lower id has also reserved it, or it has just left without settling its messages.
     #[n(2)]
-    Claimed,
+    Unavailable,
 }
 
 /// Leases messages from retry logs of one core, optionally waiting for them.

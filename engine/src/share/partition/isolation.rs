@@ -21,7 +21,8 @@ use super::state::State;
 use crate::ids::PartitionId;
 use crate::request::{Request, RequestResult, Response};
 use crate::share::{
-    CallToken, ShareAction, ShareContext, ShareEffect, ShareResponse, WorkerId, WorkerState,
+    CallToken, SessionId, ShareAction, ShareContext, ShareEffect, ShareResponse, WorkerId,
+    WorkerState,
 };
 use crate::time::Monotonic;
 
@@ -34,7 +35,7 @@ const ROUND_INTERVAL_MS_MAX: u64 = 1_000;
 const CALLS_MAX: usize = 32;
 /// After this time, a claim proceeds without the logs that are unavailable, in milliseconds. They lease nothing either.
 const UNAVAILABLE_WAIT_MS: u64 = 5_000;
-/// The delay after a claim has yielded to that of another log, in milliseconds.
+/// The delay after a worker was unavailable for a claim, in milliseconds.
 const YIELD_MS: u64 = 100;
 /// Another worker can take the place of one that holds nothing and does not fetch for this long, in milliseconds.
 const IDLE_WORKER_MS: u64 = 1_000;
@@ -42,6 +43,10 @@ const IDLE_WORKER_MS: u64 = 1_000;
 const BUSY_WORKER_MS: u64 = 2_000;
 /// A claim ends if its worker does not fetch for this long, in milliseconds: Kafka's default `max.poll.interval.ms`.
 const ABSENT_WORKER_MS: u64 = 300_000;
+
+/// How long a worker cannot be claimed after a session of it has ended with unsettled messages, in milliseconds. Its
+/// fetches from other brokers are still waiting, and would lease a suspect that nobody processes.
+const DEPARTED_WORKER_MS: u64 = 10_000;
 
 /// The claim of one retry log, and the reservations that it keeps for others.
 #[derive(Debug)]
@@ -52,6 +57,8 @@ pub(super) struct Isolation {
     /// The worker for which other logs may have a reservation of this log.
     announced: Option<WorkerId>,
     reservations: BTreeMap<PartitionId, Reservation>,
+    /// When each worker departed. Every entry stands for at least one lease.
+    departures: BTreeMap<WorkerId, Monotonic>,
     yields_until: Monotonic,
     /// The number of busy workers that were replaced since the last lease.
     replacements: u32,
@@ -122,6 +129,7 @@ impl Isolation {
             round: None,
             announced: None,
             reservations: BTreeMap::new(),
+            departures: BTreeMap::new(),
             yields_until: Monotonic(0),
             replacements: 0,
         }
@@ -135,6 +143,7 @@ impl Isolation {
     pub fn memory_bytes(&self) -> usize {
         let remaining = self.round.as_ref().map(|round| round.remaining.capacity());
         remaining.unwrap_or(0) * size_of::<PartitionId>()
+            + self.departures.len() * 2 * size_of::<(WorkerId, Monotonic)>()
             + self.reservations.len() * 2 * size_of::<(PartitionId, Reservation)>()
     }
 
@@ -191,6 +200,16 @@ impl Isolation {
         self.replacements = 0;
     }
 
+    /// Records that the worker of `session` may have crashed. Must be called before its leases end.
+    pub fn on_session_ended(&mut self, session: SessionId, state: &State, now: Monotonic) {
+        let mut leases = state.window.leased().map(|(_, _, lease)| lease);
+        if let Some(lease) = leases.find(|lease| lease.session == Some(session))
+            && let Some(worker) = lease.worker
+        {
+            self.departures.insert(worker, now);
+        }
+    }
+
     /// Replaces the reservation of the log `claimant`, and returns the state of the worker in this log.
     pub fn reserve(
         &mut self,
@@ -208,8 +227,8 @@ impl Isolation {
             .insert(claimant, Reservation { worker, expires_at });
         let own = self.claim.as_ref().filter(|claim| claim.worker == worker);
         let mut rivals = self.claimants(worker).chain(own.map(|_| self.log));
-        if rivals.any(|rival| rival < claimant) {
-            WorkerState::Claimed
+        if rivals.any(|rival| rival < claimant) || self.departures.contains_key(&worker) {
+            WorkerState::Unavailable
         } else {
             local_state(worker, state)
         }
@@ -234,6 +253,8 @@ impl Isolation {
         let now = cx.now.monotonic;
         self.reservations
             .retain(|_, reservation| now < reservation.expires_at);
+        self.departures
+            .retain(|_, departed_at| now.ms_since(*departed_at) < DEPARTED_WORKER_MS);
         self.claim.take_if(|claim| claim.is_over(state, cx));
         self.advance_round(cx);
         if self.round.is_none() && self.next_round_at(now).is_some_and(|due| due <= now) {
@@ -293,7 +314,7 @@ impl Isolation {
         };
         let is_leased = |claim: &Claim| matches!(claim.stage, Stage::Leased(_));
         let must_yield =
-            round.result == WorkerState::Claimed && !self.claim.as_ref().is_some_and(is_leased);
+            round.result == WorkerState::Unavailable && !self.claim.as_ref().is_some_and(is_leased);
         if must_yield {
             round.remaining.clear();
         }

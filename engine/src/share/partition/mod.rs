@@ -334,6 +334,8 @@ impl SharePartition {
                 cx,
             )),
             ShareAction::EndSession(session, end) => {
+                self.isolation
+                    .on_session_ended(session, state, cx.now.monotonic);
                 settlement::end_session(session, end, state, cx);
                 ShareResponse::Done
             }

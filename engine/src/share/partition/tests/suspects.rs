@@ -1,6 +1,6 @@
 use super::*;
 use crate::ids::{PartitionIndex, TopicId};
-use crate::share::WorkerState;
+use crate::share::{SessionEnd, SessionId, WorkerState};
 
 const WORKER: WorkerId = WorkerId(1);
 
@@ -109,7 +109,10 @@ fn reserved_worker_gets_nothing_until_the_reservation_ends() {
     world.publish("a");
     let held = world.expect([0]);
     assert_eq!(reserve(&mut world, 1, Some(WORKER)), WorkerState::Busy);
-    assert_eq!(reserve(&mut world, 2, Some(WORKER)), WorkerState::Claimed);
+    assert_eq!(
+        reserve(&mut world, 2, Some(WORKER)),
+        WorkerState::Unavailable
+    );
     world.settle(&held, Outcome::Ack);
     assert_eq!(reserve(&mut world, 1, Some(WORKER)), WorkerState::Idle);
     world.publish("b");
@@ -117,4 +120,21 @@ fn reserved_worker_gets_nothing_until_the_reservation_ends() {
     world.expect([]);
     world.sleep(5_000);
     world.expect([1]);
+}
+
+#[test]
+fn worker_that_left_with_unsettled_messages_cannot_be_claimed() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.recipient.worker = Some(WORKER);
+    world.use_session(1);
+    world.publish("a");
+    world.expect([0]);
+    let close = ShareAction::EndSession(SessionId(1), SessionEnd::Closed);
+    world.handle(close).unwrap();
+    assert_eq!(
+        reserve(&mut world, 1, Some(WORKER)),
+        WorkerState::Unavailable
+    );
+    world.sleep(10_000);
+    assert_eq!(reserve(&mut world, 1, Some(WORKER)), WorkerState::Idle);
 }
