@@ -80,6 +80,7 @@ pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -
         count: 0,
         bytes: 0,
         timestamp_ms,
+        is_truncated: None,
     });
     Backlog {
         cursor: old.cursor.min(offset),
@@ -91,6 +92,7 @@ pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -
         } else {
             old.timestamp_ms
         },
+        is_truncated: old.is_truncated,
     }
 }
 

@@ -6,7 +6,7 @@ use core::mem;
 use super::entry::{Backlog, KeyHash};
 
 /// The estimated memory of a backlog and its index entries.
-const BACKLOG_BYTES: usize = 112;
+const BACKLOG_BYTES: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlogs {

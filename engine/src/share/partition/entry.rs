@@ -243,6 +243,9 @@ pub(super) struct Backlog {
     /// The timestamp of the message at or shortly before the cursor.
     #[n(4)]
     pub timestamp_ms: u64,
+    /// Set if a compacted source has deleted a part of the range. Missing messages then count as lost.
+    #[n(5)]
+    pub is_truncated: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, Encode, Decode)]

@@ -77,6 +77,13 @@ impl Rescan {
         if window_capacity(state, cx) == 0 {
             return false;
         }
+        // Expiry comes first, because a pass cannot tell deleted messages from compacted ones.
+        let oldest = state.backlogs.oldest();
+        if oldest.is_some_and(|(_, backlog)| backlog.cursor < source.log_start)
+            && cx.is_source_compacted()
+        {
+            return false;
+        }
         if self.pass.is_none() {
             let Some((cursor, key)) = state.backlogs.pop_rescan() else {
                 return false;
@@ -195,7 +202,11 @@ impl Pass {
         }
         while let Some((key, backlog)) = self.changed.pop_first() {
             let missing = write_backlog(state, key, backlog);
-            state.count_missing(missing, cx);
+            if backlog.is_truncated == Some(true) {
+                state.count_expired(missing);
+            } else {
+                state.count_missing(missing, cx);
+            }
         }
         self.steps += 1;
         self.steps >= PASS_STEPS_MAX || self.backlog(self.key, state).is_none()

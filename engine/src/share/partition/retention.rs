@@ -8,6 +8,7 @@ use super::entry::{Backlog, Entry, Phase, Run};
 use super::rescan::{Rescan, write_backlog};
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{ShareContext, SubscriptionKind};
 
@@ -69,8 +70,14 @@ pub(super) fn expire(
             && backlog.cursor < source.log_start
         {
             rescan.exclude(key);
-            let cursor = source.log_start;
-            let missing = write_backlog(state, key, Backlog { cursor, ..backlog });
+            let is_marked =
+                cx.is_source_compacted() && cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
+            let backlog = Backlog {
+                cursor: source.log_start,
+                is_truncated: is_marked.then_some(true),
+                ..backlog
+            };
+            let missing = write_backlog(state, key, backlog);
             state.count_expired(missing);
         } else if cx.subscription.kind == SubscriptionKind::Share
             && let Lookup::Deleted(end) = source.lookup(state.progress.frontier)

@@ -54,6 +54,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: tombstone_behind_retry,
     },
     Scenario {
+        name: "deletion-behind-retry",
+        description: "a compacted topic deletes a part of the messages that wait for their key",
+        variants: 1,
+        plan: compacted,
+        run: deletion_behind_retry,
+    },
+    Scenario {
         name: "expired-batch",
         description: "a lease of many messages expires while new messages arrive",
         variants: 1,
@@ -91,7 +98,7 @@ fn short_retention() -> Plan {
 fn compacted() -> Plan {
     let configs = [
         ("corelog.on_failure", "pause-key"),
-        ("cleanup.policy", "compact"),
+        ("cleanup.policy", "compact,delete"),
         ("delete.retention.ms", "0"),
         ("min.cleanable.dirty.ratio", "0.01"),
     ];
@@ -193,8 +200,7 @@ impl Queue {
         self.publish_batch(world, batch)
     }
 
-    fn delete_records(self, world: &mut World) -> CheckResult {
-        let end = world.invariants.committed_end(self.source);
+    fn delete_records(self, world: &mut World, end: u64) -> CheckResult {
         let mut response = None;
         if let Some(id) = world.delete_records(SCENARIO_CLIENT, self.source, end) {
             response = world.await_response(id)?;
@@ -322,7 +328,7 @@ fn nack_after_deletion(world: &mut World, variant: u64) -> CheckResult {
     if !has_content {
         restart(world)?;
     }
-    queue.delete_records(world)?;
+    queue.delete_records(world, 1)?;
     world.run_for_ms(1_000)?;
     restart(world)?;
     let result = queue.settle(world, receipt, nack(10))?;
@@ -339,7 +345,7 @@ fn deletion_without_workers(world: &mut World, _: u64) -> CheckResult {
     for key in ["alice", "bob"] {
         queue.publish(world, key, Some("paris"))?;
     }
-    queue.delete_records(world)?;
+    queue.delete_records(world, 2)?;
     world.run_for_ms(10_000)?;
     let expired = queue.expired(world)?;
     ensure(expired == 2, LOSSES, || {
@@ -396,6 +402,24 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
         TOMBSTONES,
         || format!("{delivered:?} are delivered, and the tombstone is at {tombstone}"),
     )
+}
+
+fn deletion_behind_retry(world: &mut World, _: u64) -> CheckResult {
+    let queue = set_up(world)?[0];
+    queue.publish(world, "alice", Some("paris"))?;
+    let receipt = queue.lease_one(world, None, LONG_LEASE_MS)?;
+    let result = queue.settle(world, receipt, nack(10_000))?;
+    world.expect(result.is_ok(), "the nack succeeds")?;
+    for city in ["lisbon", "rome", "oslo"] {
+        queue.publish(world, "alice", Some(city))?;
+    }
+    queue.process(world)?;
+    queue.delete_records(world, 3)?;
+    world.run_for_ms(10_000)?;
+    let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
+    ensure(delivered == [0, 3] && expired == 2, LOSSES, || {
+        format!("{delivered:?} are delivered, and {expired} are counted")
+    })
 }
 
 fn expired_batch(world: &mut World, _: u64) -> CheckResult {
