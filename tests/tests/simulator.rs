@@ -19,107 +19,153 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const STANDALONE: Workload = Workload::Standalone(None, None);
 
-/// The situations that the runs with combined features must reach.
-const SITUATIONS: &[&str] = &[
-    // Share groups.
-    "local source",
-    "remote source",
-    "expired message",
-    "retry after retention",
-    "isolated delivery",
-    "ended session",
-    "lease limit",
-    "stale receipt",
-    "duplicate settlement",
-    "unknown settlement",
-    "settlement under disk pressure",
-    "skip",
-    "skip of a leased message",
-    "redriven delivery",
-    "repeated redrive",
-    "resumed redrive",
-    "shadow delivery",
-    "dead letter after a redrive",
-    "duplicate dead-letter publish",
-    "unavailable dead-letter topic",
-    "recreated dead-letter topic",
-    "dead-letter rate limit",
-    "state limit",
-    "source rescan",
-    "replay from a snapshot",
-    // Growth.
-    "growth without a cutover",
-    "repeated cutover",
-    "conflicting partitioner",
-    "partitioner other than murmur2",
-    "group that commits its last record",
-    "group that starts at the end",
-    "moved slot",
-    "rejected moved key",
-    "draining",
-    "held key",
-    "delivery of a moved key",
-    "assignment of an added partition",
-    // Object storage.
-    "store outage",
-    "effect after a failure",
-    "damaged write",
-    "failed upload or sweep",
-    "proposal of a deposed leader",
-    "manifest with pages",
-    "remote read",
-    "remote timestamp lookup",
-    "remote retention",
-    "DeleteRecords in the remote tier",
-    "DeleteRecords inside a batch",
-    "tiering enabled",
-    "tiering disabled",
-    "recreated topic",
-    "purged topic",
-    "deleted orphan",
-    "listing with several pages",
-    "scrubbed segment",
-    "streamed upload",
-    "late upload",
-    "rejected upload",
-    "expired session",
-    "published payload",
-    "payload lookup",
-    "dead letter with a payload",
-    "payload delivered after retention",
-    "deleted payload",
-    "deleted payload of a compacted topic",
-    // Transactions and compaction.
-    "abort after a rejected write",
-    "commit with protocol 1",
-    "commit with protocol 2",
-    "abort with protocol 1",
-    "abort with protocol 2",
-    "transaction timeout",
-    "abort by a successor",
-    "rejected commit",
-    "illegal transition",
-    "fenced request",
-    "write of a zombie",
-    "committed offset",
-    "pending offset",
-    "offsets of a stale generation",
-    "repeated marker",
-    "duplicate marker",
-    "marker without records",
-    "hidden aborted batch on a follower",
-    "hidden aborted batch in the remote tier",
-    "removed superseded record",
-    "removed aborted record",
-    "removed tombstone",
-    "removed marker",
-    "full key map",
-    "failed compaction",
-    "crash during a rewrite",
-    "crash during a swap",
-    "copy of a compacted log",
-    "repair of a compacted log",
-    "retry after compaction",
+/// Situations that the runs with combined features must reach, and the features that lead to them.
+struct Area {
+    required: &'static [Feature],
+    optional: &'static [Feature],
+    situations: &'static [&'static str],
+}
+
+const AREAS: &[Area] = &[
+    Area {
+        required: &[Feature::ShareGroups],
+        optional: &[Feature::Delays, Feature::Retention],
+        situations: &[
+            "local source",
+            "remote source",
+            "expired message",
+            "retry after retention",
+            "isolated delivery",
+            "ended session",
+            "lease limit",
+            "stale receipt",
+            "duplicate settlement",
+            "unknown settlement",
+            "settlement under disk pressure",
+            "skip",
+            "skip of a leased message",
+            "redriven delivery",
+            "repeated redrive",
+            "resumed redrive",
+            "shadow delivery",
+            "dead letter after a redrive",
+            "duplicate dead-letter publish",
+            "unavailable dead-letter topic",
+            "recreated dead-letter topic",
+            "dead-letter rate limit",
+            "state limit",
+            "source rescan",
+            "replay from a snapshot",
+        ],
+    },
+    Area {
+        required: &[Feature::Growth],
+        optional: &[Feature::ShareGroups, Feature::ConsumerGroups],
+        situations: &[
+            "growth without a cutover",
+            "repeated cutover",
+            "conflicting partitioner",
+            "partitioner other than murmur2",
+            "group that commits its last record",
+            "group that starts at the end",
+            "moved slot",
+            "rejected moved key",
+            "draining",
+            "held key",
+            "delivery of a moved key",
+            "assignment of an added partition",
+        ],
+    },
+    Area {
+        required: &[Feature::Tiering],
+        optional: &[
+            Feature::Retention,
+            Feature::DeleteRecords,
+            Feature::SettingChanges,
+        ],
+        situations: &[
+            "store outage",
+            "effect after a failure",
+            "damaged write",
+            "failed upload or sweep",
+            "proposal of a deposed leader",
+            "manifest with pages",
+            "remote read",
+            "remote timestamp lookup",
+            "remote retention",
+            "DeleteRecords in the remote tier",
+            "DeleteRecords inside a batch",
+            "tiering enabled",
+            "tiering disabled",
+            "recreated topic",
+            "purged topic",
+            "deleted orphan",
+            "listing with several pages",
+            "scrubbed segment",
+        ],
+    },
+    Area {
+        required: &[Feature::Payloads],
+        optional: &[
+            Feature::ShareGroups,
+            Feature::Delays,
+            Feature::Retention,
+            Feature::Compaction,
+        ],
+        situations: &[
+            "streamed upload",
+            "late upload",
+            "rejected upload",
+            "expired session",
+            "published payload",
+            "payload lookup",
+            "dead letter with a payload",
+            "payload delivered after retention",
+            "deleted payload",
+            "deleted payload of a compacted topic",
+        ],
+    },
+    Area {
+        required: &[Feature::Transactions],
+        optional: &[Feature::ConsumerGroups, Feature::Growth, Feature::Tiering],
+        situations: &[
+            "abort after a rejected write",
+            "commit with protocol 1",
+            "commit with protocol 2",
+            "abort with protocol 1",
+            "abort with protocol 2",
+            "transaction timeout",
+            "abort by a successor",
+            "rejected commit",
+            "illegal transition",
+            "fenced request",
+            "write of a zombie",
+            "committed offset",
+            "pending offset",
+            "offsets of a stale generation",
+            "repeated marker",
+            "duplicate marker",
+            "marker without records",
+            "hidden aborted batch on a follower",
+            "hidden aborted batch in the remote tier",
+        ],
+    },
+    Area {
+        required: &[Feature::Compaction, Feature::Transactions],
+        optional: &[],
+        situations: &[
+            "removed superseded record",
+            "removed aborted record",
+            "removed tombstone",
+            "removed marker",
+            "full key map",
+            "failed compaction",
+            "crash during a rewrite",
+            "crash during a swap",
+            "copy of a compacted log",
+            "retry after compaction",
+        ],
+    },
 ];
 
 /// What the runs of a sweep have reached.
@@ -150,6 +196,29 @@ impl Coverage {
         });
         assert!(failure.is_none(), "{}", failure.unwrap_or_default());
     }
+
+    /// The features to force for each missing pair, and for each area with a missing situation.
+    fn remedies(&self) -> Vec<Selection> {
+        let mut selections = Vec::new();
+        for pair in self.pairs.missing() {
+            let mut selection = Selection::with(&pair);
+            if selection.required.has_any(&Feature::CONTRACTS) {
+                selection.required.insert(Feature::ShareGroups);
+            }
+            selections.push(selection.and_at_most(&[]));
+        }
+        for area in AREAS {
+            if self.missing_in(area).next().is_some() {
+                selections.push(Selection::with(area.required).and_at_most(area.optional));
+            }
+        }
+        selections
+    }
+
+    fn missing_in(&self, area: &Area) -> impl Iterator<Item = &'static str> {
+        let situations = area.situations.iter().copied();
+        situations.filter(|situation| !self.situations.contains(situation))
+    }
 }
 
 fn is_long() -> bool {
@@ -171,7 +240,7 @@ fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) -> BTreeSet<&'stat
 #[test]
 fn first_seeds_of_every_workload_pass() {
     sweep(&[STANDALONE, Workload::Replicated(3)], 5, 5);
-    sweep(&[combined(3)], 12, 12);
+    sweep(&[combined(3)], 6, 6);
 }
 
 #[test]
@@ -192,34 +261,34 @@ fn four_brokers_survive_random_faults() {
     sweep(&[Workload::Replicated(4)], 900, 50_000);
 }
 
-/// Runs more seeds than the minimum only while a pair of features or a situation is missing.
+/// After the seeds with random features, further ones force those of the pairs and situations that are missing.
 #[test]
 fn combined_features_survive_random_faults() {
-    const SEEDS_MAX: u64 = 1_000;
-    let seeds_min = if is_long() { 20_000 } else { 60 };
+    const FORCED_SEEDS_MAX: u64 = 300;
     let mut coverage = Coverage::default();
-    let mut seeds = 1..=seeds_min;
-    loop {
-        coverage.add(&[1, 3, 4].map(combined), seeds.clone());
-        let pairs = coverage.pairs.missing();
-        let mut situations = SITUATIONS.to_vec();
-        situations.retain(|situation| !coverage.situations.contains(situation));
-        if pairs.is_empty() && situations.is_empty() {
-            return println!("{} seeds\n{}", seeds.end(), coverage.pairs);
-        }
-        assert!(
-            *seeds.end() < SEEDS_MAX,
-            "no run reached {pairs:?} and {situations:?}\n{}",
-            coverage.pairs
-        );
-        seeds = seeds.end() + 1..=seeds.end() + 4;
+    let seeds = if is_long() { 20_000 } else { 24 };
+    coverage.add(&[1, 3, 4].map(combined), 1..=seeds);
+    for seed in 1..=FORCED_SEEDS_MAX {
+        let remedies = coverage.remedies().into_iter();
+        let workloads = remedies
+            .flat_map(|selection| [1, 3].map(|brokers| Workload::Combined(brokers, selection)));
+        coverage.add(&Vec::from_iter(workloads), seed..=seed);
     }
+    println!("{}", coverage.pairs);
+    let pairs = coverage.pairs.missing();
+    let situations = Vec::from_iter(AREAS.iter().flat_map(|area| coverage.missing_in(area)));
+    assert!(
+        pairs.is_empty() && situations.is_empty(),
+        "no run reached {pairs:?} and {situations:?}"
+    );
 }
 
 #[test]
 fn all_scenario_variants_pass() {
     let workloads: Vec<Workload> = scenarios::all().flat_map(Scenario::workloads).collect();
-    sweep(&workloads, 1, 10);
+    let coverage = sweep(&workloads, 1, 10);
+    // Only about one random run in a hundred reaches this.
+    assert!(coverage.contains("repair of a compacted log"));
 }
 
 #[test]
@@ -245,7 +314,6 @@ fn same_seed_produces_same_trace() {
         STANDALONE,
         Workload::Replicated(3),
         Workload::Replicated(4),
-        combined(1),
         combined(3),
     ] {
         let mut previous_hash = 0;

@@ -117,8 +117,8 @@ impl World {
         }
     }
 
-    /// Records the features whose effects show in the state of the partitions.
-    pub(super) fn record_lasting_effects(&mut self) {
+    /// Records whether retention has deleted records of the source topic.
+    pub(super) fn record_retention(&mut self) {
         for id in self.source_partitions() {
             let history = self.ledger.history(id);
             let start = history.map_or(0, |history| history.log_start_offset);
@@ -126,9 +126,6 @@ impl World {
             if start > self.requested_log_start(id) && !self.has_left_remote_tier(id.topic) {
                 self.trace.reach(Feature::Retention);
             }
-        }
-        if self.has_active_neighbor() {
-            self.trace.reach(Feature::Tenants);
         }
     }
 }

@@ -37,7 +37,7 @@ impl World {
     pub fn check_liveness(&mut self) -> CheckResult {
         self.record_trace(&[24], || "liveness phase begins".to_string());
         self.in_liveness_phase = true;
-        self.record_lasting_effects();
+        self.record_neighbor();
         self.clear_faults()?;
         self.clear_store_faults()?;
         self.clear_producer_faults();
@@ -61,6 +61,7 @@ impl World {
             })?;
         }
         self.check_still_uncommitted(&uncommitted)?;
+        self.record_retention();
         self.check_new_groups()?;
         self.drain_compaction()?;
         self.drain_store()

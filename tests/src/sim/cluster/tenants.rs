@@ -84,9 +84,11 @@ impl World {
         user.unwrap_or_else(Principal::anonymous)
     }
 
-    /// Whether the other tenant has published during the safety phase.
-    pub(super) fn has_active_neighbor(&self) -> bool {
+    /// Records whether the other tenant has published.
+    pub(super) fn record_neighbor(&mut self) {
         let partition = self.partition_named(NEIGHBOR_TOPIC, 0);
-        partition.is_some_and(|id| self.invariants.committed_end(id) > 0)
+        if partition.is_some_and(|id| self.invariants.committed_end(id) > 0) {
+            self.trace.reach(Feature::Tenants);
+        }
     }
 }

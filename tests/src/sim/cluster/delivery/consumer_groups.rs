@@ -100,7 +100,12 @@ impl World {
         {
             self.trace.cover("group that commits its last record");
         }
-        if let Some(positions) = self.run_newcomer("latecomer", Self::start_at_end)? {
+        // The coordinator compares its own measure of a few seconds with that of the partition's leader. If they
+        // differ by more than half a second, the group has to commit.
+        let mut rates = self.plan.clock_rates_ppm.iter();
+        if rates.all(|rate| rate.abs_diff(1_000_000) < 10_000)
+            && let Some(positions) = self.run_newcomer("latecomer", Self::start_at_end)?
+        {
             self.trace.cover("group that starts at the end");
             for (id, position) in positions {
                 let end = self.invariants.committed_end(id);
