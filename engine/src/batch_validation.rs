@@ -519,8 +519,10 @@ impl BatchValidator {
                     DecompressStatus::Done(body) => {
                         self.validate_records(&body)?;
                         budget_bytes = budget_bytes.saturating_sub(body.len());
-                        if (budget_bytes == 0 || is_resumed) && self.checked_end < self.bytes.len()
-                        {
+                        // A surplus batch fails at once, so that the caller does not wait with a rewritten one.
+                        let has_next = self.checked_end < self.bytes.len()
+                            && self.batches.len() < self.rules.batches_max;
+                        if (budget_bytes == 0 || is_resumed) && has_next {
                             return Ok(Progress::More);
                         }
                     }

@@ -8,6 +8,7 @@
 //!    it is invalid.
 //! 3. Each batch is checked against the quota of stored bytes. Once a quota has rejected a batch, the
 //!    later ones of the request are rejected without being decompressed.
+//! 4. A batch that validation has enlarged reserves the additional memory before it waits for a quota or a permit.
 
 use bytes::Bytes;
 use corelog_batch::KeyHash;
@@ -265,11 +266,22 @@ impl Produce {
                 target.client_default,
             );
         }
+        let mut rewritten = None;
         let mut batches = loop {
             let progress;
             (validator, progress) = self.service.validate(validator, cost.received).await;
             cost.decompressed = validator.decompressed_bytes();
-            let progress = progress.inspect_err(|_| self.count_invalid_batch());
+            let mut progress = progress.inspect_err(|_| self.count_invalid_batch());
+            let growth = match &progress {
+                Ok(Progress::Done(batches)) => batches.bytes().len().saturating_sub(cost.received),
+                _ => 0,
+            };
+            if growth > 0 {
+                match self.reserve_growth(growth) {
+                    Ok(reservation) => rewritten = Some(reservation),
+                    Err(rejection) => progress = Err(rejection.into()),
+                }
+            }
             let paid = self.pay(&mut cost, 0).await;
             let progress = progress?;
             paid?;
@@ -285,22 +297,29 @@ impl Produce {
             let recompressed = self.service.meter.offload(recompress).await;
             batches = recompressed.inspect_err(|_| self.count_invalid_batch())?;
         }
+        drop(rewritten);
         let stored = batches.bytes().len();
         if stored > cost.received {
             // The tenant must not pay for a batch that cannot be stored.
             (self.service.meter)
                 .admit_batch(stored, cost.received)
                 .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
-            let mut reservation = Reservation::new(&self.service.shard, Pool::Unqueued);
-            if !reservation.try_grow(stored - cost.received) {
-                let counters = &self.service.shard.counters;
-                counters.record_rejection(AdmissionRejection::ExceedsBudget);
-                return Err(Rejection::Overloaded.into());
-            }
+            let reservation = self.reserve_growth(stored - cost.received)?;
             self.pay(&mut cost, stored).await?;
             self.reservations.push(reservation);
         }
         Ok((batches, validator.key_check()))
+    }
+
+    /// Reserves the memory that the batches take beyond their size as received.
+    fn reserve_growth(&self, bytes: usize) -> Result<Reservation, Rejection> {
+        let mut reservation = Reservation::new(&self.service.shard, Pool::Unqueued);
+        if !reservation.try_grow(bytes) {
+            let counters = &self.service.shard.counters;
+            counters.record_rejection(AdmissionRejection::ExceedsBudget);
+            return Err(Rejection::Overloaded);
+        }
+        Ok(reservation)
     }
 
     /// Charges what the batches cost beyond their size as received (invariant 2).
