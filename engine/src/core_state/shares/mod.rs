@@ -390,6 +390,14 @@ impl Shares {
         if log.is_some_and(RetryLog::distinguishes_workers) {
             // The oldest fetch may be that of a reserved worker, which must not delay the others.
             for fetch in Vec::from_iter(self.fetches.waiting_for(id)) {
+                let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
+                // A retry examines all logs of the fetch, and every log of the group has the reservation.
+                match self.logs.availability(id, worker, partitions, cx.env) {
+                    Ok(Availability::Empty | Availability::Reading) => {}
+                    _ => _ = self.retry_fetch(fetch, partitions, cx),
+                }
+            }
+            for fetch in self.fetches.overdue_for(id) {
                 self.retry_fetch(fetch, partitions, cx);
             }
             return;
