@@ -338,7 +338,7 @@ impl Coordinator {
         let mut probes = Vec::new();
         self.with_group(name, now, out, |group, ctx| {
             change(group, ctx);
-            probes = group.next_probes();
+            probes = group.next_probes(ctx);
         });
         self.probes.append(&mut probes);
     }

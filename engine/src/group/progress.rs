@@ -11,6 +11,8 @@
 //!    group's next commit.
 //! 2. A start is accepted only from a member's client, and only if no such client has looked up another position.
 //! 3. A group has at most [`PROBES_IN_FLIGHT_MAX`] probes in progress.
+//! 4. Queued probes count toward the memory of the groups, and so do their results. Those that do not fit are left to a
+//!    later round.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
@@ -459,14 +461,20 @@ impl Group {
         is_waiting
     }
 
-    /// The probes to send now (invariant 3). Also updates the size of the group.
-    pub(super) fn next_probes(&mut self) -> Vec<Probe> {
+    /// The probes to send now (invariants 3 and 4). Also updates the size of the group.
+    pub(super) fn next_probes(&mut self, ctx: &Context<'_>) -> Vec<Probe> {
+        let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
         let progress = &mut self.progress;
-        let count = (PROBES_IN_FLIGHT_MAX - progress.in_flight).min(progress.queued.len());
-        progress.in_flight += count;
-        let entries = progress.starts.len() + progress.added.len() + progress.gaps.len();
+        let entries_max = free_bytes.saturating_add(progress.accounted_bytes) / ENTRY_BYTES;
+        let known = progress.starts.len() + progress.added.len() + progress.gaps.len();
+        let queued_max = entries_max.saturating_sub(known + progress.in_flight);
+        progress.queued.truncate(queued_max);
+        progress.queued.shrink_to(2 * progress.queued.len());
+        let entries = known + progress.in_flight + progress.queued.len();
         self.bytes = self.bytes - progress.accounted_bytes + entries * ENTRY_BYTES;
         progress.accounted_bytes = entries * ENTRY_BYTES;
+        let count = (PROBES_IN_FLIGHT_MAX - progress.in_flight).min(progress.queued.len());
+        progress.in_flight += count;
         let probe = |(partition, question)| Probe {
             group: self.id.clone(),
             partition,
