@@ -54,8 +54,8 @@ pub(super) struct Isolation {
     log: PartitionId,
     claim: Option<Claim>,
     round: Option<Round>,
-    /// The worker for which other logs may have a reservation of this log.
-    announced: Option<WorkerId>,
+    /// The highest log that may have a reservation of this log.
+    announced_through: Option<PartitionId>,
     reservations: BTreeMap<PartitionId, Reservation>,
     /// When each worker departed. Every entry stands for at least one lease.
     departures: BTreeMap<WorkerId, Monotonic>,
@@ -127,7 +127,7 @@ impl Isolation {
             log,
             claim: None,
             round: None,
-            announced: None,
+            announced_through: None,
             reservations: BTreeMap::new(),
             departures: BTreeMap::new(),
             yields_until: Monotonic(0),
@@ -282,7 +282,7 @@ impl Isolation {
     fn next_round_at(&self, now: Monotonic) -> Option<Monotonic> {
         match &self.claim {
             Some(claim) => Some(claim.next_round_at),
-            None => self.announced.map(|_| now),
+            None => self.announced_through.map(|_| now),
         }
     }
 
@@ -296,8 +296,12 @@ impl Isolation {
             }
         }
         remaining.retain(|log| *log != self.log);
+        if worker.is_none() {
+            // All logs of a group may claim one worker at once. Those that yield have asked only a few others.
+            let last = self.announced_through.take();
+            remaining.retain(|log| Some(*log) <= last);
+        }
         remaining.sort_unstable_by(|a, b| b.cmp(a));
-        self.announced = worker;
         self.round = Some(Round {
             worker,
             started_at: cx.now.monotonic,
@@ -325,6 +329,9 @@ impl Isolation {
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, target, request));
             round.in_flight += 1;
+            if round.worker.is_some() {
+                self.announced_through = self.announced_through.max(Some(target));
+            }
         }
         let now = cx.now.monotonic;
         if let Some(round) = self.round.take_if(|round| round.in_flight == 0)
