@@ -188,9 +188,10 @@ impl Isolation {
         true
     }
 
-    /// Ends the claim, because no suspect is left.
+    /// Ends the claim because no suspect can be leased, unless the worker already holds one.
     pub fn cancel(&mut self) {
-        self.claim = None;
+        self.claim
+            .take_if(|claim| !matches!(claim.stage, Stage::Leased(_)));
     }
 
     /// Records that the claimed worker has leased the suspect at `offset`.

@@ -463,6 +463,10 @@ impl SharePartition {
         // Publishes and reads of the retry log must follow the appends that they depend on.
         self.state.flush(cx);
         self.outbox.poll(cx);
+        if self.exceeds_dead_letter_rate(cx) {
+            // A claimed worker would get nothing from the other logs for as long as this one is paused.
+            self.isolation.cancel();
+        }
         self.isolation.poll(&self.state, cx);
         self.update_buffers(cx);
         self.stall = self.find_stall(cx);

@@ -103,6 +103,26 @@ fn suspect_is_the_only_message_of_its_worker() {
 }
 
 #[test]
+fn partition_that_pauses_releases_its_claimed_worker() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.recipient.worker = Some(WORKER);
+    world.policy.dead_letters_per_minute_max = Some(1);
+    world.publish("a");
+    world.expect([0]);
+    world.sleep(LEASE_MS - 1);
+    world.publish("b");
+    let other = world.expect([1]);
+    world.sleep(1);
+    world.sleep(1_000);
+    world.expect([]);
+    assert!(world.partition.as_ref().unwrap().distinguishes_workers());
+    world.settle(&other, reject());
+    world.run();
+    assert_eq!(world.status().stall, Some(Stall::DeadLetterRate));
+    assert!(!world.partition.as_ref().unwrap().distinguishes_workers());
+}
+
+#[test]
 fn reserved_worker_gets_nothing_until_the_reservation_ends() {
     let mut world = World::new(Contract::DeadLetter);
     world.recipient.worker = Some(WORKER);
