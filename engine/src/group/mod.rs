@@ -76,6 +76,9 @@ use crate::rejection::Rejection;
 use crate::request::{GroupAction, GroupRequest, GroupResponse, RequestId, RequestResult};
 use crate::time::{Monotonic, Now};
 
+/// A round of probes ends once its groups have this many partitions in grown topics. The next round continues there.
+const PROBE_VISITS_MAX: usize = 20_000;
+
 /// The lifecycle state of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
@@ -101,6 +104,8 @@ pub struct Coordinator {
     outstanding: PendingOperations,
     /// The groups that may need probes.
     probed_groups: BTreeSet<GroupId>,
+    /// The first of those groups that the last round of probes has not reached.
+    next_probed: Option<GroupId>,
     /// The probes that the caller has not taken yet.
     probes: Vec<Probe>,
     modified: ModifiedKeys,
@@ -130,6 +135,7 @@ impl Coordinator {
             tenant_loads: BTreeMap::new(),
             wakes: BTreeSet::new(),
             probed_groups: BTreeSet::new(),
+            next_probed: None,
             probes: Vec::new(),
             modified: ModifiedKeys::default(),
             snapshots: SnapshotSchedule::default(),
@@ -295,11 +301,20 @@ impl Coordinator {
 
     /// Starts the probes that groups need to find out whether their added partitions can be released. Called once a second.
     pub fn plan_probes(&mut self, image: &Image, now: Now, out: &mut GroupEffects) {
-        for name in core::mem::take(&mut self.probed_groups) {
-            let mut is_waiting = false;
-            self.with_probes(&name, now, out, |group, _| {
-                is_waiting = group.plan_probes(image, now.monotonic);
-            });
+        let mut earlier = core::mem::take(&mut self.probed_groups);
+        let later = self.next_probed.take().map(|next| earlier.split_off(&next));
+        let mut visits = 0;
+        for name in later.into_iter().flatten().chain(earlier) {
+            let mut is_waiting = true;
+            if visits < PROBE_VISITS_MAX {
+                is_waiting = false;
+                self.with_probes(&name, now, out, |group, _| {
+                    visits += group.grown_partitions(image);
+                    is_waiting = group.plan_probes(image, now.monotonic);
+                });
+            } else if self.next_probed.is_none() {
+                self.next_probed = Some(name.clone());
+            }
             if is_waiting {
                 self.probed_groups.insert(name);
             }

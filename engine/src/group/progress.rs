@@ -602,6 +602,12 @@ impl Group {
         sources
     }
 
+    /// The number of partitions that [`Self::plan_probes`] visits.
+    pub(super) fn grown_partitions(&self, image: &Image) -> usize {
+        let topics = self.grown_topics(image).into_iter();
+        topics.map(|topic| topic.partition_count() as usize).sum()
+    }
+
     /// The topics with a slot map that the group reads or has offsets of.
     fn grown_topics<'a>(&self, image: &'a Image) -> Vec<&'a Topic> {
         if self

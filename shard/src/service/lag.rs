@@ -1,6 +1,8 @@
 //! The inputs of a group's lag, other than its committed offsets.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +33,9 @@ const SEARCH_READ_BYTES: usize = 512 << 10;
 
 /// The partitions that are searched at the same time. The size of a batch is unknown until it is in memory.
 const SEARCHES_MAX: usize = 4;
+
+/// The searches of one call stop skipping batches after this many bytes.
+const SKIPPED_BYTES_MAX: usize = 32 << 20;
 
 /// The searches of one call end after this time.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -112,17 +117,18 @@ impl Service {
         found_max: usize,
     ) -> BTreeMap<PartitionId, NextMessage> {
         let (mut results, mut found) = (BTreeMap::new(), 0);
+        let skipped = Rc::new(Cell::new(0));
         let search_all = async {
             for chunk in positions.chunks(SEARCHES_MAX) {
                 let searches = fan_out(SEARCHES_MAX, chunk, |&position| {
-                    let service = self.clone();
-                    spawn_local(async move { service.next_message(position).await })
+                    let (service, skipped) = (self.clone(), Rc::clone(&skipped));
+                    spawn_local(async move { service.next_message(position, &skipped).await })
                 });
                 for (position, next) in chunk.iter().zip(searches.await) {
                     found += usize::from(next.is_none_or(|next| next.timestamp_ms.is_some()));
                     results.extend(next.map(|next| (position.partition, next)));
                 }
-                if found >= found_max {
+                if found >= found_max || skipped.get() >= SKIPPED_BYTES_MAX {
                     return;
                 }
             }
@@ -131,7 +137,11 @@ impl Service {
         results
     }
 
-    async fn next_message(&self, mut position: ReadPosition) -> Option<NextMessage> {
+    async fn next_message(
+        &self,
+        mut position: ReadPosition,
+        skipped: &Cell<usize>,
+    ) -> Option<NextMessage> {
         // Most positions have a message, which the first batch proves.
         let mut bytes_max = 1;
         for _ in 0..SEARCH_READS_MAX {
@@ -153,8 +163,12 @@ impl Service {
                     });
                 }
                 position.offset = Offset::from_wire(header.next_offset())?.max(position.offset);
+                skipped.set(skipped.get() + batch.len());
             }
-            if fetched.batches.is_empty() || position.offset >= fetched.high_watermark {
+            if fetched.batches.is_empty()
+                || position.offset >= fetched.high_watermark
+                || skipped.get() >= SKIPPED_BYTES_MAX
+            {
                 break;
             }
             bytes_max = SEARCH_READ_BYTES;
