@@ -534,7 +534,10 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
 #[test]
 fn promotion_extends_a_partition_to_its_cutover_offset() {
     let (east, west) = (Fixture::standalone(), Fixture::standalone());
-    east.create_topic("orders", 1, json!({ "corelog.partitioner": "routed" }));
+    // Under this contract, the added partition waits until its source has reached the cutover offset.
+    let configs =
+        json!({ "corelog.partitioner": "routed", "corelog.on_failure": "pause-partition" });
+    east.create_topic("orders", 1, configs);
     east.publish("orders", &[("a", "copied")]);
     // The open transaction keeps the mirror of partition 0 below the cutover offset.
     let mut producer = Producer::new(&east.cluster.addresses(), "payer", 0);
