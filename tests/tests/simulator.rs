@@ -151,6 +151,16 @@ const AREAS: &[Area] = &[
         ],
     },
     Area {
+        required: &[Feature::SettingChanges, Feature::ShareGroups],
+        optional: &[Feature::Compaction, Feature::Growth],
+        situations: &[
+            "changed contract",
+            "changed contract of a share group",
+            "compaction enabled",
+            "compaction disabled",
+        ],
+    },
+    Area {
         required: &[Feature::Compaction, Feature::Transactions],
         optional: &[],
         situations: &[

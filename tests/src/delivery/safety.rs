@@ -109,8 +109,9 @@ impl History {
         let (policy, message) = (&self.policy, &delivery.message);
         let (offset, end_us) = (message.offset, delivery.span.end_us);
         let details = || format!("{delivery:?}");
-        let has_version =
-            !policy.has_versions || delivery.version == Some((self.slot_epoch, offset));
+        let has_version = !policy.has_versions
+            || delivery.version == Some((self.slot_epoch, offset))
+            || policy.may_omit_versions && delivery.version.is_none();
         let has_history = message.last_error.is_some() == (message.attempt > 1);
         ensure(has_version && has_history, IDENTITY, details)?;
         let is_due = self.messages[&offset].due_us <= end_us + ROUNDING_US;
@@ -275,7 +276,7 @@ impl History {
 
     fn check_versions(&self, earlier: &Self) -> Result<bool, Violation> {
         let mut has_moved_key = false;
-        for new in &self.deliveries {
+        for new in self.deliveries.iter().filter(|new| new.version.is_some()) {
             let key = &new.message.content.key;
             for old in &earlier.deliveries {
                 if key.is_some() && old.message.content.key == *key {

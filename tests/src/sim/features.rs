@@ -42,7 +42,7 @@ pub enum Feature {
     Payloads,
     /// The topic belongs to a tenant, and another tenant published to its own topic.
     Tenants,
-    /// The settings of the topic or of a share group changed.
+    /// The topic's contract, cleanup policy or storage settings changed, or the retries of a share group.
     SettingChanges,
 }
 

@@ -43,6 +43,7 @@ impl Plan {
         plan.sizes.large_one_in *= 5;
         plan.choose_topics(rng);
         plan.choose_clients(rng);
+        plan.administrator = AdministratorPlan::random(features, rng);
         plan.add_messages(rng);
         if features.has(ShareGroups) {
             plan.add_share_groups(rng);
@@ -59,15 +60,14 @@ impl Plan {
         if features.has(Tenants) {
             plan.add_tenant();
         }
-        plan.administrator = AdministratorPlan::random(features, rng);
         for index in 0..plan.topics.len() {
             let is_tiered = features.has(Tiering) && (index == 0 || rng.one_in(2));
-            let is_compacted = features.has(Compaction) && (index == 0 || rng.one_in(2));
+            let is_postponed = plan.administrator.cleanup_policy_one_in > 0 && rng.one_in(2);
+            let is_compacted =
+                features.has(Compaction) && (index == 0 || rng.one_in(2)) && !is_postponed;
             let settings = &mut plan.topics[index].settings;
             if is_compacted {
-                // A run with payloads ends with the deletion of all records.
-                let deletes = features.has_any(&[Retention, DeleteRecords, Payloads]);
-                let policy = if deletes { "compact,delete" } else { "compact" };
+                let policy = compacting_policy(features);
                 *settings = configured(settings, &[("cleanup.policy", policy)]);
             }
             let has_retention = features.has(Retention) && (index == 0 || rng.one_in(2));
@@ -123,6 +123,16 @@ impl Plan {
     /// Whether [`super::transactions`] keeps a model of each user partition.
     pub(super) fn has_log_models(&self) -> bool {
         self.transactions.is_enabled() || self.features.has_any(&[Transactions, Compaction])
+    }
+}
+
+/// The `cleanup.policy` of a compacted topic.
+pub(super) fn compacting_policy(features: Features) -> &'static str {
+    // A run with payloads ends with the deletion of all records.
+    if features.has_any(&[Retention, DeleteRecords, Payloads]) {
+        "compact,delete"
+    } else {
+        "compact"
     }
 }
 

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use corelog_batch::KeyHash;
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
-use corelog_engine::controller::{TopicChange, TopicDefaults, change_topic};
-use corelog_engine::disk::DiskLevel;
+use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
 use corelog_engine::request::Publish;
@@ -64,19 +63,7 @@ impl World {
             moved_slots: Vec::from_iter(moved),
             ..TopicChange::default()
         };
-        let image = &self.consensus.image;
-        // A tenant may have small segments only if they are the broker's default.
-        let defaults = TopicDefaults {
-            topic: image
-                .topic(topic)
-                .map(|topic| topic.settings.clone())
-                .unwrap_or_default(),
-            ..self.topic_defaults()
-        };
-        let plan = change_topic(image, &change, &defaults, DiskLevel::Normal, &mut || {
-            self.rng.id()
-        });
-        if self.commit_decision(plan.map(|it| it.records)) {
+        if self.request_change(&change) {
             self.shares.growths += 1;
             self.trace.reach(Feature::Growth);
             let has_cutover = self.slot_map().is_some();
@@ -120,7 +107,7 @@ impl World {
         let table = topic.map(|topic| {
             let table = topic.current_slots().table().clone();
             let Some(candidates) = topic.checked_hashes() else {
-                return table;
+                return table.with_hash(plan.hash);
             };
             table.with_hash(if plan.other_hash_one_in == 0 {
                 plan.hash

@@ -272,6 +272,7 @@ impl World {
         base: u64,
         batch: &Bytes,
     ) -> CheckResult {
+        let contract = self.current_contract();
         let shares = &mut self.shares;
         let topic = shares
             .dead_letter_topics
@@ -293,7 +294,7 @@ impl World {
             if !observed.positions.contains(&(partition, position)) {
                 self.trace
                     .cover_if(letter.message.redrives > 0, "dead letter after a redrive");
-                self.trace.reach(plan::contract(self.plan.features));
+                self.trace.reach(contract);
                 observed.positions.push((partition, position));
                 observed.history.dead_letters.push(letter);
             }

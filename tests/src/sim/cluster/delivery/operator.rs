@@ -105,11 +105,16 @@ impl World {
         is_applied
     }
 
-    pub(super) fn topic_defaults(&self) -> TopicDefaults {
+    pub(in crate::sim::cluster) fn topic_defaults(&self) -> TopicDefaults {
         TopicDefaults {
             colocate_retry_logs: self.plan.controller.colocate_retry_logs,
             ..TopicDefaults::default()
         }
+    }
+
+    /// Whether a share group has subscribed to the source topic.
+    pub(in crate::sim::cluster) fn has_subscriptions(&self) -> bool {
+        !self.shares.logs.is_empty()
     }
 
     fn dead_letter_topic(&self, retry: TopicId) -> Option<&Topic> {

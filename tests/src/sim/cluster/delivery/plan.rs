@@ -61,7 +61,7 @@ pub struct DeliveryPlan {
 }
 
 /// The contract of the source topic.
-pub(super) fn contract(features: Features) -> Feature {
+fn contract(features: Features) -> Feature {
     let mut contracts = Feature::CONTRACTS.into_iter();
     let contract = contracts.find(|contract| features.has(*contract));
     contract.unwrap_or(Feature::DeadLetter)
@@ -92,7 +92,10 @@ impl Plan {
         if !features.has(Feature::DeadLetter) && !messages.is_routed {
             *settings = configured(settings, &[("corelog.partitioner", "auto")]);
             messages.hash = rng.pick(&KeyHash::ALL);
-            messages.other_hash_one_in = rng.pick(&[0, 0, 3]);
+            // Without a contract, the broker accepts the keys of any partitioner.
+            if self.administrator.contract_one_in == 0 {
+                messages.other_hash_one_in = rng.pick(&[0, 0, 3]);
+            }
         }
         if features.has(Feature::Delays) {
             messages.delayed_one_in = rng.pick(&[3, 10]);
@@ -138,6 +141,7 @@ impl DeliveryPlan {
             Feature::PausePartition => Order::Partition,
             _ => Order::Unordered,
         };
+        let changes_contract = order == Order::Unordered && plan.administrator.contract_one_in > 0;
         let drifts = plan.clock_rates_ppm.iter().map(|it| it.abs_diff(1_000_000));
         let mut faults = plan
             .event_faults
@@ -148,7 +152,8 @@ impl DeliveryPlan {
         Self {
             policy: Policy {
                 order,
-                has_versions: features.has(Feature::ConvergeByVersion),
+                has_versions: features.has(Feature::ConvergeByVersion) || changes_contract,
+                may_omit_versions: changes_contract,
                 is_shadow: false,
                 attempts_max: rng.pick(&[1, 2, 3, 3]),
                 attempts_added: features.has(Feature::SettingChanges).into(),

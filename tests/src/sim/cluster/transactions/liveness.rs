@@ -107,9 +107,12 @@ impl World {
         self.clear_faults()?;
         self.must_be_available = false;
         self.plan.client_pause_us = 4_000_000;
-        let ends = partitions
-            .iter()
-            .map(|it| (*it, self.invariants.committed_end(*it)));
+        // A topic that is no longer compacted may keep its obsolete records.
+        let ends = partitions.iter().map(|&partition| {
+            let end = self.invariants.committed_end(partition);
+            let is_compacting = self.is_compacting(partition);
+            (partition, if is_compacting { end } else { 0 })
+        });
         let ends: BTreeMap<PartitionId, u64> = ends.collect();
         self.poll(|world| {
             for (id, partition) in world.running_replicas() {
