@@ -77,6 +77,14 @@ const AREAS: &[Area] = &[
         ],
     },
     Area {
+        required: &[Feature::ConsumerGroups],
+        optional: &[],
+        situations: &[
+            "migration to a consumer group",
+            "migration to a classic group",
+        ],
+    },
+    Area {
         required: &[Feature::Tiering],
         optional: &[
             Feature::Retention,

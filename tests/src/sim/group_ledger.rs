@@ -11,6 +11,7 @@
 //!    overwritten.
 //! 6. In a consumer group (KIP-848), to which 1 and 2 do not apply, a partition has one owner per epoch.
 //!    Once it has a new owner, earlier owners cannot commit with the epochs in which they had it.
+//!    This also holds across migrations between the two protocols.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,16 @@ struct Group {
     commits: BTreeMap<PartitionId, Commits>,
     /// The member that received each partition in each epoch.
     owners: BTreeMap<PartitionId, BTreeMap<u32, String>>,
+    protocol: Option<GroupProtocol>,
+}
+
+/// The protocol with which a group assigns its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupProtocol {
+    /// A member assigns them.
+    Classic,
+    /// The coordinator assigns them (KIP-848).
+    Consumer,
 }
 
 /// The reason why a commit must be rejected.
@@ -90,6 +101,16 @@ impl GroupLedger {
         group.map_or(0, |group| {
             group.joined_generation.max(group.assigned_generation)
         })
+    }
+
+    /// Records the group's current protocol, and returns the previous one.
+    pub fn replace_protocol(
+        &mut self,
+        name: &str,
+        protocol: GroupProtocol,
+    ) -> Option<GroupProtocol> {
+        let group = self.groups.entry(name.to_string()).or_default();
+        group.protocol.replace(protocol)
     }
 
     /// Records a broker restart.

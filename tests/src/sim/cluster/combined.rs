@@ -3,6 +3,7 @@
 use corelog_engine::metadata::{OFFSETS_TOPIC, TopicSettings};
 
 use super::administrator::AdministratorPlan;
+use super::groups::MIGRATING_GROUP;
 use super::objects::configured;
 use super::plan::{Mode, Plan, topic};
 use crate::sim::features::Feature::{
@@ -100,6 +101,9 @@ impl Plan {
     fn choose_clients(&mut self, rng: &mut Rng) {
         let features = self.features;
         let members = if features.has(ConsumerGroups) { 2 } else { 0 };
+        if members > 0 && rng.one_in(3) {
+            self.groups = &[MIGRATING_GROUP];
+        }
         // Workers leave few steps for other readers.
         let readers_min = u64::from(!features.has(ShareGroups));
         let readers_max = readers_min + u64::from(features.has_any(&[Transactions, Tiering]));

@@ -24,7 +24,7 @@ use super::combined::SOURCE_TOPIC;
 use super::requests::{Outcome, PendingRequest, RequestKind};
 use super::world::World;
 use crate::sim::features::Feature;
-use crate::sim::group_ledger::RejectReason;
+use crate::sim::group_ledger::{GroupProtocol, RejectReason};
 use crate::sim::rng::Rng;
 use crate::sim::violation::{CheckResult, ensure};
 
@@ -36,8 +36,15 @@ pub(super) const STATIC_GROUP: &str = "static";
 pub(super) const SIMPLE_GROUP: &str = "simple";
 /// A consumer group (KIP-848). Every third member joins like an HTTP member.
 pub(super) const INCREMENTAL_GROUP: &str = "search";
-/// The session timeout in [`INCREMENTAL_GROUP`].
+/// A group whose members restart with either protocol, so that it migrates in both directions.
+pub(super) const MIGRATING_GROUP: &str = "reports";
+/// The session timeout in [`INCREMENTAL_GROUP`] and [`MIGRATING_GROUP`].
 pub(super) const INCREMENTAL_SESSION_MS: u32 = 2_000;
+
+/// Whether the coordinator may assign the group's partitions. They are then checked by owner, and not by generation.
+fn has_member_epochs(group: &str) -> bool {
+    matches!(group, INCREMENTAL_GROUP | MIGRATING_GROUP)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MemberState {
@@ -54,6 +61,8 @@ enum MemberState {
 pub(super) struct Member {
     pub group: &'static str,
     number: u64,
+    /// Whether it uses the protocol of KIP-848.
+    uses_member_heartbeats: bool,
     requires_member_id: bool,
     /// Whether it rejoins after any error, instead of keeping its generation across a failover.
     rejoins_eagerly: bool,
@@ -99,10 +108,11 @@ impl Member {
         Self {
             group,
             number,
+            uses_member_heartbeats: group == INCREMENTAL_GROUP && number % 3 != 1,
             requires_member_id: rng.one_in(2),
             rejoins_eagerly: rng.one_in(2),
             session_ms: match group {
-                INCREMENTAL_GROUP => INCREMENTAL_SESSION_MS,
+                INCREMENTAL_GROUP | MIGRATING_GROUP => INCREMENTAL_SESSION_MS,
                 _ => rng.pick(&[500, 2_000, 10_000]),
             },
             rebalance_ms: rng.pick(&[1_000, 3_000]),
@@ -131,10 +141,6 @@ impl Member {
         let current = (self.state == MemberState::Stable).then_some(&self.fence);
         let all = current.into_iter().chain(&self.stale_fence);
         all.filter(|it| !it.member_id.is_empty())
-    }
-
-    fn uses_member_heartbeats(&self) -> bool {
-        self.group == INCREMENTAL_GROUP && self.number % 3 != 1
     }
 
     fn member_heartbeat(&mut self, principal: Principal) -> GroupAction {
@@ -180,9 +186,19 @@ impl Member {
         })
     }
 
-    /// A leader gives `assignment` to every member.
+    /// A leader gives `assignment` to every member. A group with overlapping assignments cannot migrate, so the leader
+    /// of [`MIGRATING_GROUP`] keeps it for itself.
     fn sync(&self, assignment: &Bytes) -> GroupAction {
-        let assignment = |id: &String| (id.clone(), assignment.clone());
+        let assignment = |id: &String| {
+            if self.group == MIGRATING_GROUP && *id != self.fence.member_id {
+                (
+                    id.clone(),
+                    encode_assignment(&BTreeMap::new(), None).unwrap_or_default(),
+                )
+            } else {
+                (id.clone(), assignment.clone())
+            }
+        };
         GroupAction::Sync(Sync {
             fence: self.fence.clone(),
             protocol_type: None,
@@ -266,14 +282,16 @@ impl World {
         let is_read_only = self.in_liveness_phase || partitions.is_empty();
         let choice = self.rng.below(if is_read_only { 9 } else { 20 });
         let action = match (member.state, choice) {
-            (MemberState::Unjoined, _) | (_, 3..9) if member.uses_member_heartbeats() => {
+            (MemberState::Unjoined, _) | (_, 3..9) if member.uses_member_heartbeats => {
                 member.member_heartbeat(principal)
             }
             (MemberState::Unjoined, _) => {
                 let topics = self.consensus.image.topics().filter(|it| !it.internal);
                 member.join(&topics.map(|it| it.name.as_str()).collect::<Vec<_>>())
             }
-            (MemberState::Joined, _) if self.plan.features.has(Feature::Growth) => {
+            (MemberState::Joined, _)
+                if self.plan.features.has(Feature::Growth) || member.group == MIGRATING_GROUP =>
+            {
                 let indexes = sources.iter().map(|id| id.partition.0).collect();
                 let all = [(SOURCE_TOPIC.to_string(), indexes)].into();
                 member.sync(&encode_assignment(&all, None).unwrap_or_default())
@@ -294,6 +312,10 @@ impl World {
                     member.reset();
                 }
                 return Ok(());
+            }
+            (_, 10 | 13) if member.group == MIGRATING_GROUP => {
+                member.uses_member_heartbeats = self.rng.one_in(2);
+                GroupAction::Leave(vec![member.reset()])
             }
             (_, 10) => GroupAction::Leave(vec![member.reset()]),
             (_, 11 | 12) if member.stale_fence.is_some() => {
@@ -388,7 +410,8 @@ impl World {
                 .has_lost_partition(member.group, &fence.member_id, fence.generation.0)
         {
             RejectReason::StaleGeneration
-        } else if !self.plan.is_standalone() {
+        } else if !self.plan.is_standalone() || member.group == MIGRATING_GROUP {
+            // Like a failover, a migration can renew the sessions.
             RejectReason::NotRequired
         } else if is_own && expiry_us.is_some_and(|expiry_us| self.now_us > expiry_us) {
             RejectReason::SessionExpired
@@ -418,6 +441,9 @@ impl World {
         let details = || format!("{group}: {result:?}");
         for id in result.map(|it| self.assignment_in(it)).unwrap_or_default() {
             self.check_assigned(group, id)?;
+        }
+        if let Ok(response) = result {
+            self.record_migration(group, response);
         }
         match (expected, result) {
             (Abandoned, _) => Ok(()),
@@ -462,7 +488,7 @@ impl World {
                     .try_for_each(|it| self.groups.record_owner(group, it, id, epoch))
             }
             (Sync(fence), Ok(GroupResponse::Synced { assignment, .. }))
-                if group == INCREMENTAL_GROUP =>
+                if has_member_epochs(group) =>
             {
                 let assignment = decode_assignment(assignment);
                 ensure(assignment.is_ok(), "an assignment is well-formed", details)?;
@@ -489,7 +515,7 @@ impl World {
                 Ok(())
             }
             (Other, Ok(GroupResponse::Joined(joined)))
-                if is_intact && self.plan.is_standalone() && group != INCREMENTAL_GROUP =>
+                if is_intact && self.plan.is_standalone() && !has_member_epochs(group) =>
             {
                 self.groups.record_join(
                     group,
@@ -509,6 +535,24 @@ impl World {
             ) => Ok(()),
             _ => ensure(false, "the response type matches the request type", details),
         }
+    }
+
+    /// Records the protocol that a response reveals. Only a classic group has a leader.
+    fn record_migration(&mut self, group: &str, response: &GroupResponse) {
+        let (protocol, situation) = match response {
+            GroupResponse::MemberStatus(_) => {
+                (GroupProtocol::Consumer, "migration to a consumer group")
+            }
+            GroupResponse::Joined(joined) if !joined.members.is_empty() => {
+                (GroupProtocol::Classic, "migration to a classic group")
+            }
+            _ => return,
+        };
+        let previous = self.groups.replace_protocol(group, protocol);
+        self.trace.cover_if(
+            previous.is_some_and(|previous| previous != protocol),
+            situation,
+        );
     }
 
     /// The partitions that a response assigns.
@@ -539,9 +583,7 @@ impl World {
             Rejection::RebalanceInProgress
             | Rejection::IllegalGeneration(_)
             | Rejection::UnknownMember => true,
-            Rejection::FencedMemberEpoch | Rejection::StaleMemberEpoch => {
-                group == INCREMENTAL_GROUP
-            }
+            Rejection::FencedMemberEpoch | Rejection::StaleMemberEpoch => has_member_epochs(group),
             Rejection::FencedInstanceId => group == STATIC_GROUP,
             Rejection::UnknownTopicOrPartition => {
                 matches!(expected, PendingGroupRequest::Commit(..))
