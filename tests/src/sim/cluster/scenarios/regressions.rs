@@ -3,12 +3,14 @@
 
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::disk::LogFile;
-use corelog_engine::ids::BrokerId;
+use corelog_engine::ids::{BrokerId, Offset};
+use corelog_engine::partition::protocol::PeerBody;
 
 use super::Scenario;
 use super::control_rules::two_voters;
 use super::schedules::{one_spare_broker, small_retention};
 use super::script::{is_acknowledgement, is_append};
+use crate::sim::cluster::clients::SCENARIO_CLIENT;
 use crate::sim::cluster::network::Payload;
 use crate::sim::cluster::plan::{Plan, topic};
 use crate::sim::cluster::world::World;
@@ -57,6 +59,13 @@ pub const SCENARIOS: &[Scenario] = &[
         variants: 8,
         plan: uncached_with_retention,
         run: retention_during_follower_reset,
+    },
+    Scenario {
+        name: "history-pruned-before-log-start",
+        description: "a follower lags in an epoch that was pruned for a log start offset that is not durable yet",
+        variants: 1,
+        plan: Plan::fault_free,
+        run: history_pruned_before_log_start,
     },
     Scenario {
         name: "disk-swap-before-initialization",
@@ -269,6 +278,53 @@ fn retention_during_follower_reset(world: &mut World, variant: u64) -> CheckResu
         world.run_for_ms(200)?;
     }
     world.await_in_sync(&[follower])
+}
+
+/// A follower cannot tell whether its log matches an append that does not name the epoch of the preceding record.
+fn history_pruned_before_log_start(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let (partition, voters) = (world.first_partition(), world.voters()?);
+    let (leader, follower) = (voters[0], voters[2]);
+    world.await_in_sync(&voters)?;
+    let last_replicated = Offset(world.committed_end() - 1);
+    world
+        .network
+        .hold(move |message| message.to == follower && is_append(message));
+    world.publish_batches(3)?;
+    // The history keeps two epochs below the log start offset.
+    for next in [voters[1], leader] {
+        world.move_leader(next)?;
+        world.publish_batches(3)?;
+    }
+    world.delete_records(SCENARIO_CLIENT, partition, world.committed_end());
+    let is_pruned_early = |world: &mut World| {
+        let replica = world.broker(leader).replica(partition);
+        replica.is_some_and(|(_, replica, _)| {
+            let log = replica.log();
+            log.start() == Offset::ZERO && log.epoch_of(last_replicated).is_none()
+        })
+    };
+    world.run_until("the history is pruned", is_pruned_early)?;
+    world.stall(leader);
+    // The held appends are lost.
+    world.network.release();
+    world.network.hold(|message| match &message.payload {
+        Payload::Peer(_, peer) => matches!(
+            &peer.body,
+            PeerBody::Append(append) if append.preceding.offset > Offset::ZERO && append.preceding.epoch.is_none()
+        ),
+        _ => false,
+    });
+    world.run_for_ms(1_500)?;
+    let is_pending = is_pruned_early(world);
+    world.expect(is_pending, "the log start offset is not durable")?;
+    let unverifiable = world.network.release();
+    world.expect(
+        unverifiable.is_empty(),
+        "every append names the preceding epoch",
+    )?;
+    world.resume(leader);
+    world.await_in_sync(&voters)
 }
 
 /// A disk is unmounted before its log is in the metadata, so the broker creates the log again. The
