@@ -412,11 +412,15 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
             } else {
                 ""
             };
-            format!(
+            let mut text = format!(
                 "dry run: {bound}{} matched, {} already redriven",
                 counted(&counts["matched"], "dead letter"),
                 counts["already_redriven"]
-            )
+            );
+            if let Some(eligible) = counts["eligible"].as_u64() {
+                text += &format!(", {eligible} would be delivered");
+            }
+            text
         });
     }
     let id = plain_text(&response["id"]);

@@ -42,10 +42,10 @@ function RedriveDialog({ group, topic, filter, onStart, onClose }) {
     await post(url, { topic, ...filter, rate_per_s: Number(form.rate), shadow_group: form.shadow || undefined });
     onStart();
   }
-  const summary = ({ matched, already_redriven, truncated }) => html`
+  const summary = ({ matched, already_redriven, eligible, truncated }) => html`
     <p>
       The selection has ${truncated && "at least "}<strong>${format.plural(matched, "dead letter")}</strong>. Already
-      redriven: ${format.count(already_redriven)}. A redrive delivers each of the others once more, and cannot recall them.
+      redriven: ${format.count(already_redriven)}. A redrive delivers ${format.count(eligible)} once more, and cannot recall them.
     </p>
   `;
   const isShare = group.type === "share";

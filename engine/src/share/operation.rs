@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use minicbor::bytes::ByteVec;
 
 use super::{
-    ConsumerFailure, Holder, LeasedRange, Outcome, PausedKey, SessionEnd, SessionId, Settled,
-    Settlement, ShareAction, ShareResponse, ShareStatus, Stall,
+    ConsumerFailure, Holder, LeasedRange, Outcome, PausedKey, RedriveCandidate, SessionEnd,
+    SessionId, Settled, Settlement, ShareAction, ShareResponse, ShareStatus, Stall,
 };
 use crate::ids::Offset;
 use crate::rejection::Rejection;
@@ -52,6 +52,10 @@ pub struct ResetShare(pub Offset);
 #[derive(Debug)]
 pub struct FindRedriven(pub Vec<u64>);
 
+/// See [`ShareAction::FindRedrivable`].
+#[derive(Debug)]
+pub struct FindRedrivable(pub Vec<RedriveCandidate>);
+
 macro_rules! share_operations {
     ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
         impl ShareOperation for $name {
@@ -87,6 +91,8 @@ share_operations! {
         ShareResponse::Done => ();
     FindRedriven => Vec<u64>, |it| ShareAction::FindRedriven(it.0),
         ShareResponse::Redriven(sequences) => sequences;
+    FindRedrivable => Vec<bool>, |find| ShareAction::FindRedrivable(find.0),
+        ShareResponse::Redrivable(results) => results;
     ConsumerFailure => Result<Settled, Rejection>, |it| ShareAction::DeadLetter(it),
         ShareResponse::Settled(results) => *results.first()?;
 }

@@ -192,6 +192,20 @@ pub enum ShareAction {
     /// cancels that log's reservation. Only for brokers, from feature level 10.
     #[n(16)]
     Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerId>),
+    /// For each message, whether a redrive would now make it available again. From feature level 10.
+    #[n(24)]
+    FindRedrivable(#[n(0)] Vec<RedriveCandidate>),
+}
+
+/// The message of a dead letter that has not been redriven.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RedriveCandidate {
+    /// The offset.
+    #[n(0)]
+    pub offset: Offset,
+    /// Whether it has a key.
+    #[n(1)]
+    pub has_key: bool,
 }
 
 /// Asks a source which keys have unfinished messages below a cutover offset. Keys are hashed with the subscription's secret.
@@ -365,6 +379,9 @@ pub enum ShareResponse {
     /// Response to [`ShareAction::Reserve`].
     #[n(16)]
     Reserved(#[n(0)] WorkerState),
+    /// Response to [`ShareAction::FindRedrivable`].
+    #[n(24)]
+    Redrivable(#[n(0)] Vec<bool>),
 }
 
 /// The effect of a successful settlement.

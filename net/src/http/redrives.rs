@@ -170,6 +170,8 @@ pub struct RedrivePreview {
     pub matched: usize,
     /// How many of them a redrive has already delivered.
     pub already_redriven: usize,
+    /// How many of them a redrive would deliver now. It ignores the others, for example after a skip or a reset.
+    pub eligible: usize,
     /// Whether the counts are incomplete, because the scope is large or a retry log is unavailable.
     pub truncated: bool,
 }

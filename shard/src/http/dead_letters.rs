@@ -66,10 +66,7 @@ pub(super) async fn create_redrive(
         .validate()?;
     let service = &context.service;
     Ok(match request.dry_run {
-        true => HttpResponse::json(
-            200,
-            &service.preview_redrive(group, &request.selection).await?,
-        ),
+        true => HttpResponse::json(200, &service.preview_redrive(group, &request).await?),
         false => redrive_response(201, group, service.create_redrive(group, request).await?),
     })
 }

@@ -11,19 +11,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{DetailedRejection, Topic};
+use corelog_engine::metadata::{DetailedRejection, FeatureLevel, Topic};
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, FetchRejection, GroupState, OffsetFetch, Sync};
 use corelog_engine::share::{
     ConsumerFailure, Contract, DeadLetter, DeadLetterFilter, DeliveryEncoder, DescribeShare,
-    FindRedriven, Message, Settled, Stall, SubscriptionKind,
+    FindRedrivable, FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::dead_letters::{
     DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, PagePosition, Selection,
 };
-use corelog_net::http::redrives::{RedrivePreview, RedriveScope};
+use corelog_net::http::redrives::{RedrivePreview, RedriveRequest, RedriveScope};
 use corelog_runtime::{sleep, timeout};
 use corelog_wire::consumer_protocol::decode_assignment;
 
@@ -42,6 +42,9 @@ const PAGE_BYTES: usize = 2 << 20;
 
 /// A dry run stops counting after this many milliseconds.
 const PREVIEW_MS_MAX: u64 = 10_000;
+
+/// A dry run remembers this many messages, in order to count those with several dead letters once.
+const PREVIEW_MESSAGES_MAX: usize = 16_384;
 
 /// How long a request waits for recent failures to reach the dead-letter topic.
 const OUTBOX_WAIT: Duration = Duration::from_secs(3);
@@ -88,13 +91,17 @@ impl Service {
             .await?)
     }
 
-    /// Counts the dead letters that a redrive would select.
+    /// Counts the dead letters that a redrive would select, and those that it would deliver.
     pub async fn preview_redrive(
         &self,
         group: &str,
-        selection: &Selection,
+        request: &RedriveRequest,
     ) -> Result<RedrivePreview, DetailedRejection> {
+        let selection = &request.selection;
         let scope = self.dead_letter_scope(group, selection, true).await?;
+        let is_shadow_run =
+            request.shadow_group.is_some() || scope.kind == SubscriptionKind::Consumer;
+        let mut counted = BTreeSet::new();
         let mut preview = RedrivePreview {
             dry_run: true,
             scope: RedriveScope::new(Some(scope.topic_name.clone()), &scope.ranges),
@@ -106,10 +113,47 @@ impl Service {
             let (page, _reservation) = self
                 .read_page(&scope, &selection.filter, start, usize::MAX)
                 .await?;
+            let mut candidates: BTreeMap<PartitionId, Vec<RedriveCandidate>> = BTreeMap::new();
             for entry in &page.entries {
                 preview.matched += 1;
                 preview.already_redriven += usize::from(entry.is_redriven == Some(true));
                 preview.truncated |= entry.is_redriven.is_none();
+                let DeadLetter {
+                    partition,
+                    message,
+                    is_content_omitted,
+                    ..
+                } = &entry.dead_letter;
+                let source = (*partition, message.offset);
+                let is_marked = !is_shadow_run && entry.is_redriven != Some(false);
+                if *is_content_omitted || is_marked || counted.contains(&source) {
+                    continue;
+                }
+                if counted.len() < PREVIEW_MESSAGES_MAX {
+                    counted.insert(source);
+                }
+                let log = PartitionId {
+                    topic: scope.retry_topic,
+                    partition: PartitionIndex(*partition),
+                };
+                candidates.entry(log).or_default().push(RedriveCandidate {
+                    offset: message.offset,
+                    has_key: message.key.is_some(),
+                });
+            }
+            // During an upgrade, the retry logs cannot be asked, and the count is an upper bound.
+            let level = self.shard.image(|image| image.feature_level());
+            if is_shadow_run || level < FeatureLevel::KEY_ORDER {
+                preview.eligible += candidates.values().map(Vec::len).sum::<usize>();
+            } else {
+                let lookups = candidates
+                    .into_iter()
+                    .map(|(log, messages)| (log, FindRedrivable(messages)));
+                for result in self.call_shares(lookups).await {
+                    preview.truncated |= result.is_err();
+                    let results = result.into_iter().flatten();
+                    preview.eligible += results.filter(|is_redrivable| *is_redrivable).count();
+                }
             }
             next = page.next;
         }

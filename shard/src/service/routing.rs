@@ -320,7 +320,10 @@ fn is_read_only(request: &Request) -> bool {
         Request::Share(_, action) => {
             matches!(
                 action,
-                ShareAction::Describe | ShareAction::ListPaused(..) | ShareAction::FindRedriven(_)
+                ShareAction::Describe
+                    | ShareAction::ListPaused(..)
+                    | ShareAction::FindRedriven(_)
+                    | ShareAction::FindRedrivable(_)
             )
         }
         Request::Transaction(_, request) => matches!(

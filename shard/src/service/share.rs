@@ -280,9 +280,9 @@ impl Service {
         action: &ShareAction,
     ) -> Result<(), Rejection> {
         let (group, topic) = match action {
-            ShareAction::Describe | ShareAction::FindRedriven(_) => {
-                (GroupAccess::Describe, TopicAccess::Describe)
-            }
+            ShareAction::Describe
+            | ShareAction::FindRedriven(_)
+            | ShareAction::FindRedrivable(_) => (GroupAccess::Describe, TopicAccess::Describe),
             // The response contains message keys.
             ShareAction::ListPaused(..) => (GroupAccess::Describe, TopicAccess::Read),
             ShareAction::Settle(_)

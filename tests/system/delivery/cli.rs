@@ -94,7 +94,7 @@ fn resume_both_keys(fixture: &Fixture) {
         fixture,
         "dlq redrive g -t t --dry-run",
         0,
-        "2 dead letters matched",
+        "2 dead letters matched, 0 already redriven, 2 would be delivered",
     );
     assert_prints(
         fixture,

@@ -90,6 +90,15 @@ impl<'a> Group<'a> {
     fn redrive(&self, body: Value) -> [u64; 3] {
         self.finish(&self.start(body))
     }
+
+    /// Returns the counts `matched`, `already_redriven` and `eligible` of a dry run.
+    #[track_caller]
+    fn preview(&self, mut body: Value) -> [u64; 3] {
+        body["topic"] = json!(self.1);
+        body["dry_run"] = json!(true);
+        let preview = self.0.post(&self.path("redrives"), body);
+        ["matched", "already_redriven", "eligible"].map(|name| preview[name].as_u64().unwrap())
+    }
 }
 
 fn numbers(messages: &[Value]) -> Vec<usize> {
@@ -127,11 +136,7 @@ fn redrive_keeps_identity_history_and_key_order() {
         assert_eq!(payloads(&copy), ["poison"]);
         fixture.ack("trial", &copy);
     }
-    let preview = fixture.post(
-        &group.path("redrives"),
-        json!({ "topic": "g", "dry_run": true }),
-    );
-    assert_eq!([&preview["matched"], &preview["already_redriven"]], [1, 0]);
+    assert_eq!(group.preview(json!({})), [1, 0, 1]);
     group.assert_idle();
 
     assert_eq!(group.redrive(json!({})), [1, 0, 0]);
@@ -164,6 +169,8 @@ fn redrive_keeps_identity_history_and_key_order() {
         &group.path("keys:skip"),
         json!({ "topic": "g", "message_key": "k" }),
     );
+    assert_eq!(group.preview(json!({})), [2, 1, 0]);
+    assert_eq!(group.preview(json!({ "shadow_group": "trial" })), [2, 1, 2]);
     assert_eq!(group.redrive(json!({})), [0, 2, 0]);
     group.assert_idle();
     fixture.lease("real", "g", 1);
@@ -192,6 +199,7 @@ fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
 
         // The reset delivers the message again, so redrives ignore it before and during its lease.
         reset("earliest");
+        assert_eq!(group.preview(json!({})), [1, 0, 0], "{name}");
         assert_eq!(group.redrive(json!({})), [0, 1, 0], "{name}");
         assert_eq!(group.lease(1)[0]["attempt"], 1, "{name}");
         assert_eq!(group.redrive(json!({})), [0, 1, 0], "{name}");
@@ -199,6 +207,7 @@ fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
 
         // After a reset past the message, only an unordered contract allows its redrive.
         reset("latest");
+        assert_eq!(group.preview(json!({})), [1, 0, redriven], "{name}");
         assert_eq!(
             group.redrive(json!({})),
             [redriven, 1 - redriven, 0],
@@ -216,6 +225,21 @@ fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
             |it| *it == 3 - redriven,
         );
     }
+}
+
+#[test]
+fn dry_run_counts_a_message_with_two_dead_letters_once() {
+    let fixture = Fixture::standalone();
+    let group = Group::create(&fixture, "g", 1, "pause-key");
+    group.fail(0..1);
+    fixture.post(
+        &group.path("offsets:reset"),
+        json!({ "topic": "g", "to": "earliest" }),
+    );
+    fixture.nack("g", &group.lease(1), "permanent", "invalid");
+    group.wait_listed(2);
+    assert_eq!(group.preview(json!({})), [2, 0, 1]);
+    assert_eq!(group.redrive(json!({})), [1, 1, 0]);
 }
 
 #[test]
@@ -468,6 +492,7 @@ fn zone_failures_neither_lose_nor_repeat_dead_letters() {
     fixture.cluster.wait_fully_replicated().unwrap();
 
     let group = Group(&fixture, "g");
+    wait::for_state(|| group.preview(json!({})), |counts| *counts == [60, 0, 60]);
     let redrive = group.start(json!({ "rate_per_s": 40 }));
     let mut received = group.lease(5);
     fixture.cluster.brokers[1].kill9().unwrap();

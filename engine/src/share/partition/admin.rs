@@ -10,7 +10,7 @@ use crate::ids::Offset;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::Redrives;
-use crate::share::{PausedKey, ShareContext, ShareStatus, SubscriptionKind};
+use crate::share::{PausedKey, RedriveCandidate, ShareContext, ShareStatus, SubscriptionKind};
 
 const LISTED_KEYS_MAX: u32 = 10_000;
 
@@ -134,6 +134,38 @@ fn count_skipped(count: u64, state: &mut State) {
     totals.skipped = totals.skipped.saturating_add(count);
 }
 
+/// Whether a key or the partition waits for a redrive of this message.
+fn is_paused(offset: u64, state: &State) -> bool {
+    let parked = state.parked.get(offset);
+    parked.is_some_and(|parked| parked.reason == Reason::Paused)
+}
+
+/// Whether the message is finished, and a redrive may deliver it again.
+fn may_add(offset: u64, key: KeyHash, state: &State, cx: &ShareContext) -> bool {
+    let is_finished = state.parked.get(offset).is_none() && state.window.find(offset).is_none();
+    is_finished
+        && match cx.subscription.kind {
+            // After a skip or a reset, successors of an ordered message may have been delivered.
+            SubscriptionKind::Share => !key.is_ordered() && offset < state.progress.frontier,
+            SubscriptionKind::Shadow => true,
+            SubscriptionKind::Consumer => false,
+        }
+}
+
+/// Applies the rules of [`redrive`] without changing anything.
+pub(super) fn find_redrivable(
+    candidates: &[RedriveCandidate],
+    state: &State,
+    cx: &ShareContext,
+) -> Vec<bool> {
+    let is_redrivable = |candidate: &RedriveCandidate| {
+        // The rules do not depend on the bytes of the key.
+        let key = key_hash(candidate.has_key.then_some(b"".as_slice()), cx);
+        is_paused(candidate.offset.0, state) || may_add(candidate.offset.0, key, state, cx)
+    };
+    candidates.iter().map(is_redrivable).collect()
+}
+
 /// Parks the due messages of running redrives.
 pub(super) fn redrive(
     redrives: &mut Redrives,
@@ -147,16 +179,8 @@ pub(super) fn redrive(
         && let Some(message) = redrives.peek(cx)
     {
         let (offset, key) = (message.offset.0, key_hash(message.key.as_deref(), cx));
-        let parked = state.parked.get(offset);
-        let resumes_key = parked.is_some_and(|it| it.reason == Reason::Paused);
-        let is_finished = parked.is_none() && state.window.find(offset).is_none();
-        let is_added = is_finished
-            && match cx.subscription.kind {
-                // After a skip or a reset, successors of an ordered message may have been delivered.
-                SubscriptionKind::Share => !key.is_ordered() && offset < state.progress.frontier,
-                SubscriptionKind::Shadow => true,
-                SubscriptionKind::Consumer => false,
-            };
+        let resumes_key = is_paused(offset, state);
+        let is_added = may_add(offset, key, state, cx);
         // A state that is full of paused keys still takes one message at a time, because later
         // messages of the redrive may resume those keys.
         let in_progress = state.parked.count(Reason::Redriven) + state.parked.count(Reason::Retry);

@@ -384,6 +384,9 @@ impl SharePartition {
                 let now = cx.now.monotonic;
                 ShareResponse::Reserved(self.isolation.reserve(claimant, worker, state, now))
             }
+            ShareAction::FindRedrivable(candidates) => {
+                ShareResponse::Redrivable(admin::find_redrivable(&candidates, state, cx))
+            }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::Redriven(self.redrives.find_redriven(sequences))
             }
