@@ -300,6 +300,8 @@ pub struct PartitionLag {
     pub committed: Option<Offset>,
     /// The state of a share group, whose `committed` is its oldest unfinished offset.
     pub share: Option<ShareStatus>,
+    /// Whether the group receives only the redriven dead letters of another group.
+    pub is_shadow: bool,
     /// From its position up to this offset, the partition has no message that the group would receive.
     pub empty_until: Option<Offset>,
     /// The partition's log statistics, or the error from querying them.
@@ -412,6 +414,8 @@ struct LagView<'a> {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SharePartition))]
 struct ShareView {
+    /// Whether the group receives only the redriven dead letters of another group.
+    shadow: bool,
     leased: u64,
     retrying: u64,
     delayed: u64,
@@ -435,8 +439,9 @@ struct ShareView {
 }
 
 impl ShareView {
-    fn new(status: &ShareStatus) -> Self {
+    fn new(status: &ShareStatus, is_shadow: bool) -> Self {
         Self {
+            shadow: is_shadow,
             leased: status.leased,
             retrying: status.retrying,
             delayed: status.delayed,
@@ -580,7 +585,10 @@ pub fn describe_group_response(
             topic: &lag.topic,
             partition: lag.partition,
             committed_offset: lag.committed.map(Offset::get),
-            share: lag.share.as_ref().map(ShareView::new),
+            share: lag
+                .share
+                .as_ref()
+                .map(|status| ShareView::new(status, lag.is_shadow)),
             lag: lag
                 .stats
                 .as_ref()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{DescribeGroup, Heartbeat, Leave};
+use corelog_engine::operation::{Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
 use corelog_net::http::group::{
@@ -182,7 +182,7 @@ pub(super) async fn describe(
     context: &RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    let description = context.service.call_group(group, DescribeGroup).await?;
+    let description = context.service.describe_group(group).await?;
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }

@@ -118,6 +118,7 @@ pub(super) fn combine(
                 partition: id.partition.get(),
                 committed: share.as_ref().map(|it| it.start_offset).or(*committed),
                 share,
+                is_shadow: matches!(shares.get(id), Some((SubscriptionKind::Shadow, _))),
                 empty_until: None,
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use corelog_engine::operation::{DescribeGroup, GroupOperation, Heartbeat, Leave};
+use corelog_engine::operation::{GroupOperation, Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::GroupListing;
 use corelog_net::kafka::groups::{self, GroupFilter, JoiningClient, group_error_code, result_code};
@@ -105,7 +105,7 @@ pub(super) async fn describe(
     let with_operations = request.include_authorized_operations;
     let mut response = DescribeGroupsResponse::default();
     for name in unique_by(&request.groups, Clone::clone) {
-        let result = call.service.call_group(name, DescribeGroup).await;
+        let result = call.service.describe_group(name).await;
         let operations = with_operations.then(|| call.service.group_operations(name));
         let group = groups::describe_result(name.clone(), call.version, result, operations);
         response.groups.push(call.reserve_for(group).await);

@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::ops::ControlFlow;
 
-use corelog_engine::group::GroupProgress;
+use corelog_engine::group::{GroupProgress, GroupType};
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::{FeatureLevel, Topic};
 use corelog_engine::operation::{
-    DescribeProgress, GroupOperation, JoinIncrementally, JoinOutcome, PartitionResults,
+    DescribeGroup, DescribeProgress, GroupOperation, JoinIncrementally, JoinOutcome,
+    PartitionResults,
 };
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, CommittedOffset, GroupAction, GroupDescription, GroupListing, GroupRequest,
-    GroupResponse, Join, Joined, OffsetFetch, Request, Response,
+    GroupResponse, GroupState, Join, Joined, OffsetFetch, Request, Response,
 };
+use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::offsets::check_within_log;
 use corelog_runtime::tenants::{consume_budget, retain_yielding};
@@ -61,6 +63,18 @@ impl Service {
         };
         let sent = self.send_to_group(self.principal.tenant_id, group, action, audited_as);
         async move { O::response(sent.await?).ok_or(Rejection::CoordinatorUnavailable) }
+    }
+
+    /// Describes a group. A consumer group that has expired is empty for as long as it has retry logs.
+    pub async fn describe_group(&self, group: &str) -> Result<GroupDescription, Rejection> {
+        let mut description = self.call_group(group, DescribeGroup).await?;
+        if description.state == GroupState::Dead {
+            let mut subscriptions = self.all_subscriptions(group).into_iter();
+            if subscriptions.any(|(.., kind)| kind == SubscriptionKind::Consumer) {
+                description.state = GroupState::Empty;
+            }
+        }
+        Ok(description)
     }
 
     /// Joins a group as an HTTP member. The coordinator assigns the partitions, except during a rolling
@@ -193,6 +207,7 @@ impl Service {
 
     /// Passes the groups that follow `after` and that the principal may see to `visit`, from the coordinators
     /// that the routing policy reaches. Each coordinator's groups arrive in order, and `Break` skips its others.
+    /// Expired groups are included as in [`Self::describe_group`].
     ///
     /// # Errors
     /// If a coordinator is unavailable. The groups of the other coordinators are still visited.
@@ -212,18 +227,22 @@ impl Service {
         };
         let mut requests = self.for_each_coordinator(&first);
         let sees_all = self.permits(Action::ListGroups);
+        let mut subscribed = self.subscribed_consumer_groups();
         let mut result = Ok(());
         while !requests.is_empty() {
             let responses = self.call_coordinators(&requests).await;
             'parts: for ((coordinator, _), response) in
                 take(&mut requests).into_iter().zip(responses)
             {
-                let Ok(GroupResponse::Listed(groups)) = response else {
+                let Ok(GroupResponse::Listed(mut groups)) = response else {
                     result = response.and(Err(Rejection::CoordinatorUnavailable));
                     continue;
                 };
                 let last = groups.last().filter(|_| has_parts);
-                let next = last.map(|listing| GroupAction::ListAfter(listing.group.clone()));
+                let last = last.map(|listing| listing.group.clone());
+                if let Some(subscribed) = subscribed.get_mut(&coordinator) {
+                    add_expired(&mut groups, subscribed, last.as_deref());
+                }
                 for listing in groups {
                     consume_budget().await;
                     let describe = Action::Group(GroupAccess::Describe, &listing.group);
@@ -232,10 +251,29 @@ impl Service {
                         continue 'parts;
                     }
                 }
-                requests.extend(next.map(|action| (coordinator, action)));
+                requests.extend(last.map(|name| (coordinator, GroupAction::ListAfter(name))));
             }
         }
         result
+    }
+
+    /// The tenant's consumer groups that have retry logs, by coordinator.
+    fn subscribed_consumer_groups(&self) -> BTreeMap<PartitionId, BTreeSet<String>> {
+        let mut groups: BTreeMap<PartitionId, BTreeSet<String>> = BTreeMap::new();
+        self.shard.image(|image| {
+            for topic in image.retry_topics_in(&self.principal.tenant) {
+                if let Some(subscription) = &topic.subscription
+                    && subscription.kind == SubscriptionKind::Consumer
+                    && let Some(coordinator) = image.group_coordinator(&subscription.group)
+                {
+                    groups
+                        .entry(coordinator)
+                        .or_default()
+                        .insert(subscription.group.clone());
+                }
+            }
+        });
+        groups
     }
 
     /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
@@ -474,6 +512,26 @@ impl Service {
             }
         })
     }
+}
+
+/// Adds the `subscribed` groups that are missing from one part of a coordinator's list, and removes all that the part
+/// covers from that set. The part ends with the group `last`, or with the whole list if that is `None`.
+fn add_expired(
+    part: &mut Vec<GroupListing>,
+    subscribed: &mut BTreeSet<String>,
+    last: Option<&str>,
+) {
+    for listing in part.iter() {
+        subscribed.remove(&listing.group);
+    }
+    let expired = subscribed.extract_if(.., |group| last.is_none_or(|last| group.as_str() < last));
+    part.extend(expired.map(|group| GroupListing {
+        group,
+        protocol_type: String::new(),
+        state: GroupState::Empty,
+        group_type: GroupType::Classic,
+    }));
+    part.sort_by(|left, right| left.group.cmp(&right.group));
 }
 
 fn first_error(response: &Result<GroupResponse, Rejection>) -> Option<Rejection> {

@@ -1,7 +1,7 @@
 //! `group describe`. The Kafka protocol provides members and committed offsets. The HTTP API adds the
 //! lag in bytes and age, the catch-up time, and the state of share groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -258,6 +258,7 @@ fn format_description(description: &GroupDescription) -> String {
     }
     let mut text = format!("{kind}group {group}: {state}, {}", format_lag(description));
     text.extend(tables.iter().map(|table| format!("\n\n{table}")));
+    text.extend(shadow_notes(positions));
     text.extend(positions.iter().filter_map(share_wait_note));
     if !details.withheld.is_empty() {
         text.push('\n');
@@ -268,6 +269,17 @@ fn format_description(description: &GroupDescription) -> String {
                  records. Correct it with `corelog group reset`.";
     }
     text
+}
+
+/// Names the topics of which the group receives no new messages.
+fn shadow_notes(positions: &[PartitionPosition]) -> impl Iterator<Item = String> {
+    let shadowed = positions
+        .iter()
+        .filter(|position| position.share["shadow"] == true);
+    let topics = BTreeSet::from_iter(shadowed.map(|position| &position.topic));
+    topics.into_iter().map(|topic| {
+        format!("\n\nThe subscription to {topic} is a shadow: it receives only the redriven dead letters of another group.")
+    })
 }
 
 /// Says what an added partition of a consumer group waits for.

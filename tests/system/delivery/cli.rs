@@ -2,6 +2,9 @@
 
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
+use corelog_wire::{
+    ErrorCode, OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -103,6 +106,14 @@ fn resume_both_keys(fixture: &Fixture) {
         "completed",
     );
     assert_eq!(consume("-g trial -n 1"), "b:65\n");
+    assert_prints(
+        fixture,
+        "group describe trial",
+        0,
+        "subscription to t is a shadow",
+    );
+    let real = fixture.get("/v1/groups/g");
+    assert_eq!(real["partitions"][0]["share"]["shadow"], false, "{real}");
     assert_eq!(consume("-g g -e"), "");
     assert_eq!(
         run_json(fixture, "dlq redrive g -t t -k a --wait")[0]["progress"]["redriven"],
@@ -222,4 +233,53 @@ fn command_is_killed_with_its_lease_and_finishes_after_a_signal() {
     assert!(!file.exists());
     let exec = "consume t -g g --share --from earliest --exec 'kill $PPID; sleep 1; cat'";
     assert_prints(fixture, exec, 0, "one1 acknowledged");
+}
+
+#[test]
+fn consumer_group_with_only_retry_logs_is_listed_until_it_is_deleted() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.publish("t", &[("k", "0")]);
+    for group in ["a", "expired", "z"] {
+        let commit = json!({ "topic": "t", "offsets": [{ "partition": 0, "offset": 0 }] });
+        fixture.post(&format!("/v1/groups/{group}/offsets:commit"), commit);
+        let message = json!({ "topic": "t", "partition": 0, "offset": 0 });
+        fixture.post(&format!("/v1/groups/{group}/messages:dead-letter"), message);
+    }
+    // A coordinator does not load a group that has never had members and has no offsets, as if it had expired.
+    let request = OffsetDeleteRequest {
+        group_id: "expired".into(),
+        topics: vec![OffsetDeleteRequestTopic {
+            name: "t".into(),
+            partitions: vec![OffsetDeleteRequestPartition { partition_index: 0 }],
+        }],
+    };
+    let mut kafka = fixture.broker().kafka().unwrap();
+    assert_eq!(
+        kafka.request(&request, 0).unwrap().error_code,
+        ErrorCode::NONE
+    );
+    fixture.restart();
+
+    let names = || {
+        let groups = run_json(&fixture, "group list");
+        Value::from_iter(groups.iter().map(|listing| listing["group"].clone()))
+    };
+    assert_eq!(names(), json!(["a", "expired", "z"]));
+    let mut query = String::new();
+    for expected in ["a", "expired", "z"] {
+        let page = fixture.get(&format!("/v1/groups?page_size=1{query}"));
+        assert_eq!(page["groups"][0]["group"], expected, "{page}");
+        assert_eq!(page["next_page_token"].is_null(), expected == "z", "{page}");
+        query = format!("&page_token={expected}");
+    }
+    assert_eq!(fixture.get("/v1/groups/expired")["state"], "Empty");
+    assert_prints(
+        &fixture,
+        "group describe expired",
+        0,
+        "group expired: Empty",
+    );
+    assert_prints(&fixture, "group delete expired", 0, "deleted");
+    assert_eq!(names(), json!(["a", "z"]));
 }

@@ -186,6 +186,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
         partition: 0,
         committed: committed.map(Offset),
         share: None,
+        is_shadow: false,
         empty_until: None,
         stats: Ok(LogStats {
             log_start_offset: Offset(100),
