@@ -206,8 +206,8 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Value>
         arguments.max_records,
     );
     let brokers = connection.discover()?;
-    let mut entries = brokers.pages(&path, query, "dead_letters", limit)?;
-    note_pending(&brokers, &arguments.subscription, output);
+    let note = |page: &Value| note_pending(page, output);
+    let mut entries = brokers.inspect_pages(&path, query, "dead_letters", limit, note)?;
     if entries.len() > limit {
         entries.truncate(limit);
         output.note(&format!(
@@ -219,17 +219,11 @@ fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Value>
 }
 
 /// Warns if the group has dead letters that their topic does not accept, since they cannot be selected.
-fn note_pending(brokers: &HttpBrokers, subscription: &SubscriptionArguments, output: &Output) {
-    let SubscriptionArguments { group, topic, .. } = subscription;
-    let description: Value = brokers.get(&group_path(group, "")).unwrap_or_default();
-    let partitions = description["partitions"].as_array().into_iter().flatten();
-    let pending: u64 = partitions
-        .filter(|it| it["topic"] == **topic && it["share"]["stall"] == "dead_letter_topic")
-        .filter_map(|it| it["share"]["dead_letters_pending"].as_u64())
-        .sum();
+fn note_pending(response: &Value, output: &Output) {
+    let pending = response["dead_letters_pending"].as_u64().unwrap_or(0);
     if pending > 0 {
         output.note(&format!(
-            "{} not included, because the dead-letter topic is unavailable; check that it exists, and the quotas `partitions` and `stored_bytes`",
+            "{} not included, because the dead-letter topic is unavailable or behind; check that it exists, and the quotas `partitions` and `stored_bytes`",
             counted(pending, "dead letter")
         ));
     }
@@ -404,7 +398,7 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
     body["rate_per_s"] = json!(arguments.rate);
     let brokers = connection.discover()?;
     let response: Value = brokers.post_json(&group_path(group, "/redrives"), &body)?;
-    note_pending(&brokers, &arguments.subscription, output);
+    note_pending(&response, output);
     if arguments.dry_run {
         return output.result(&response, |counts| {
             let bound = if counts["truncated"] == true {

@@ -216,9 +216,21 @@ impl HttpBrokers {
     pub fn pages(
         &self,
         path: &str,
+        query: Value,
+        field: &str,
+        limit: usize,
+    ) -> Result<Vec<Value>, Failure> {
+        self.inspect_pages(path, query, field, limit, |_| {})
+    }
+
+    /// Like [`Self::pages`], and passes each page to `inspect`.
+    pub fn inspect_pages(
+        &self,
+        path: &str,
         mut query: Value,
         field: &str,
         limit: usize,
+        inspect: impl Fn(&Value),
     ) -> Result<Vec<Value>, Failure> {
         let mut items = Vec::new();
         loop {
@@ -236,6 +248,7 @@ impl HttpBrokers {
                 );
             }
             let page: Value = self.get(&target)?;
+            inspect(&page);
             items.extend(page[field].as_array().into_iter().flatten().cloned());
             match page["next_page_token"].as_str() {
                 Some(token) if items.len() <= limit => query["page_token"] = token.into(),

@@ -183,6 +183,8 @@ pub struct DeadLetterPage {
     pub entries: Vec<DeadLetterEntry>,
     /// Where the next page starts.
     pub next: Option<PagePosition>,
+    /// On the first page, the number of dead letters that have not reached that topic.
+    pub pending: Option<u64>,
 }
 
 /// An entry of a [`DeadLetterPage`].
@@ -220,6 +222,10 @@ pub(super) struct DeadLetterList {
     /// Null on the last page. Earlier pages may be empty.
     #[cfg_attr(test, schema(required))]
     next_page_token: Option<String>,
+    /// Dead letters of the group and topic that are not included, because the dead-letter topic has not accepted them yet.
+    /// Null after the first page.
+    #[cfg_attr(test, schema(required))]
+    dead_letters_pending: Option<u64>,
 }
 
 /// A failed message at its source position, with its history.
@@ -305,6 +311,7 @@ impl DeadLetterView {
 pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse {
     let list = DeadLetterList {
         dead_letter_topic: page.dead_letter_topic,
+        dead_letters_pending: page.pending,
         dead_letters: page
             .entries
             .into_iter()

@@ -105,6 +105,8 @@ pub struct RedriveDescription {
     pub dead_letter_topic: Option<String>,
     /// The progress of each source partition, or `None` if its retry log is unavailable.
     pub partitions: Vec<Option<RedriveProgress>>,
+    /// For a new redrive, the number of dead letters that have not reached the dead-letter topic.
+    pub pending: Option<u64>,
 }
 
 impl RedriveDescription {
@@ -174,6 +176,8 @@ pub struct RedrivePreview {
     pub eligible: usize,
     /// Whether the counts are incomplete, because the scope is large or a retry log is unavailable.
     pub truncated: bool,
+    /// Dead letters of the group and topic that are not included, because the dead-letter topic has not accepted them yet.
+    pub dead_letters_pending: u64,
 }
 
 #[derive(Serialize)]
@@ -190,6 +194,10 @@ pub(super) struct RedriveView {
     filter: FilterView,
     scope: RedriveScope,
     progress: ProgressView,
+    /// Dead letters of the group and topic that are not included, because the dead-letter topic has not accepted them yet.
+    /// Only in the response that starts the redrive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letters_pending: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -276,6 +284,7 @@ impl RedriveView {
             filter: FilterView::new(&redrive.filter),
             scope: RedriveScope::new(description.dead_letter_topic, &redrive.ranges),
             progress: ProgressView::new(&description.partitions),
+            dead_letters_pending: description.pending,
         }
     }
 }

@@ -60,6 +60,8 @@ pub(super) struct Scope {
     pub topic: Option<TopicId>,
     /// The start and end offset of each partition.
     pub ranges: Vec<(Offset, Offset)>,
+    /// The dead letters that have not reached that topic, if the request has waited for them.
+    pub pending: Option<u64>,
 }
 
 impl Scope {
@@ -105,6 +107,7 @@ impl Service {
         let mut preview = RedrivePreview {
             dry_run: true,
             scope: RedriveScope::new(Some(scope.topic_name.clone()), &scope.ranges),
+            dead_letters_pending: scope.pending.unwrap_or(0),
             ..RedrivePreview::default()
         };
         let deadline = self.shard.now().monotonic.plus_ms(PREVIEW_MS_MAX);
@@ -190,6 +193,7 @@ impl Service {
                     .unwrap_or(policy.dead_letter_topic),
                 topic: None,
                 ranges: Vec::new(),
+                pending: None,
             })
         });
         let mut scope = scope.ok_or_else(|| {
@@ -200,7 +204,9 @@ impl Service {
             DetailedRejection::new(Rejection::GroupIdNotFound, detail)
         })?;
         if waits_for_outboxes {
-            timeout(OUTBOX_WAIT, self.until_outboxes_drain(&scope)).await;
+            let mut pending = BTreeMap::new();
+            timeout(OUTBOX_WAIT, self.until_outboxes_drain(&scope, &mut pending)).await;
+            scope.pending = Some(pending.into_values().fold(0, u64::saturating_add));
         }
         match self.topic_for(TopicAccess::Read, &scope.topic_name, |topic| topic.id) {
             Ok(topic) => {
@@ -220,12 +226,18 @@ impl Service {
     }
 
     /// A nack completes before its dead letter is published, but a client expects to find it afterward.
-    async fn until_outboxes_drain(&self, scope: &Scope) {
+    /// Keeps the number of unpublished dead letters of each retry log in `pending`.
+    async fn until_outboxes_drain(&self, scope: &Scope, pending: &mut BTreeMap<PartitionId, u64>) {
         let (mut logs, mut has_dead_letters) = (self.partition_ids(scope.retry_topic), false);
         loop {
             let statuses = self
                 .call_shares(logs.iter().map(|log| (*log, DescribeShare)))
                 .await;
+            for (log, status) in logs.iter().zip(&statuses) {
+                if let Ok(status) = status {
+                    pending.insert(*log, status.dead_letters_pending);
+                }
+            }
             has_dead_letters |= statuses
                 .iter()
                 .flatten()
@@ -332,6 +344,7 @@ impl Service {
                 dead_letter_topic: scope.topic_name.clone(),
                 entries,
                 next,
+                pending: scope.pending,
             },
             reservation,
         ))

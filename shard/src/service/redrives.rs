@@ -78,6 +78,7 @@ impl Service {
             receiving_group: request.shadow_group.unwrap_or_else(|| group.to_owned()),
             dead_letter_topic: Some(scope.topic_name),
             partitions: vec![Some(Default::default()); self.partition_ids(receiver).len()],
+            pending: scope.pending,
         };
         let propose = async || {
             self.propose_redrive(receiver, description.redrive.clone())
@@ -212,6 +213,7 @@ impl Service {
                             receiving_group: subscription.group.clone(),
                             dead_letter_topic: name(redrive.dead_letter_topic),
                             partitions: Vec::new(),
+                            pending: None,
                         };
                         found.push((receiver, description));
                     }

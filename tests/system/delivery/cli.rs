@@ -283,3 +283,72 @@ fn consumer_group_with_only_retry_logs_is_listed_until_it_is_deleted() {
     assert_prints(&fixture, "group delete expired", 0, "deleted");
     assert_eq!(names(), json!(["a", "z"]));
 }
+
+#[test]
+fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
+    let fixture = &Fixture::standalone();
+    let fail = |payload| {
+        fixture.publish("t", &[("k", payload)]);
+        fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
+    };
+    let list = |flags: &str| run_json(fixture, &format!("dlq list g -t t {flags}"));
+    fixture.create_topic("t", 1, json!({}));
+    fail("former");
+    wait::until("the dead letter is stored", || list("").len() == 1);
+    assert_eq!(
+        fixture.get("/v1/groups/g/dead-letters?topic=t")["dead_letters_pending"],
+        0
+    );
+    run(
+        fixture,
+        "corelog topic create new -p 1; corelog group settings g -c corelog.dead_letter.topic=new",
+    );
+    fixture.call("DELETE", "/v1/topics/new", &Value::Null);
+    fail("pending");
+
+    let (former, notice) = ("--dead-letter-topic t.g.dlq", "1 dead letter not included");
+    assert_prints(fixture, "dlq list g -t t", 0, notice);
+    assert_prints(fixture, "dlq show g -t t", 1, notice);
+    assert_prints(fixture, "dlq redrive g -t t --dry-run", 0, notice);
+    assert_eq!(super::payloads(&list(former)), ["former"]);
+    assert_prints(
+        fixture,
+        &format!("dlq show g -t t {former} --payload-file -"),
+        0,
+        "former",
+    );
+    assert_prints(
+        fixture,
+        &format!("dlq redrive g -t t {former} --wait"),
+        0,
+        notice,
+    );
+    assert_eq!(super::payloads(&fixture.lease("g", "t", 1)), ["former"]);
+}
+
+#[test]
+fn waiting_for_a_redrive_without_workers_explains_the_stall() {
+    let fixture = &Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    // More dead letters than a redrive queues without workers.
+    for _ in 0..2 {
+        fixture.publish("t", &[("k", "0"); 550]);
+        fixture.nack("g", &fixture.lease("g", "t", 550), "permanent", "invalid");
+    }
+    wait::until("all dead letters are stored", || {
+        run_json(fixture, "dlq redrive g -t t --dry-run")[0]["matched"] == 1_100
+    });
+    // Only the notice starts the worker that lets the redrive complete.
+    let script = r#"
+        corelog dlq redrive g -t t --rate 10000 --wait 2>&1 | while read -r line; do
+            echo "$line"
+            if [[ $line == *"is not advancing"* ]]; then
+                corelog consume t -g g --share -n 200 </dev/null >/dev/null
+            fi
+        done"#;
+    let output = run(fixture, script);
+    assert!(
+        output.contains("when workers of group g process") && output.contains("completed"),
+        "{output}"
+    );
+}
