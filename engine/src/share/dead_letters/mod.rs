@@ -1,6 +1,7 @@
 //! Dead letters: their record format, the outbox that publishes them, and redrives that read them.
 
 mod outbox;
+mod peers;
 mod record;
 mod redrives;
 mod sequence_set;

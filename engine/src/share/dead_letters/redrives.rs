@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::DeadLetter;
+use super::peers::Peers;
 use super::sequence_set::SequenceSet;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::partition::protocol::mutations::{Rule, holds};
@@ -20,7 +21,7 @@ use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{
     CallToken, Message, NotRedriven, Redrive, RedriveId, RedriveProgress, RedriveState,
-    ShareContext, ShareEffect,
+    ShareAction, ShareContext, ShareEffect, ShareResponse,
 };
 use crate::time::Monotonic;
 
@@ -122,6 +123,15 @@ struct Scan {
     read_end: Option<Offset>,
     next_read: Monotonic,
     next_message: Monotonic,
+    peers: Peers,
+}
+
+impl Scan {
+    /// When to ask another log for its progress. That helps only while a message waits for the rate.
+    fn next_query(&self, now: Monotonic) -> Option<Monotonic> {
+        let due = self.peers.next_query().max(now);
+        (!self.buffer.is_empty() && due < self.next_message).then_some(due)
+    }
 }
 
 /// The redrives into one retry log. The caller logs the returned entries, which are already applied.
@@ -131,6 +141,8 @@ pub struct Redrives {
     state: RedrivesState,
     scans: BTreeMap<RedriveId, Scan>,
     reading: Option<RedriveId>,
+    /// Whether a query for the progress of another log is in flight.
+    is_asking: bool,
     /// The redrive whose message `peek` returned.
     offered: Option<RedriveId>,
     /// The argument of the last `SequenceSet::fill_below`, which entries repeat.
@@ -143,6 +155,9 @@ impl Redrives {
     /// The token of the reads.
     pub const TOKEN: CallToken = CallToken(u64::MAX - 1);
 
+    /// The token of the queries for the progress of other logs.
+    pub const PEER_TOKEN: CallToken = CallToken(u64::MAX - 31);
+
     /// Creates the state of an empty retry log.
     pub fn new(log: PartitionId) -> Self {
         Self {
@@ -150,6 +165,7 @@ impl Redrives {
             state: RedrivesState::default(),
             scans: BTreeMap::new(),
             reading: None,
+            is_asking: false,
             offered: None,
             floor: None,
             next_message: Monotonic::default(),
@@ -232,7 +248,46 @@ impl Redrives {
         if self.reading.is_none() && !cx.is_congested {
             self.reading = self.start_read(cx);
         }
+        if !self.is_asking {
+            self.ask_peer(cx);
+        }
         entries
+    }
+
+    /// Asks another log whether it has completed a redrive whose rate delays this one.
+    fn ask_peer(&mut self, cx: &mut ShareContext) {
+        let (log, now) = (self.log, cx.now.monotonic);
+        let due = self.scans.iter_mut().filter_map(|(id, scan)| {
+            let partitions = sharing_partitions(running(*id, cx)?, log, cx);
+            let is_due = scan.next_query(now) == Some(now) && scan.peers.running(partitions) > 1;
+            is_due.then_some((&mut scan.peers, partitions))
+        });
+        let Some((peers, partitions)) = due.min_by_key(|(peers, _)| peers.next_query()) else {
+            return;
+        };
+        let partition = peers.start_query(log.partition, partitions);
+        let peer = PartitionId { partition, ..log };
+        let request = Request::Share(peer, ShareAction::Describe);
+        cx.effects
+            .push(ShareEffect::Call(Self::PEER_TOKEN, peer, request));
+        self.is_asking = true;
+    }
+
+    /// Processes the status of another log.
+    pub fn on_peer_response(&mut self, result: &RequestResult, cx: &ShareContext) {
+        self.is_asking = false;
+        let mut progress: &[RedriveProgress] = &[];
+        if let Ok(Response::Share(response)) = result
+            && let ShareResponse::Status(status) = &**response
+        {
+            progress = &status.redrives;
+        }
+        for (id, scan) in &mut self.scans {
+            let is_complete = progress
+                .iter()
+                .any(|redrive| redrive.id == *id && redrive.is_complete);
+            scan.peers.finish_query(is_complete, cx.now.monotonic);
+        }
     }
 
     fn start_read(&self, cx: &mut ShareContext) -> Option<RedriveId> {
@@ -385,13 +440,9 @@ impl Redrives {
         cursor.offset = dead_letter.position.plus(1);
         if is_admitted {
             cursor.progress.redriven = cursor.progress.redriven.saturating_add(1);
-            let partitions = match redrive.filter.partition {
-                Some(_) => 1,
-                None => cx
-                    .image
-                    .topic(self.log.topic)
-                    .map_or(1, |it| it.partition_count()),
-            };
+            let partitions = scan
+                .peers
+                .running(sharing_partitions(redrive, self.log, cx));
             let earliest = cx.now.monotonic.0.saturating_sub(BURST_US);
             let after = |due: Monotonic, us| Monotonic(due.0.max(earliest).saturating_add(us));
             scan.next_message = after(scan.next_message, duration_us(partitions, redrive));
@@ -436,7 +487,7 @@ impl Redrives {
         self.reading.is_some() || self.scans.values().any(|it| !it.buffer.is_empty())
     }
 
-    /// When the next read or message is due. Work that was already due at the last poll is blocked
+    /// When the next read, query or message is due. Work that was already due at the last poll is blocked
     /// by something other than time, and needs no timer.
     pub fn next_wake(&self) -> Option<Monotonic> {
         let due = self
@@ -447,7 +498,11 @@ impl Redrives {
                 (true, Some(_)) => self.polled_at.plus_ms(1),
                 (true, None) => scan.next_read,
             });
-        due.filter(|at| *at > self.polled_at).min()
+        let queries = self
+            .scans
+            .values()
+            .filter_map(|scan| scan.next_query(self.polled_at));
+        due.chain(queries).filter(|at| *at > self.polled_at).min()
     }
 
     /// The memory in use, including the read in progress, in bytes.
@@ -462,6 +517,14 @@ fn running<'a>(id: RedriveId, cx: &ShareContext<'a>) -> Option<&'a Redrive> {
         .redrives
         .iter()
         .find(|it| it.id == id && it.state == RedriveState::Running)
+}
+
+/// The number of retry logs that share the rate of a redrive when it starts.
+fn sharing_partitions(redrive: &Redrive, log: PartitionId, cx: &ShareContext) -> u32 {
+    match (redrive.filter.partition, cx.image.topic(log.topic)) {
+        (None, Some(topic)) => topic.partition_count(),
+        _ => 1,
+    }
 }
 
 fn is_scope_deleted(redrive: &Redrive, cx: &ShareContext) -> bool {

@@ -26,8 +26,8 @@ use crate::request::{
 use crate::share::message::messages;
 use crate::share::{
     Contract, DeadLetterFilter, DeliveryEncoder, ErrorClass, Message, Redrive, RedriveId,
-    RedriveState, RetryPolicy, ShareContext, ShareEffect, ShareSettings, Subscription,
-    SubscriptionKind,
+    RedriveProgress, RedriveState, RetryPolicy, ShareContext, ShareEffect, ShareResponse,
+    ShareSettings, ShareStatus, Subscription, SubscriptionKind,
 };
 use crate::time::Now;
 
@@ -50,12 +50,18 @@ struct World {
     is_congested: bool,
     effects: Vec<ShareEffect>,
     topics: BTreeMap<TopicId, Log>,
+    /// The other retry logs that have completed the first redrive.
+    completed_peers: Vec<u32>,
 }
 
 impl World {
     fn new() -> Self {
+        Self::with_partitions(1)
+    }
+
+    fn with_partitions(partitions: i32) -> Self {
         let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
-        create(&mut image, &request("orders", 1), &mut ids);
+        create(&mut image, &request("orders", partitions), &mut ids);
         let source = image.topic_named("default", "orders").unwrap().id;
         let request = SubscriptionRequest {
             group: "g".into(),
@@ -85,6 +91,7 @@ impl World {
             is_congested: false,
             effects: Vec::new(),
             topics: BTreeMap::new(),
+            completed_peers: Vec::new(),
         }
     }
 
@@ -209,6 +216,19 @@ impl World {
                 }
                 entries.extend(redrives.poll(cx));
             });
+            if let Some(ShareEffect::Call(_, peer, Request::Share(..))) = self.effects.last() {
+                assert_ne!(*peer, self.log);
+                let status = ShareStatus {
+                    redrives: vec![RedriveProgress {
+                        is_complete: self.completed_peers.contains(&peer.partition.get()),
+                        ..RedriveProgress::default()
+                    }],
+                    ..ShareStatus::default()
+                };
+                let response = Response::Share(Box::new(ShareResponse::Status(status)));
+                self.effects.pop();
+                self.after(0, |cx| redrives.on_peer_response(&Ok(response), cx));
+            }
             if let Some(ShareEffect::Call(_, partition, Request::Fetch(fetch))) = self.effects.pop()
             {
                 let (log, offset) = (&self.topics[&partition.topic], fetch.partitions[0].offset);
@@ -510,6 +530,24 @@ fn redrive_respects_rates_pauses_and_congestion() {
     assert_eq!(world.redrive(redrives, 1_000).0.len(), 0);
     world.start_redrive(topic, 10_000, None);
     assert!((200..=250).contains(&world.redrive(redrives, 200).0.len()));
+}
+
+#[test]
+fn redrive_takes_over_the_rate_of_completed_partitions() {
+    let mut world = World::with_partitions(4);
+    let (topic, mut outbox) = (world.use_topic("dlq"), Outbox::new(world.log));
+    world.drain(&mut outbox, &failed(0..400));
+    let redrives = &mut Redrives::new(world.log);
+    world.start_redrive(topic, 20, None);
+    for (completed, rate) in [(vec![], 5), (vec![1, 3], 10), (vec![1, 2, 3], 20)] {
+        world.completed_peers = completed;
+        assert!(world.redrive(redrives, 2_000).0.len() <= 2 * rate + 1);
+        let delivered = world.redrive(redrives, 3_000).0.len();
+        assert!(
+            delivered.abs_diff(3 * rate) <= 1,
+            "{delivered} at {rate} per second"
+        );
+    }
 }
 
 #[test]

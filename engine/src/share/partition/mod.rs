@@ -413,6 +413,8 @@ impl SharePartition {
             }
         } else if token == Redrives::TOKEN {
             self.redrives.on_response(result, cx);
+        } else if token == Redrives::PEER_TOKEN {
+            self.redrives.on_peer_response(&result, cx);
         } else if token == Draining::TOKEN {
             self.draining.on_response(result, state, cx);
         } else if token == Isolation::TOKEN {
