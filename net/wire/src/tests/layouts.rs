@@ -5,7 +5,7 @@
 //! Both use Kafka's own schemas. ApiVersions responses were checked with error code 0, because
 //! kafka-python otherwise decodes them as version 0. After changing a message, verify the line printed by
 //! the failing test in the same way. No other client implements corelog's extensions, so their lines only
-//! detect changes.
+//! detect changes. The Java client keeps the extension of a ShareGroupHeartbeat request as an unknown tagged field.
 
 use std::fmt::{Debug, Write};
 
