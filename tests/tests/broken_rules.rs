@@ -110,6 +110,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::ForwardedHeadersRemoved => (delivery::FORWARDING, Delivery),
         Rule::SuspectsSplit => (delivery::SUSPECTS, Scripted("expired-batch")),
         Rule::WorkerReserved => (delivery::BYSTANDERS, Scripted("suspect-beside-other-lease")),
+        Rule::IsolationConfirmed => (delivery::BYSTANDERS, Scripted("lost-reservation")),
         Rule::ParkedBlocksKey => (delivery::KEY_ORDER, Delivery),
         Rule::LeaseSurvivesFailover => (delivery::LEASES, Delivery),
         Rule::LeaseLimit => (delivery::ATTEMPTS, Delivery),

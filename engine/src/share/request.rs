@@ -45,6 +45,17 @@ impl WorkerId {
     }
 }
 
+/// Asks a retry log to lease nothing to a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WorkerReservation {
+    /// The worker.
+    #[n(0)]
+    pub worker: WorkerId,
+    /// How long the reservation lasts without a renewal, in milliseconds.
+    #[n(1)]
+    pub duration_ms: u64,
+}
+
 /// The state of a reserved worker in one retry log. The state in several logs is the maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
@@ -188,10 +199,10 @@ pub enum ShareAction {
     /// Finds the keys that an added partition must hold. Only for brokers, from feature level 10.
     #[n(10)]
     FindUnfinished(#[n(0)] KeyQuery),
-    /// Leases nothing to a worker for a few seconds, because another retry log of the group has a suspect for it. `None`
+    /// Leases nothing to a worker, because another retry log of the group has a suspect for it. `None`
     /// cancels that log's reservation. Only for brokers, from feature level 10.
     #[n(16)]
-    Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerId>),
+    Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerReservation>),
     /// For each message, whether a redrive would now make it available again. From feature level 10.
     #[n(24)]
     FindRedrivable(#[n(0)] Vec<RedriveCandidate>),
@@ -376,9 +387,9 @@ pub enum ShareResponse {
     /// Response to [`ShareAction::FindUnfinished`]. `None` if the group has not read up to the cutover offset.
     #[n(8)]
     Unfinished(#[n(0)] Option<UnfinishedKeys>),
-    /// Response to [`ShareAction::Reserve`].
+    /// Response to [`ShareAction::Reserve`], with an id that stays the same unless the log may have leased to the worker.
     #[n(16)]
-    Reserved(#[n(0)] WorkerState),
+    Reserved(#[n(0)] WorkerState, #[n(1)] u64),
     /// Response to [`ShareAction::FindRedrivable`].
     #[n(24)]
     Redrivable(#[n(0)] Vec<bool>),

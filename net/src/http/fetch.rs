@@ -23,6 +23,7 @@ use corelog_engine::limits::{FETCH_WAIT_MS_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
+use corelog_engine::share::WorkerId;
 use corelog_engine::transaction::Isolation;
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +70,8 @@ pub struct FetchBody {
     isolation: Option<IsolationName>,
     #[cfg_attr(test, schema(value_type = Option<schema::LeaseDuration>))]
     lease_ms: Option<u64>,
+    #[cfg_attr(test, schema(min_length = 1))]
+    worker_id: Option<String>,
     #[serde(default)]
     #[cfg_attr(test, schema(schema_with = schema::list::<Position, 0, PARTITIONS_MAX>))]
     positions: Vec<Position>,
@@ -171,6 +174,8 @@ pub struct FetchRequest {
     pub wait_ms: u64,
     /// The lease duration, if the group is a share group.
     pub lease_ms: Option<u32>,
+    /// The process that holds the leased messages together with those of its other fetches.
+    pub worker: Option<WorkerId>,
 }
 
 impl FetchRequest {
@@ -186,6 +191,7 @@ impl FetchRequest {
             bytes_max: 1,
             wait_ms: 0,
             lease_ms: None,
+            worker: None,
         }
     }
 
@@ -225,6 +231,12 @@ impl FetchBody {
         if self.lease_ms.is_some() && self.isolation.is_some() {
             return Err(Problem::invalid(
                 "a fetch with lease_ms takes no isolation; set share.isolation.level on the group",
+            ));
+        }
+        let worker = self.worker_id.as_deref().and_then(WorkerId::of_member);
+        if self.worker_id.is_some() && (worker.is_none() || self.lease_ms.is_none()) {
+            return Err(Problem::invalid(
+                "worker_id must not be empty, and requires lease_ms",
             ));
         }
         let only_topic = topics.first().filter(|_| topics.len() == 1);
@@ -275,6 +287,7 @@ impl FetchBody {
             bytes_max,
             wait_ms,
             lease_ms: self.lease_ms.map(validate_lease).transpose()?,
+            worker,
         })
     }
 }

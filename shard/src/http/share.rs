@@ -89,7 +89,7 @@ pub(super) async fn fetch(
             is_combined: false,
             messages_extra: 0,
         },
-        worker: None,
+        worker: request.worker,
         wait_until,
         // A counter could advance in step with other requests and always select the same partition.
         rotation: u128::from_be_bytes(random_id()) as usize,

@@ -56,6 +56,10 @@ const UNAVAILABLE_WAIT_MS_MIN: u64 = 1_000;
 /// How often a waiting fetch checks for new leaders and revoked access.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A fetch that has waited for longer does not get an isolated message, in milliseconds. Its client may be closing, which
+/// would count as a failure of the message. The fetch ends empty instead, and the client's next one gets the message.
+const ISOLATED_WAIT_MS_MAX: u64 = 1_000;
+
 /// The request-level parameters of a share fetch.
 #[derive(Debug)]
 pub struct ShareFetchParameters {
@@ -294,6 +298,14 @@ impl Service {
                     .take_errors()
                     .filter_map(|it| Some((it.log, it.result.err()?))),
             );
+            let waited_ms = now().min(wait_until).ms_since(started);
+            if lease.is_some()
+                && worker.is_some()
+                && waited_ms > ISOLATED_WAIT_MS_MAX
+                && leases.results().any(|leased| leased.is_isolated)
+            {
+                return Leases::new(self, Vec::new());
+            }
             let deadline = match errors.len() {
                 // Another worker leased the messages first.
                 0 if was_available => wait_until,

@@ -10,6 +10,7 @@ mod tenants;
 mod dead_letters;
 mod forwarding;
 mod subscriptions;
+mod suspects;
 pub mod transactions;
 mod sqlite_examples;
 mod zone_failures;

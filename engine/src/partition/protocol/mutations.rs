@@ -110,6 +110,8 @@ pub enum Rule {
     SuspectsSplit,
     /// An isolated message is the only one that its worker holds. If broken, it is only alone in its response.
     WorkerReserved,
+    /// The expiry of a suspect counts only if all other logs kept its worker reserved. If broken, it always counts.
+    IsolationConfirmed,
     /// A parked message blocks its key. If broken, its successors are delivered.
     ParkedBlocksKey,
     /// A new leader waits for existing leases. If broken, they expire at once.
@@ -238,7 +240,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 101] = [
+    pub const ALL: [Self; 102] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -278,6 +280,7 @@ impl Rule {
         Self::ForwardedHeadersRemoved,
         Self::SuspectsSplit,
         Self::WorkerReserved,
+        Self::IsolationConfirmed,
         Self::ParkedBlocksKey,
         Self::LeaseSurvivesFailover,
         Self::LeaseLimit,

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::Budget;
 use super::copies::{Copies, within};
+use super::oversized::next_omitted;
 use super::parked::CopyRef;
 use super::reads::Reader;
 use super::source_cache::SourceCache;
@@ -168,11 +169,10 @@ impl Buffers {
             .next()
             .filter(|it| !it.1.is_parked)
             .map(|it| it.0);
-        let ready = window
-            .ready()
-            .next()
-            .filter(|_| needs.has_demand)
-            .map(|it| it.0);
+        let omitted = next_omitted(state, &self.copies, cx).map(|omitted| omitted.offset);
+        let ready = omitted
+            .or_else(|| window.ready().next().map(|(first, _)| first))
+            .filter(|_| needs.has_demand);
         let ahead = needs.frontier.and_then(|it| source.extent_end(it));
         let ahead = ahead.filter(|_| capacity >= 8 * read_bytes);
 

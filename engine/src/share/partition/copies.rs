@@ -64,6 +64,22 @@ impl Copies {
         self.messages.get(&copy.log_offset)
     }
 
+    /// Like [`Self::get`], unless the content has yet to be read from the source.
+    pub fn deliverable(&self, copy: CopyRef) -> Option<&Message> {
+        self.get(copy)
+            .filter(|message| !message.history.is_content_omitted)
+    }
+
+    /// Replaces a buffered copy that has no content with its source record, and keeps its history.
+    pub fn restore(&mut self, copy: CopyRef, mut message: Message) {
+        if let Some(omitted) = self.take(copy) {
+            message.history = omitted.history;
+            message.history.is_content_omitted = false;
+            self.bytes += memory_of(&message);
+            self.messages.insert(copy.log_offset, message);
+        }
+    }
+
     pub fn take(&mut self, copy: CopyRef) -> Option<Message> {
         let message = self.messages.remove(&copy.log_offset)?;
         self.bytes -= memory_of(&message);

@@ -20,25 +20,33 @@ use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::share::message::Message;
+use crate::share::message::{History, Message};
 use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext};
 
 /// The lengths to which the list of paused keys truncates keys and error texts.
 const LISTED_KEY_BYTES_MAX: usize = 256;
 const LISTED_ERROR_BYTES_MAX: usize = 128;
 
+/// The number of expiries after which a suspect of the largest response is isolated.
+const ISOLATION_EXPIRIES_MAX: u8 = 7;
+
 /// Copies failed messages into the retry log, up to the first one that is not cached or that the
-/// quota of stored bytes has no room for.
+/// quota of stored bytes has no room for. The message at the offset `undecided` is left out.
 pub(super) fn park_failed(
     state: &mut State,
     source: &SourceCache,
     copies: &mut Copies,
     rescan: &mut Rescan,
+    undecided: Option<u64>,
     budget: &mut Budget,
     cx: &mut ShareContext,
 ) {
     while !budget.is_spent() {
-        let Some((offset, run, delivery)) = state.window.failed().next() else {
+        let next = state
+            .window
+            .failed()
+            .find(|(offset, ..)| Some(*offset) != undecided);
+        let Some((offset, run, delivery)) = next else {
             return;
         };
         let message = match (state.parked.get(offset), source.lookup(offset)) {
@@ -93,13 +101,14 @@ fn park(
     }
     let retry_at_ms = retry_time(&message, delivery, cx);
     if key.is_ordered() {
+        let earlier = state.parked.failure(offset);
+        let since_ms = earlier.as_ref().map_or(*at_ms, |failure| failure.since_ms);
+        let listed = message.key.as_deref().map(listed_key);
         state.write(Entry::LastFailure(PausedKey {
-            key: message.key.as_deref().map(listed_key),
+            // The copy of an oversized message has no key.
+            key: listed.or(earlier.and_then(|failure| failure.key)),
             offset: message.offset,
-            since_ms: state
-                .parked
-                .failure(offset)
-                .map_or(*at_ms, |it| it.since_ms),
+            since_ms,
             attempts: lease.attempt,
             error_class: failure.class,
             error: prefix(&failure.error, LISTED_ERROR_BYTES_MAX).into(),
@@ -109,6 +118,9 @@ fn park(
         }));
     }
     if let Some(due_ms) = retry_at_ms {
+        if message.bytes() > COPY_BYTES_MAX {
+            omit_content(&mut message);
+        }
         if holds(Rule::RetryCopied) {
             state.write(Entry::Parked(key, Reason::Retry, due_ms, message));
         }
@@ -131,6 +143,7 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
     let (failure, history) = (&delivery.failure, &message.history);
     let delay_ms = failure
         .delay_ms
+        .filter(|_| !delivery.is_shared_expiry() || excess_expiries(history) == 0)
         .unwrap_or_else(|| backoff_ms(message, delivery, cx));
     let due_ms = delivery.at_ms.saturating_add(delay_ms);
     let age_ms = due_ms.saturating_sub(history.deadline_start_ms());
@@ -138,8 +151,9 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
         attempts < cx.policy.attempts_max
             && cx.policy.deadline_ms.is_none_or(|limit| age_ms <= limit)
     };
+    let restores_content = cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
     let is_retried = match failure.class {
-        _ if message.bytes() > COPY_BYTES_MAX => false,
+        _ if message.bytes() > COPY_BYTES_MAX && !restores_content => false,
         ErrorClass::Permanent => false,
         // Another message may have crashed the worker. The next attempt has fewer companions.
         ErrorClass::LeaseExpired if delivery.lease.is_shared => true,
@@ -150,10 +164,20 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
     is_retried.then_some(due_ms)
 }
 
+/// The shared expiries beyond those that an isolation takes. They lengthen the backoff, because a poison message keeps
+/// crashing workers for as long as its isolation cannot be confirmed.
+fn excess_expiries(history: &History) -> u32 {
+    let shared = history.shared_expiries.map_or(0, NonZeroU8::get);
+    shared.saturating_sub(ISOLATION_EXPIRIES_MAX).into()
+}
+
 /// An exponential backoff, jittered between half and all of it.
 fn backoff_ms(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -> u64 {
     let history = &message.history;
-    let factor = 2_u64.saturating_pow(history.own_failures().saturating_sub(1));
+    let failures = history
+        .own_failures()
+        .saturating_add(excess_expiries(history));
+    let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
     let full_ms = cx
         .policy
         .backoff_ms

@@ -5,36 +5,44 @@
 //! group's other logs to lease nothing to it, and repeats that until the worker has settled all it holds. Other workers
 //! are not affected.
 //!
-//! Invariants:
-//! 1. A suspect is leased to a claimed worker only while every log that responds has a reservation for that worker and
-//!    no lease of it.
-//! 2. Of the logs that claim one worker, the one with the lowest id prevails.
-//! 3. A log has at most one claim, and one reservation for each other log.
+//! A reservation can be lost, so the lease of a suspect starts as shared. If it expires, the log asks all others again. Only
+//! if each of them still has the same reservation was the suspect alone, and the expiry its own failure.
 //!
-//! Nothing is stored. Reservations expire unless they are renewed, and a new leader excuses the leases of its predecessor.
+//! Invariants:
+//! 1. A log leases nothing to a worker that it keeps reserved. A reservation that is created again after any lease has a
+//!    new id, also under another leader.
+//! 2. An expiry is confirmed only if every other log has reported the same id before the lease and after the expiry, and held
+//!    no lease of the worker the first time.
+//! 3. Of the logs that claim one worker, the one with the lowest id prevails.
+//! 4. A log has at most one claim, and one reservation for each other log.
+//!
+//! Only a confirmation is stored. Reservations expire unless they are renewed.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::mem::take;
 
-use super::entry::Phase;
+use super::entry::{Entry, Phase};
+use super::reservation_round::{Fingerprint, Round, Tokens, UNAVAILABLE_WAIT_MS};
 use super::state::State;
 use crate::ids::PartitionId;
-use crate::request::{Request, RequestResult, Response};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::request::RequestResult;
 use crate::share::{
-    CallToken, SessionId, ShareAction, ShareContext, ShareEffect, ShareResponse, WorkerId,
-    WorkerState,
+    CallToken, SessionId, ShareContext, ShareResponse, WorkerId, WorkerReservation, WorkerState,
 };
 use crate::time::Monotonic;
 
-/// How long a reservation lasts without a renewal, in milliseconds.
-const RESERVATION_MS: u64 = 5_000;
-/// The shortest and the longest interval between rounds, in milliseconds.
-const ROUND_INTERVAL_MS_MIN: u64 = 10;
-const ROUND_INTERVAL_MS_MAX: u64 = 1_000;
-/// Maximum number of requests in flight.
-const CALLS_MAX: usize = 32;
-/// After this time, a claim proceeds without the logs that are unavailable, in milliseconds. They lease nothing either.
-const UNAVAILABLE_WAIT_MS: u64 = 5_000;
+/// The shortest and the longest time that a reservation lasts without a renewal, in milliseconds.
+const RESERVATION_MS_MIN: u64 = 5_000;
+const RESERVATION_MS_MAX: u64 = 300_000;
+/// A reservation lasts this many intervals between renewals.
+const RENEWALS_PER_RESERVATION: u64 = 5;
+/// The renewals of a claim send about one request in this time, in milliseconds.
+const RENEWAL_MS_PER_LOG: u64 = 2;
+/// The shortest and the longest interval between checks of the logs in which the worker holds messages, in milliseconds.
+const CHECK_INTERVAL_MS_MIN: u64 = 10;
+const CHECK_INTERVAL_MS_MAX: u64 = 1_000;
 /// The delay after a worker was unavailable for a claim, in milliseconds.
 const YIELD_MS: u64 = 100;
 /// Another worker can take the place of one that holds nothing and does not fetch for this long, in milliseconds.
@@ -54,6 +62,9 @@ pub(super) struct Isolation {
     log: PartitionId,
     claim: Option<Claim>,
     round: Option<Round>,
+    tokens: Tokens,
+    /// The duration of the latest round in which all logs responded, in milliseconds.
+    round_ms: u64,
     /// The highest log that may have a reservation of this log.
     announced_through: Option<PartitionId>,
     reservations: BTreeMap<PartitionId, Reservation>,
@@ -67,6 +78,8 @@ pub(super) struct Isolation {
 #[derive(Debug)]
 struct Reservation {
     worker: WorkerId,
+    /// The id of the log's latest lease when the reservation was created.
+    id: u64,
     expires_at: Monotonic,
 }
 
@@ -75,8 +88,16 @@ struct Claim {
     worker: WorkerId,
     started_at: Monotonic,
     fetched_at: Monotonic,
-    next_round_at: Monotonic,
     stage: Stage,
+    /// The reservations as of the round that made the worker ready. `None` if a log was unavailable.
+    fingerprint: Option<Fingerprint>,
+    /// The logs that the latest round left waiting for the worker.
+    unsettled: Vec<PartitionId>,
+    /// The round in progress, if this claim needs its result.
+    awaited: Option<Scope>,
+    next_round_at: Monotonic,
+    /// From this time, the next round asks all logs.
+    renewal_at: Monotonic,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,23 +106,25 @@ enum Stage {
     Asking,
     /// The worker holds other messages.
     Draining,
-    /// The worker holds nothing, and the reservations last at least until `until`.
-    Ready { since: Monotonic, until: Monotonic },
+    /// The worker has held nothing since this time.
+    Ready(Monotonic),
     /// The worker holds the suspect at this offset.
     Leased(u64),
+    /// The lease of the suspect at this offset has expired, and the next round decides whether it was alone.
+    Expired(u64),
 }
 
-/// One request to each other log of the group.
-#[derive(Debug)]
-struct Round {
-    /// `None` cancels the reservations.
-    worker: Option<WorkerId>,
-    started_at: Monotonic,
-    /// In descending order, so that a log that must yield learns it from the first responses.
-    remaining: Vec<PartitionId>,
-    in_flight: usize,
-    result: WorkerState,
-    has_errors: bool,
+impl Stage {
+    fn has_suspect(self) -> bool {
+        matches!(self, Self::Leased(_) | Self::Expired(_))
+    }
+}
+
+/// The logs that a round asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    All,
+    Unsettled,
 }
 
 /// What a retry log may lease to a worker.
@@ -120,13 +143,13 @@ pub(super) enum Standing {
 }
 
 impl Isolation {
-    pub const TOKEN: CallToken = CallToken(u64::MAX - 8);
-
     pub fn new(log: PartitionId) -> Self {
         Self {
             log,
             claim: None,
             round: None,
+            tokens: Tokens::default(),
+            round_ms: 0,
             announced_through: None,
             reservations: BTreeMap::new(),
             departures: BTreeMap::new(),
@@ -141,8 +164,9 @@ impl Isolation {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let remaining = self.round.as_ref().map(|round| round.remaining.capacity());
-        remaining.unwrap_or(0) * size_of::<PartitionId>()
+        let unsettled = self.claim.as_ref().map(|claim| claim.unsettled.capacity());
+        self.round.as_ref().map_or(0, Round::memory_bytes)
+            + unsettled.unwrap_or(0) * size_of::<PartitionId>()
             + self.departures.len() * 2 * size_of::<(WorkerId, Monotonic)>()
             + self.reservations.len() * 2 * size_of::<(PartitionId, Reservation)>()
     }
@@ -160,10 +184,10 @@ impl Isolation {
         claim.fetched_at = now;
         match claim.stage {
             Stage::Asking => Standing::Asking,
-            Stage::Leased(_) => Standing::Reserved,
-            Stage::Ready { .. } | Stage::Draining if is_reserved => Standing::Reserved,
-            Stage::Ready { until, .. } if now < until => Standing::Ready,
-            Stage::Ready { .. } | Stage::Draining => Standing::Draining,
+            Stage::Leased(_) | Stage::Expired(_) => Standing::Reserved,
+            Stage::Ready(_) | Stage::Draining if is_reserved => Standing::Reserved,
+            Stage::Ready(_) => Standing::Ready,
+            Stage::Draining => Standing::Draining,
         }
     }
 
@@ -172,7 +196,7 @@ impl Isolation {
         let busy_ms = BUSY_WORKER_MS << self.replacements.min(16);
         match self.claim.as_ref().map(|claim| (claim.stage, claim)) {
             None if now >= self.yields_until => {}
-            Some((Stage::Ready { since, .. }, _)) if now.ms_since(since) >= IDLE_WORKER_MS => {}
+            Some((Stage::Ready(since), _)) if now.ms_since(since) >= IDLE_WORKER_MS => {}
             Some((Stage::Draining, claim)) if now.ms_since(claim.started_at) >= busy_ms => {
                 self.replacements = self.replacements.saturating_add(1);
             }
@@ -182,16 +206,19 @@ impl Isolation {
             worker,
             started_at: now,
             fetched_at: now,
-            next_round_at: now,
             stage: Stage::Asking,
+            fingerprint: None,
+            unsettled: Vec::new(),
+            awaited: None,
+            next_round_at: now,
+            renewal_at: now,
         });
         true
     }
 
     /// Ends the claim because no suspect can be leased, unless the worker already holds one.
     pub fn cancel(&mut self) {
-        self.claim
-            .take_if(|claim| !matches!(claim.stage, Stage::Leased(_)));
+        self.claim.take_if(|claim| !claim.stage.has_suspect());
     }
 
     /// Records that the claimed worker has leased the suspect at `offset`.
@@ -199,6 +226,14 @@ impl Isolation {
         let claim = self.claim.as_mut().expect("a suspect has no claim");
         claim.stage = Stage::Leased(offset);
         self.replacements = 0;
+    }
+
+    /// The offset of an expired suspect that must stay in the window until the other logs have responded.
+    pub fn undecided(&self) -> Option<u64> {
+        match self.claim.as_ref()?.stage {
+            Stage::Expired(offset) => Some(offset),
+            _ => None,
+        }
     }
 
     /// Records that the worker of `session` may have crashed. Must be called before its leases end.
@@ -211,64 +246,64 @@ impl Isolation {
         }
     }
 
-    /// Replaces the reservation of the log `claimant`, and returns the state of the worker in this log.
+    /// Creates, renews or cancels the reservation of the log `claimant`.
     pub fn reserve(
         &mut self,
         claimant: PartitionId,
-        worker: Option<WorkerId>,
+        request: Option<WorkerReservation>,
         state: &State,
         now: Monotonic,
-    ) -> WorkerState {
-        let Some(worker) = worker else {
-            self.reservations.remove(&claimant);
-            return WorkerState::Idle;
+    ) -> ShareResponse {
+        let previous = self.reservations.remove(&claimant);
+        let Some(request) = request else {
+            return ShareResponse::Reserved(WorkerState::Idle, 0);
         };
-        let expires_at = now.plus_ms(RESERVATION_MS);
-        self.reservations
-            .insert(claimant, Reservation { worker, expires_at });
+        let worker = request.worker;
+        let renewed = previous.filter(|reservation| reservation.worker == worker);
+        let id = renewed.map_or(state.progress.last_lease, |renewed| renewed.id);
+        let reservation = Reservation {
+            worker,
+            id,
+            expires_at: now.plus_ms(request.duration_ms.min(RESERVATION_MS_MAX)),
+        };
+        self.reservations.insert(claimant, reservation);
         let own = self.claim.as_ref().filter(|claim| claim.worker == worker);
         let mut rivals = self.claimants(worker).chain(own.map(|_| self.log));
         if rivals.any(|rival| rival < claimant) || self.departures.contains_key(&worker) {
-            WorkerState::Unavailable
+            ShareResponse::Reserved(WorkerState::Unavailable, id)
         } else {
-            local_state(worker, state)
+            ShareResponse::Reserved(local_state(worker, state), id)
         }
     }
 
-    pub fn on_response(&mut self, result: &RequestResult) {
-        let Some(round) = &mut self.round else {
-            return;
-        };
-        round.in_flight = round.in_flight.saturating_sub(1);
-        if let Ok(Response::Share(response)) = result
-            && let ShareResponse::Reserved(state) = **response
-        {
-            round.result = round.result.max(state);
-        } else {
-            round.has_errors = true;
+    pub fn on_response(&mut self, token: CallToken, result: &RequestResult, cx: &ShareContext) {
+        if let Some(round) = &mut self.round {
+            round.on_response(token, result, cx);
         }
     }
 
-    /// Ends the claim and the reservations that are over, and sends the requests that are due.
-    pub fn poll(&mut self, state: &State, cx: &mut ShareContext) {
+    /// Ends the claim and the reservations that are over, and sends the requests that are due. Must be called between
+    /// the end of a lease and the copy of its failed message.
+    pub fn poll(&mut self, state: &mut State, cx: &mut ShareContext) {
         let now = cx.now.monotonic;
         self.reservations
             .retain(|_, reservation| now < reservation.expires_at);
         self.departures
             .retain(|_, departed_at| now.ms_since(*departed_at) < DEPARTED_WORKER_MS);
-        self.claim.take_if(|claim| claim.is_over(state, cx));
-        self.advance_round(cx);
-        if self.round.is_none() && self.next_round_at(now).is_some_and(|due| due <= now) {
+        self.claim.take_if(|claim| !claim.follow(state, cx));
+        self.advance_round(state, cx);
+        while self.round.is_none() && self.next_round_at(now).is_some_and(|due| due <= now) {
             self.start_round(state, cx);
-            self.advance_round(cx);
+            self.advance_round(state, cx);
         }
     }
 
     pub fn next_wake(&self, now: Monotonic) -> Option<Monotonic> {
+        let round = self.round.as_ref().map(Round::deadline);
         let expiries = self.reservations.values();
         expiries
             .map(|reservation| reservation.expires_at)
-            .chain(self.next_round_at(now).filter(|_| self.round.is_none()))
+            .chain(round.or_else(|| self.next_round_at(now)))
             .chain(Some(self.yields_until).filter(|until| now < *until))
             .min()
     }
@@ -288,97 +323,141 @@ impl Isolation {
     }
 
     fn start_round(&mut self, state: &State, cx: &ShareContext) {
-        let worker = self.claim.as_ref().map(|claim| claim.worker);
-        let mut remaining = Vec::new();
-        if let Some(source) = cx.image.topic(cx.subscription.source) {
-            let group = &cx.subscription.group;
-            for topic in cx.image.retry_topics_of(&source.tenant, group) {
-                remaining.extend(topic.iter().map(|(log, _)| log));
-            }
-        }
-        remaining.retain(|log| *log != self.log);
-        if worker.is_none() {
+        let now = cx.now.monotonic;
+        let source = cx.image.topic(cx.subscription.source);
+        let topics = source.into_iter().flat_map(|source| {
+            cx.image
+                .retry_topics_of(&source.tenant, &cx.subscription.group)
+        });
+        let logs = topics.flat_map(|topic| topic.iter().map(|(log, _)| log));
+        let mut logs = Vec::from_iter(logs.filter(|log| *log != self.log));
+        let Some(claim) = &mut self.claim else {
             // All logs of a group may claim one worker at once. Those that yield have asked only a few others.
             let last = self.announced_through.take();
-            remaining.retain(|log| Some(*log) <= last);
+            logs.retain(|log| Some(*log) <= last);
+            self.round = Some(Round::new(None, logs, WorkerState::Idle, now));
+            return;
+        };
+        // A reservation must outlast several rounds, however long they take.
+        let interval_ms = (RENEWAL_MS_PER_LOG * logs.len() as u64).max(2 * self.round_ms);
+        let duration_ms =
+            (RENEWALS_PER_RESERVATION * interval_ms).clamp(RESERVATION_MS_MIN, RESERVATION_MS_MAX);
+        if now < claim.renewal_at {
+            claim.awaited = Some(Scope::Unsettled);
+            logs = take(&mut claim.unsettled);
+        } else {
+            claim.awaited = Some(Scope::All);
+            claim.renewal_at = now.plus_ms(duration_ms / RENEWALS_PER_RESERVATION);
         }
-        remaining.sort_unstable_by(|a, b| b.cmp(a));
-        self.round = Some(Round {
-            worker,
-            started_at: cx.now.monotonic,
-            remaining,
-            in_flight: 0,
-            result: worker.map_or(WorkerState::Idle, |worker| local_state(worker, state)),
-            has_errors: false,
-        });
+        let reservation = WorkerReservation {
+            worker: claim.worker,
+            duration_ms,
+        };
+        let worker_state = local_state(claim.worker, state);
+        self.round = Some(Round::new(Some(reservation), logs, worker_state, now));
     }
 
-    fn advance_round(&mut self, cx: &mut ShareContext) {
+    fn advance_round(&mut self, state: &mut State, cx: &mut ShareContext) {
         let Some(round) = &mut self.round else {
             return;
         };
-        let is_leased = |claim: &Claim| matches!(claim.stage, Stage::Leased(_));
-        let must_yield =
-            round.result == WorkerState::Unavailable && !self.claim.as_ref().is_some_and(is_leased);
-        if must_yield {
-            round.remaining.clear();
+        let claim = self.claim.as_ref().filter(|claim| claim.awaited.is_some());
+        let must_yield = round.worker_state == WorkerState::Unavailable
+            && claim.is_some_and(|claim| !claim.stage.has_suspect());
+        if must_yield || (claim.is_none() && round.reservation.is_some()) {
+            round.skip_remaining();
         }
-        while round.in_flight < CALLS_MAX
-            && let Some(target) = round.remaining.pop()
-        {
-            let request = Request::Share(target, ShareAction::Reserve(self.log, round.worker));
-            cx.effects
-                .push(ShareEffect::Call(Self::TOKEN, target, request));
-            round.in_flight += 1;
-            if round.worker.is_some() {
-                self.announced_through = self.announced_through.max(Some(target));
-            }
+        let asked = round.advance(self.log, &mut self.tokens, cx);
+        if round.reservation.is_some() {
+            self.announced_through = self.announced_through.max(asked);
         }
         let now = cx.now.monotonic;
-        if let Some(round) = self.round.take_if(|round| round.in_flight == 0)
+        if let Some(round) = self.round.take_if(|round| round.is_finished())
             && let Some(claim) = &mut self.claim
-            && round.worker == Some(claim.worker)
-            && round.started_at >= claim.started_at
+            && let Some(scope) = claim.awaited.take()
         {
+            if scope == Scope::All && round.fingerprint.is_some() {
+                self.round_ms = now.ms_since(round.started_at);
+            }
             if must_yield {
                 self.claim = None;
                 self.yields_until = now.plus_ms(YIELD_MS);
+            } else if let Stage::Expired(offset) = claim.stage {
+                let was_alone =
+                    claim.fingerprint.is_some() && claim.fingerprint == round.fingerprint;
+                if was_alone || !holds(Rule::IsolationConfirmed) {
+                    confirm_expiry(offset, state, cx);
+                }
+                self.claim = None;
             } else {
-                claim.on_round(&round, now);
+                claim.on_round(round, scope, now);
             }
         }
     }
 }
 
 impl Claim {
-    fn is_over(&self, state: &State, cx: &ShareContext) -> bool {
-        match self.stage {
-            Stage::Leased(offset) => !state.window.find(offset).is_some_and(
-                |(_, run)| matches!(run.phase, Phase::Leased(lease) if lease.worker == Some(self.worker)),
-            ),
-            _ => {
-                state.parked.due(cx.now.wall.0).next().is_none()
-                    || cx.now.monotonic.ms_since(self.fetched_at) >= ABSENT_WORKER_MS
+    /// Follows the lease of the suspect. Returns whether the claim continues.
+    fn follow(&mut self, state: &State, cx: &ShareContext) -> bool {
+        let now = cx.now.monotonic;
+        let (Stage::Leased(offset) | Stage::Expired(offset)) = self.stage else {
+            return state.parked.due(cx.now.wall.0).next().is_some()
+                && now.ms_since(self.fetched_at) < ABSENT_WORKER_MS;
+        };
+        let is_leased = self.stage == Stage::Leased(offset);
+        match state.window.find(offset).map(|(_, run)| &run.phase) {
+            Some(Phase::Leased(lease)) => is_leased && lease.worker == Some(self.worker),
+            Some(Phase::Failed(delivery))
+                if delivery.is_shared_expiry() && delivery.lease.worker == Some(self.worker) =>
+            {
+                if is_leased {
+                    // A round in progress may have responses from before the expiry.
+                    (self.stage, self.awaited) = (Stage::Expired(offset), None);
+                    (self.next_round_at, self.renewal_at) = (now, now);
+                }
+                true
             }
+            // The suspect was returned unprocessed, and the worker's next fetch can take it.
+            None if is_leased && state.parked.get(offset).is_some() => {
+                self.stage = Stage::Ready(now);
+                true
+            }
+            _ => false,
         }
     }
 
-    fn on_round(&mut self, round: &Round, now: Monotonic) {
+    fn on_round(&mut self, round: Round, scope: Scope, now: Monotonic) {
+        self.next_round_at = self.renewal_at;
+        if self.stage.has_suspect() {
+            return;
+        }
         let age_ms = now.ms_since(self.started_at);
-        let is_idle = round.result == WorkerState::Idle
-            && (!round.has_errors || age_ms >= UNAVAILABLE_WAIT_MS);
-        let until = round.started_at.plus_ms(RESERVATION_MS);
-        self.stage = match self.stage {
-            Stage::Leased(offset) => Stage::Leased(offset),
-            _ if !is_idle => Stage::Draining,
-            Stage::Ready { since, .. } => Stage::Ready { since, until },
-            Stage::Asking | Stage::Draining => Stage::Ready { since: now, until },
-        };
-        let interval_ms = match self.stage {
-            Stage::Draining => (age_ms / 4).clamp(ROUND_INTERVAL_MS_MIN, ROUND_INTERVAL_MS_MAX),
-            _ => ROUND_INTERVAL_MS_MAX,
-        };
-        self.next_round_at = now.plus_ms(interval_ms);
+        let awaits_log = round.fingerprint.is_none() && age_ms < UNAVAILABLE_WAIT_MS;
+        if round.worker_state != WorkerState::Idle || awaits_log {
+            let interval_ms = (age_ms / 4).clamp(CHECK_INTERVAL_MS_MIN, CHECK_INTERVAL_MS_MAX);
+            self.next_round_at = now.plus_ms(interval_ms);
+            (self.stage, self.unsettled) = (Stage::Draining, round.unsettled);
+        } else if scope == Scope::Unsettled {
+            (self.next_round_at, self.renewal_at) = (now, now);
+        } else {
+            self.fingerprint = round.fingerprint;
+            if !matches!(self.stage, Stage::Ready(_)) {
+                self.stage = Stage::Ready(now);
+            }
+        }
+    }
+}
+
+/// Records that the worker of the expired suspect at `offset` held no other message.
+fn confirm_expiry(offset: u64, state: &mut State, cx: &mut ShareContext) {
+    if let Some((first, run)) = state.window.find(offset)
+        && let Phase::Failed(delivery) = &run.phase
+    {
+        let mut delivery = delivery.clone();
+        delivery.lease.is_shared = false;
+        let confirmed = run.with(run.count, Phase::Failed(delivery));
+        state.write(Entry::Run(first, confirmed));
+        state.end_transition(cx);
     }
 }
 

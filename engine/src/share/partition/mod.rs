@@ -21,12 +21,14 @@ mod source_batch;
 mod source_cache;
 mod source_loader;
 mod copies;
+mod oversized;
 mod buffers;
 mod admission;
 mod rescan;
 mod retention;
 mod source_watch;
 mod selection;
+mod reservation_round;
 mod isolation;
 mod settlement;
 mod failures;
@@ -50,6 +52,7 @@ use self::isolation::{Isolation, Standing};
 use self::parked::CopyRef;
 use self::reads::Reader;
 use self::rescan::Rescan;
+use self::reservation_round::Tokens;
 use self::retention::Losses;
 use self::selection::{Offer, Selection};
 use self::snapshot::Snapshots;
@@ -380,12 +383,9 @@ impl SharePartition {
             ShareAction::FindUnfinished(query) => {
                 ShareResponse::Unfinished(draining::find_unfinished(&query, state, cx))
             }
-            ShareAction::Reserve(claimant, worker) => {
-                let now = cx.now.monotonic;
-                ShareResponse::Reserved(self.isolation.reserve(claimant, worker, state, now))
-            }
-            ShareAction::FindRedrivable(candidates) => {
-                ShareResponse::Redrivable(admin::find_redrivable(&candidates, state, cx))
+            ShareAction::Reserve(claimant, request) => {
+                self.isolation
+                    .reserve(claimant, request, state, cx.now.monotonic)
             }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::Redriven(self.redrives.find_redriven(sequences))
@@ -417,8 +417,8 @@ impl SharePartition {
             self.redrives.on_peer_response(&result, cx);
         } else if token == Draining::TOKEN {
             self.draining.on_response(result, state, cx);
-        } else if token == Isolation::TOKEN {
-            self.isolation.on_response(&result);
+        } else if Tokens::owns(token) {
+            self.isolation.on_response(token, &result, cx);
         } else if token == SourceWatch::TOKEN {
             self.watch
                 .on_response(&result, state, &mut self.buffers.source, cx);
@@ -441,9 +441,12 @@ impl SharePartition {
         self.buffers.decode(state, decoding, cx);
         let Buffers { source, copies, .. } = &mut self.buffers;
         settlement::expire_leases(state, expiring, cx);
+        self.isolation.poll(state, cx);
         if !cx.is_congested {
-            failures::park_failed(state, source, copies, &mut self.rescan, parking, cx);
+            let (rescan, undecided) = (&mut self.rescan, self.isolation.undecided());
+            failures::park_failed(state, source, copies, rescan, undecided, parking, cx);
         }
+        oversized::restore_next(state, source, copies, cx);
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
         self.watch.poll(state, source, parking, cx);
         let (rescan, losses) = (&mut self.rescan, &mut self.losses);
@@ -472,7 +475,6 @@ impl SharePartition {
             // A claimed worker would get nothing from the other logs for as long as this one is paused.
             self.isolation.cancel();
         }
-        self.isolation.poll(&self.state, cx);
         self.update_buffers(cx);
         self.stall = self.find_stall(cx);
         self.next_wake = if has_more_work || budgets.iter().any(Budget::is_spent) {
@@ -697,5 +699,5 @@ fn known_worker(worker: Option<WorkerId>, cx: &ShareContext) -> Option<WorkerId>
 /// Whether the next due message has yet to be read from the retry log.
 fn copies_are_missing(state: &State, buffers: &Buffers, cx: &ShareContext) -> bool {
     let next = state.parked.due(cx.now.wall.0).next();
-    next.is_some_and(|parked| buffers.copies.get(parked.copy).is_none())
+    next.is_some_and(|parked| buffers.copies.deliverable(parked.copy).is_none())
 }

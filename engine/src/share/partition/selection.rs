@@ -221,7 +221,7 @@ impl<'a> Selection<'a> {
             && *capacity > 0
             && passed < PASSED_MESSAGES_MAX
             && let Some(parked) = queue.next()
-            && let Some(message) = copies.get(parked.copy)
+            && let Some(message) = copies.deliverable(parked.copy)
         {
             if Kind::of(&parked, message) != self.kind {
                 passed += 1;
@@ -330,8 +330,9 @@ impl<'a> Selection<'a> {
         let total: u32 = self.parts.iter().map(|part| part.run.count).sum();
         let response_limit = self.next_response_limit(total, recipient, cx);
         let is_isolated = self.is_isolated();
+        // Whether a known worker held nothing else is confirmed only after the expiry.
         let is_shared =
-            !is_isolated && (total > 1 || request.is_combined || recipient.worker.is_some());
+            recipient.worker.is_some() || (!is_isolated && (total > 1 || request.is_combined));
         state.has_leased_suspects = self.kind != Kind::Ordinary;
         let mut ranges: Vec<LeasedRange> = Vec::new();
         for Part {
@@ -442,7 +443,7 @@ impl<'a> Selection<'a> {
 /// The kind of the first suspect that is due, cached and part of the offer.
 fn next_suspects(offer: Offer, state: &State, copies: &Copies, cx: &ShareContext) -> Option<Kind> {
     let due = state.parked.due(cx.now.wall.0).take(PASSED_MESSAGES_MAX);
-    due.map_while(|parked| Some(Kind::of(&parked, copies.get(parked.copy)?)))
+    due.map_while(|parked| Some(Kind::of(&parked, copies.deliverable(parked.copy)?)))
         .find(|kind| match kind {
             Kind::Ordinary => false,
             Kind::Suspect(_) => offer != Offer::OnlyIsolated,

@@ -178,8 +178,6 @@ impl Window {
     pub fn restart_leases(&mut self, now: Monotonic) {
         let restarted = self.leased().map(|(first, run, mut lease)| {
             lease.deadline = now.plus_ms(lease.duration_ms.into());
-            // The previous leader no longer keeps the worker reserved.
-            lease.is_shared |= lease.worker.is_some();
             (first, run.with(run.count, Phase::Leased(lease)))
         });
         for (first, run) in Vec::from_iter(restarted) {

@@ -157,7 +157,10 @@ fn add_cross_field_rules(schemas: &mut Value) {
             alternatives.map(|(required, forbidden)| restrict(&schemas[name], required, forbidden));
         schemas[name] = json!({ "anyOf": alternatives });
     };
-    either("FetchRequest", [(&[], NON_MEMBER), (MEMBER, &["lease_ms"])]);
+    either(
+        "FetchRequest",
+        [(&[], NON_MEMBER), (MEMBER, &["lease_ms", "worker_id"])],
+    );
     either("CommitRequest", [(&[], NON_MEMBER), (MEMBER, &[])]);
     either(
         "LeaveRequest",

@@ -64,6 +64,8 @@ fn invalid_fetch_bodies_are_rejected() {
         r#"{"topic":"a","topics":["b"]}"#,
         r#"{"topic":"a","member_id":"m"}"#,
         r#"{"topic":"a","generation":1}"#,
+        r#"{"topic":"a","worker_id":"w"}"#,
+        r#"{"topic":"a","lease_ms":1000,"worker_id":""}"#,
         r#"{"topic":"a","max_messages":0}"#,
         r#"{"topic":"a","max_messages":10001}"#,
         r#"{"topic":"a","max_bytes":0}"#,

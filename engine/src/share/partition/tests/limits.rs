@@ -131,8 +131,8 @@ fn idle_partition_releases_its_buffers_and_stops_reading() {
     assert_eq!(offsets(&world.fetch(1)), [1]);
 }
 
-#[test]
-fn message_that_cannot_be_copied_is_dead_lettered_without_content() {
+/// A partition with one message that is too large to be copied.
+fn with_oversized_message() -> World {
     let mut world = World::new(Contract::DeadLetter);
     let mut batch = BatchBuilder::new(BatchOptions {
         codec: Codec::Zstd,
@@ -146,7 +146,33 @@ fn message_that_cannot_be_copied_is_dead_lettered_without_content() {
         .append(1, None, Some(&vec![0; 33 << 20]), &[id])
         .unwrap();
     world.source.append(&batch.build().unwrap());
+    world
+}
+
+#[test]
+fn message_that_cannot_be_copied_is_lost_with_its_source_record() {
+    let mut world = with_oversized_message();
     assert_eq!(world.drain(release()), [0]);
+    world.source.start = 1;
+    world.fail_over();
+    world.sleep(1_000);
+    world.expect([]);
+    assert_eq!(world.status().totals.expired, 1);
+}
+
+#[test]
+fn message_that_cannot_be_copied_is_retried_and_then_dead_lettered_without_content() {
+    let mut world = with_oversized_message();
+    (world.recipient.worker, world.policy.attempts_max) = (Some(WorkerId(1)), 1);
+    world.expect([0]);
+    world.sleep(LEASE_MS);
+    world.fail_over();
+    world.sleep(1_000);
+    assert!(world.dead_offsets().is_empty());
+    let [retry] = world.expect([0]);
+    let bytes = retry.message.value.as_ref().map(Bytes::len);
+    assert_eq!((retry.attempt, bytes), (2, Some(33 << 20)));
+    world.sleep(LEASE_MS);
     let stored = world.dead_letters().remove(0);
     assert_eq!(
         (stored.is_content_omitted, stored.message.id()),

@@ -1,6 +1,7 @@
 use super::*;
 use crate::ids::{PartitionIndex, TopicId};
-use crate::share::{SessionEnd, SessionId, WorkerState};
+use crate::request::{Request, Response};
+use crate::share::{SessionEnd, SessionId, WorkerReservation, WorkerState};
 
 const WORKER: WorkerId = WorkerId(1);
 
@@ -10,14 +11,66 @@ fn expire(world: &mut World) {
 }
 
 fn reserve(world: &mut World, topic: u8, worker: Option<WorkerId>) -> WorkerState {
+    reserve_with_id(world, topic, worker).0
+}
+
+fn reserve_with_id(world: &mut World, topic: u8, worker: Option<WorkerId>) -> (WorkerState, u64) {
     let claimant = PartitionId {
         topic: TopicId([topic; 16]),
         partition: PartitionIndex::ZERO,
     };
-    match world.handle(ShareAction::Reserve(claimant, worker)) {
-        Ok(ShareResponse::Reserved(state)) => state,
+    let reservation = worker.map(|worker| WorkerReservation {
+        worker,
+        duration_ms: 5_000,
+    });
+    match world.handle(ShareAction::Reserve(claimant, reservation)) {
+        Ok(ShareResponse::Reserved(state, id)) => (state, id),
         other => panic!("{other:?}"),
     }
+}
+
+/// A log with one isolated suspect that has no attempts left, in a group with `other_logs` more.
+fn with_suspect(other_logs: i32) -> World {
+    let mut world = World::new(Contract::DeadLetter);
+    world.add_retry_logs(other_logs);
+    (world.recipient.worker, world.policy.attempts_max) = (Some(WORKER), 1);
+    world.publish("a");
+    world.expect([0]);
+    expire(&mut world);
+    world.expect([]);
+    world
+}
+
+/// Responds to the reservation requests in flight, and returns them. `respond` gets the index of a log, and returns
+/// `None` if that log is silent.
+fn respond_once(
+    world: &mut World,
+    respond: impl Fn(u32) -> Option<ShareResponse>,
+) -> Vec<Option<WorkerReservation>> {
+    let is_reservation = |call: &mut (_, _, Request)| matches!(call.2, Request::Share(..));
+    let mut requests = Vec::new();
+    for (token, log, request) in Vec::from_iter(world.calls.extract_if(.., is_reservation)) {
+        let Request::Share(_, ShareAction::Reserve(_, reservation)) = request else {
+            panic!("{request:?}");
+        };
+        requests.push(reservation);
+        if let Some(response) = respond(log.partition.get()) {
+            let result = Ok(Response::Share(response.into()));
+            world.call(|partition, cx| partition.on_response(token, result, cx));
+        }
+    }
+    world.run();
+    requests
+}
+
+/// Responds until no request follows, and returns their number.
+fn respond_all(world: &mut World, respond: impl Fn(u32) -> Option<ShareResponse>) -> usize {
+    let counts = core::iter::repeat_with(|| respond_once(world, &respond).len());
+    counts.take_while(|count| *count > 0).sum()
+}
+
+fn idle(log: u32) -> Option<ShareResponse> {
+    Some(ShareResponse::Reserved(WorkerState::Idle, log.into()))
 }
 
 #[test]
@@ -157,4 +210,115 @@ fn worker_that_left_with_unsettled_messages_cannot_be_claimed() {
     );
     world.sleep(10_000);
     assert_eq!(reserve(&mut world, 1, Some(WORKER)), WorkerState::Idle);
+}
+
+#[test]
+fn reservation_that_was_lost_during_a_lease_has_a_new_id() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.recipient.worker = Some(WorkerId(2));
+    let lease_and_renew = |world: &mut World| {
+        world.publish("a");
+        world.sleep(1_000);
+        assert_eq!(world.drain(Outcome::Ack).len(), 1);
+        reserve_with_id(world, 1, Some(WORKER)).1
+    };
+    let first = lease_and_renew(&mut world);
+    assert_eq!(lease_and_renew(&mut world), first);
+    world.sleep(5_000);
+    let after_expiry = lease_and_renew(&mut world);
+    world.fail_over();
+    let after_failover = lease_and_renew(&mut world);
+    assert!(first < after_expiry && after_expiry < after_failover);
+}
+
+#[test]
+fn expiry_counts_only_if_every_log_kept_its_reservation() {
+    let recreated = Some(ShareResponse::Reserved(WorkerState::Idle, 99));
+    for (response, dead_letters) in [(idle(1), 1), (recreated, 0), (None, 0)] {
+        let mut world = with_suspect(3);
+        respond_all(&mut world, idle);
+        world.expect([0]);
+        world.sleep(LEASE_MS - 1);
+        // The responses to this renewal say nothing about the rest of the lease.
+        world.sleep(1);
+        respond_once(&mut world, idle);
+        assert!(world.dead_offsets().is_empty());
+        respond_all(&mut world, |log| {
+            if log == 1 {
+                response.clone()
+            } else {
+                idle(log)
+            }
+        });
+        world.sleep(3_000);
+        assert_eq!(world.dead_offsets().len(), dead_letters, "{response:?}");
+        assert_eq!(world.status().totals.leases_expired, 2);
+    }
+}
+
+#[test]
+fn new_leader_does_not_count_an_unconfirmed_expiry() {
+    let mut world = with_suspect(1);
+    respond_all(&mut world, idle);
+    world.expect([0]);
+    world.sleep(LEASE_MS);
+    world.fail_over();
+    expire(&mut world);
+    assert!(world.dead_offsets().is_empty());
+    world.expect([]);
+    respond_all(&mut world, idle);
+    world.expect([0]);
+}
+
+#[test]
+fn silent_leader_delays_a_suspect_briefly_and_excuses_its_expiry() {
+    let mut world = with_suspect(200);
+    respond_all(&mut world, |log| idle(log).filter(|_| log % 2 == 0));
+    world.expect([]);
+    world.sleep(3_000);
+    world.expect([0]);
+    world.sleep(LEASE_MS);
+    respond_all(&mut world, idle);
+    assert!(world.dead_offsets().is_empty());
+}
+
+#[test]
+fn slow_round_makes_a_worker_ready_and_lengthens_its_reservations() {
+    let mut world = with_suspect(320);
+    for _ in 0..10 {
+        world.expect([]);
+        world.sleep(2_000);
+        assert_eq!(respond_once(&mut world, idle).len(), 32);
+    }
+    world.expect([0]);
+    let renewal = respond_once(&mut world, idle)[0].unwrap();
+    assert!(renewal.duration_ms > 2 * 20_000, "{renewal:?}");
+}
+
+#[test]
+fn only_busy_logs_are_asked_until_the_worker_has_settled() {
+    let mut world = with_suspect(100);
+    let busy = |log| match log {
+        7 => Some(ShareResponse::Reserved(WorkerState::Busy, 7)),
+        _ => idle(log),
+    };
+    assert_eq!(respond_all(&mut world, busy), 100);
+    for _ in 0..5 {
+        world.sleep(100);
+        assert_eq!(respond_all(&mut world, busy), 1);
+        world.expect([]);
+    }
+    world.sleep(200);
+    assert_eq!(respond_all(&mut world, idle), 101);
+    world.expect([0]);
+}
+
+#[test]
+fn returned_suspect_needs_no_new_reservations() {
+    let mut world = with_suspect(3);
+    respond_all(&mut world, idle);
+    let suspect = world.expect([0]);
+    world.settle(&suspect, Outcome::Return);
+    assert_eq!(world.expect([0])[0].attempt, 2);
+    assert_eq!(respond_all(&mut world, idle), 0);
 }

@@ -232,6 +232,26 @@ impl World {
         self.image.apply(&record).unwrap();
     }
 
+    /// Gives the group this many other retry logs. The test responds to their calls.
+    pub fn add_retry_logs(&mut self, count: i32) {
+        let mut ids = sequential_ids();
+        // The topics of `new` have the first ids.
+        for _ in 0..100 {
+            ids();
+        }
+        create(&mut self.image, &request("others", count), &mut ids);
+        let request = crate::controller::SubscriptionRequest {
+            group: self.subscription.group.clone(),
+            source: self.image.topic_named("default", "others").unwrap().id,
+            kind: SubscriptionKind::Share,
+            start_offsets: Vec::new(),
+        };
+        let (image, defaults) = (&self.image, TopicDefaults::default());
+        let records =
+            crate::controller::subscribe(image, &request, &defaults, DiskLevel::Normal, &mut ids);
+        apply_all(&mut self.image, &records.unwrap());
+    }
+
     /// Doubles the partitions of the source topic, with these cutover offsets.
     pub fn grow(&mut self, offsets: &[u64]) {
         let topic = self.subscription.source;

@@ -74,6 +74,13 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: || standalone(2, &[]),
         run: suspect_beside_other_lease,
     },
+    Scenario {
+        name: "lost-reservation",
+        description: "a partition forgets that a worker holds a suspect, and leases a poison message to it",
+        variants: 1,
+        plan: || standalone(2, &[("corelog.retry.max.attempts", "1")]),
+        run: lost_reservation,
+    },
 ];
 
 const GROUP: &str = "ledger";
@@ -302,6 +309,13 @@ impl Queue {
         }
     }
 
+    fn dead_lettered(self, world: &mut World) -> Result<u64, Violation> {
+        match self.act(world, ShareAction::Describe)? {
+            ShareResponse::Status(status) => Ok(status.totals.dead_lettered),
+            other => unreachable!("unexpected response {other:?}"),
+        }
+    }
+
     /// The number of messages that the group reports as lost.
     fn expired(self, world: &mut World) -> Result<u64, Violation> {
         match self.act(world, ShareAction::Describe)? {
@@ -445,6 +459,25 @@ fn expired_batch(world: &mut World, _: u64) -> CheckResult {
     ensure(is_complete && is_quick, SUSPECTS, || {
         format!("{responses:?}")
     })
+}
+
+fn lost_reservation(world: &mut World, _: u64) -> CheckResult {
+    let (queues, worker) = (set_up(world)?, Some(WorkerId(1)));
+    queues[0].publish(world, "alice", Some("healthy"))?;
+    queues[1].publish(world, "bob", Some("poison"))?;
+    queues[0].lease_one(world, worker, 100)?;
+    world.run_for_ms(1_500)?;
+    queues[0].lease_one(world, worker, 3_000)?;
+    queues[1].act(world, ShareAction::Reserve(queues[0].log, None))?;
+    queues[1].lease_one(world, worker, 100)?;
+    world.run_for_ms(5_000)?;
+    ensure(queues[0].dead_lettered(world)? == 0, BYSTANDERS, || {
+        "the suspect is dead-lettered, although its worker held another message".into()
+    })?;
+    queues[0].lease_one(world, worker, 100)?;
+    world.run_for_ms(1_000)?;
+    let count = queues[0].dead_lettered(world)?;
+    world.expect(count == 1, "a suspect that expires alone is dead-lettered")
 }
 
 fn suspect_beside_other_lease(world: &mut World, _: u64) -> CheckResult {
