@@ -11,6 +11,8 @@
 //! 3. An overdraft is granted only while the tenant is within its limit, or has no request left that
 //!    could complete without one. A waiter therefore proceeds at the latest when all complete
 //!    requests are released.
+//! 4. A tenant gets its *guaranteed bytes* whatever the others hold, until all together hold
+//!    [`GUARANTEED_TOTAL_FACTOR`] times the limit.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
@@ -20,6 +22,9 @@ use corelog_engine::ids::TenantId;
 
 /// Maximum concurrent overdrafts. Each can be as large as one request.
 const OVERDRAFTS_MAX: usize = 3;
+
+/// See invariant 4. Overdrafts account for at most half of it.
+const GUARANTEED_TOTAL_FACTOR: usize = 6;
 
 /// Identifies a reservation by its tenant and a number. Older reservations have lower numbers.
 pub type Ticket = (TenantId, u64);
@@ -42,6 +47,7 @@ struct WaitQueue {
 #[derive(Debug)]
 pub struct MemoryPool {
     limit: usize,
+    guaranteed_bytes: usize,
     usage: SharedLimit,
     last_ticket: u64,
     overdrafts: Vec<Ticket>,
@@ -54,11 +60,17 @@ impl MemoryPool {
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
+            guaranteed_bytes: 0,
             usage: SharedLimit::new(limit),
             last_ticket: 0,
             overdrafts: Vec::new(),
             queues: BTreeMap::new(),
         }
+    }
+
+    /// Guarantees each tenant `bytes` (invariant 4).
+    pub const fn guarantee(&mut self, bytes: usize) {
+        self.guaranteed_bytes = bytes;
     }
 
     /// The size of the pool, in bytes.
@@ -72,9 +84,22 @@ impl MemoryPool {
         (tenant, self.last_ticket)
     }
 
-    /// Whether `bytes` more stay within the tenant's limit.
+    /// Whether `bytes` more stay within the tenant's limit or its guaranteed bytes.
     pub fn fits(&self, tenant: TenantId, bytes: usize) -> bool {
-        self.usage.fits(tenant, bytes)
+        self.usage.fits(tenant, bytes) || self.is_guaranteed(tenant, bytes)
+    }
+
+    /// Whether the tenant may keep a charge of `bytes` for as long as its client likes. That is not
+    /// so if only its guarantee has admitted it, and the charge is larger.
+    pub fn may_keep(&self, tenant: TenantId, bytes: usize) -> bool {
+        let others = self.usage.capped_total() - self.usage.used(tenant).min(self.limit);
+        bytes <= self.guaranteed_bytes || others / 2 <= self.limit
+    }
+
+    fn is_guaranteed(&self, tenant: TenantId, bytes: usize) -> bool {
+        self.guaranteed_bytes > 0
+            && self.usage.used(tenant).saturating_add(bytes) <= self.guaranteed_bytes
+            && self.usage.capped_total() / GUARANTEED_TOTAL_FACTOR < self.limit
     }
 
     /// Adds `bytes` to the `held_bytes` of a ticket, or queues the ticket until it succeeds or
@@ -129,7 +154,7 @@ impl MemoryPool {
         self.wake();
     }
 
-    /// Ends a reservation that holds `bytes`.
+    /// Takes back `bytes` of a reservation that is not waiting, or ends one that holds them.
     pub fn release(&mut self, ticket: Ticket, bytes: usize) {
         self.usage.release(ticket.0, bytes);
         self.finish(ticket);
@@ -140,7 +165,8 @@ impl MemoryPool {
         let is_blocked = held_by_waiters == self.usage.used(tenant);
         self.overdrafts.len() < OVERDRAFTS_MAX
             && self.overdrafts.iter().all(|holder| holder.0 != tenant)
-            && (self.fits(tenant, 0) || (is_blocked && self.usage.capped_total() / 2 <= self.limit))
+            && (self.usage.fits(tenant, 0)
+                || (is_blocked && self.usage.capped_total() / 2 <= self.limit))
     }
 
     fn dequeue(&mut self, (tenant, number): Ticket) -> Option<Waiter> {
@@ -234,6 +260,26 @@ mod tests {
             [grow(1), grow(1), grow(2), grow(1)],
             [false, false, false, true]
         );
+    }
+
+    #[test]
+    fn tenant_gets_its_guaranteed_bytes_beside_stalled_tenants() {
+        let mut pool = MemoryPool::new(100);
+        pool.guarantee(25);
+        for tenant in (1..=3).map(TenantId) {
+            assert!(acquire(&mut pool, (tenant, 1), 500) && pool.may_keep(tenant, 500));
+            pool.finish((tenant, 1));
+        }
+        assert!(!acquire(&mut pool, (A, 1), 26));
+        pool.release((A, 1), 0);
+        assert!(acquire(&mut pool, (A, 2), 20) && acquire(&mut pool, (A, 3), 5));
+        assert!(!acquire(&mut pool, (A, 4), 1));
+        assert!(pool.may_keep(A, 25) && !pool.may_keep(A, 26));
+
+        for tenant in (4..100).map(TenantId) {
+            assert_eq!(acquire(&mut pool, (tenant, 1), 25), tenant.0 < 15);
+        }
+        assert_eq!(pool.usage.capped_total(), 600);
     }
 
     #[test]

@@ -32,6 +32,9 @@ const LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// [`Pool::Descriptions`] holds the budget divided by this number.
 pub(crate) const DESCRIPTION_DIVISOR: usize = 8;
 
+/// Each tenant is guaranteed the size of [`Pool::Descriptions`] divided by this number.
+const GUARANTEE_DIVISOR: usize = 4;
+
 /// [`Pool::Transfers`] holds the budget divided by this number.
 const TRANSFER_DIVISOR: usize = 4;
 
@@ -101,8 +104,11 @@ impl Pools {
             budget_bytes / EXPANSION_DIVISOR,
             usize::MAX,
         ];
+        let mut pools = limits.map(MemoryPool::new);
+        let descriptions = &mut pools[Pool::Descriptions as usize];
+        descriptions.guarantee(descriptions.limit() / GUARANTEE_DIVISOR);
         Self {
-            pools: limits.map(|limit| RefCell::new(MemoryPool::new(limit))),
+            pools: pools.map(RefCell::new),
             budget_bytes,
             reserved_bytes: Cell::new(0),
             charged_bytes: Cell::new(0),
@@ -229,6 +235,21 @@ impl Reservation {
     pub fn resize(&mut self, bytes: usize) {
         // The new reservation exists before the old one is dropped, so no waiter gets ahead.
         *self = Self::charged(&self.shard, self.pool, bytes);
+    }
+
+    /// Releases all but `bytes`, and keeps the position in the pool's queue.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let excess = self.bytes.saturating_sub(bytes);
+        if excess > 0 {
+            self.pool().release(self.ticket, excess);
+            self.shard.release_budget(excess);
+            self.bytes = bytes;
+        }
+    }
+
+    /// Whether the tenant may hold `bytes` of this pool until a client has read them.
+    pub fn may_keep(&self, bytes: usize) -> bool {
+        self.pool().may_keep(self.ticket.0, bytes)
     }
 
     /// Declares that the reservation will not wait again.

@@ -40,8 +40,12 @@ const FAN_OUT_MAX: usize = 1_000;
 /// The memory of one such pending request, in bytes.
 const FAN_OUT_BYTES: usize = 2 << 10;
 
-/// How many listings fill their pool.
+/// How many small listings fill their pool.
 const CONCURRENT_LISTINGS: usize = 8;
+
+/// The memory for reading state that has no pages. The largest is a group, with 4 MiB for its members
+/// and 16 MiB for the metadata of its offsets.
+pub(super) const UNPAGED_BYTES_MAX: usize = 20 << 20;
 
 /// The body of a rejected request is drained up to this size. A larger body closes the connection.
 const DRAIN_BYTES_MAX: u64 = 256 << 10;
@@ -163,7 +167,7 @@ impl RequestContext {
     /// Releases all but the memory of `count` entries.
     pub(super) fn retain_entries(&self, count: usize) {
         if let Some(mut reservation) = self.expansion_reservation.take() {
-            reservation.resize(reservation.bytes().min(count * ENTRY_BYTES));
+            reservation.shrink_to(count * ENTRY_BYTES);
             self.expansion_reservation.set(Some(reservation));
         }
     }
@@ -179,10 +183,40 @@ impl RequestContext {
         grown
     }
 
-    /// Reserves a fixed part of the pool for state whose size is unknown until it has been read.
-    pub(super) async fn reserve_listing(&self) -> Result<(), Rejection> {
+    /// Reserves memory for state of up to `bytes_max`, whose size is unknown until it has been read.
+    ///
+    /// The request waits only for a part that its tenant is guaranteed. The rest is charged before
+    /// the read starts, so the tenant's next listings wait for it.
+    pub(super) async fn reserve_listing(&self, bytes_max: usize) -> Result<(), Rejection> {
         let pool_bytes = self.shard.pools.limit(self.expansion_pool);
-        self.reserve(pool_bytes / CONCURRENT_LISTINGS).await
+        self.reserve(pool_bytes / CONCURRENT_LISTINGS).await?;
+        if let Some(mut reservation) = self.expansion_reservation.take() {
+            reservation.charge(
+                bytes_max
+                    .min(pool_bytes)
+                    .saturating_sub(reservation.bytes()),
+            );
+            self.expansion_reservation.set(Some(reservation));
+        }
+        Ok(())
+    }
+
+    /// Releases what a listing does not need, once it is known to have `count` entries.
+    pub(super) fn shrink_listing(&self, count: usize) {
+        let bytes_min = self.shard.pools.limit(self.expansion_pool) / CONCURRENT_LISTINGS;
+        self.retain_entries(count.max(bytes_min.div_ceil(ENTRY_BYTES)));
+    }
+
+    /// Rejects a listing of `bytes` that exceeds the tenant's guarantee while other tenants hold the pool.
+    pub(super) fn admit_listing(&mut self, bytes: usize) -> Result<(), Problem> {
+        match self.expansion_reservation.get_mut() {
+            Some(reservation) if !reservation.may_keep(bytes) => {
+                Err(Problem::rejected(Rejection::Overloaded).with_detail(format!(
+                    "no memory is available for a response of {bytes} bytes; retry later, or lower page_size"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the reservation to hold until a response of `bytes` is sent. It is in the pool that

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::RedriveState;
+use corelog_net::http::limits::{ENTRY_BYTES, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT};
 use corelog_net::http::share::{AckBody, ExtendBody, NackBody};
 use corelog_net::http::{
     HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
@@ -21,7 +22,7 @@ use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
 
 use super::body::{BodyLimits, ResponseBody};
-use super::context::RequestContext;
+use super::context::{RequestContext, UNPAGED_BYTES_MAX};
 use super::{
     cluster, dead_letters, fetch, groups, health, messages, metrics, offsets, payloads, producers,
     publish, share, store, tenants, throttle, topics, transactions, users,
@@ -70,7 +71,12 @@ pub(super) async fn serve_request(
                         context.permit = permit;
                         let result = handle(&route, &mut context).await;
                         context.permit = None;
-                        result
+                        result.and_then(|response| {
+                            if listing_bytes_max(&route).is_some() {
+                                context.admit_listing(response.body.len())?;
+                            }
+                            Ok(response)
+                        })
                     }
                     Err(rejection) => Err(rejection.into()),
                 };
@@ -191,8 +197,8 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         let is_diagnostic = matches!(route, Route::Ready | Route::ClusterHealth | Route::Metrics);
         context.service.check_control_lease(is_diagnostic)?;
     }
-    if is_listing(route) {
-        context.reserve_listing().await?;
+    if let Some(bytes_max) = listing_bytes_max(route) {
+        context.reserve_listing(bytes_max).await?;
     }
     match route {
         Route::CreateTopic => boxed(|| topics::create(context)).await,
@@ -313,24 +319,29 @@ fn boxed<F: Future>(handler: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::pin(handler())
 }
 
-/// Whether the route reads stored state of a size that is unknown beforehand.
-fn is_listing(route: &Route) -> bool {
-    matches!(
-        route,
-        Route::ListTopics(_)
-            | Route::ListGroups(_)
-            | Route::DescribeGroup { .. }
-            | Route::ListTransactions(_)
-            | Route::DescribeTransaction { .. }
-            | Route::ListOpenTransactions { .. }
-            | Route::ListPausedKeys { .. }
-            | Route::ListRedrives { .. }
-            | Route::ListAcls { .. }
-            | Route::ListUsers(_)
-            | Route::ListTenants(_)
-            | Route::ListPartitions(_)
-            | Route::ListStoredTopics(_)
-    )
+/// The memory that a route needs at most to read state whose size is unknown beforehand.
+fn listing_bytes_max(route: &Route) -> Option<usize> {
+    match route {
+        Route::ListTopics(page)
+        | Route::ListGroups(page)
+        | Route::ListTransactions(page)
+        | Route::ListUsers(page)
+        | Route::ListTenants(page)
+        | Route::ListPartitions(page)
+        | Route::ListStoredTopics(page) => Some(page_bytes_max(page.size)),
+        Route::ListOpenTransactions { .. }
+        | Route::ListPausedKeys { .. }
+        | Route::ListRedrives { .. } => Some(page_bytes_max(PAGE_SIZE_DEFAULT)),
+        Route::DescribeGroup { .. }
+        | Route::DescribeTransaction { .. }
+        | Route::ListAcls { .. } => Some(UNPAGED_BYTES_MAX),
+        _ => None,
+    }
+}
+
+/// The memory of a page of `size` entries and of its encoding.
+const fn page_bytes_max(size: usize) -> usize {
+    2 * (size * ENTRY_BYTES + PAGE_BYTES_MAX)
 }
 
 /// Whether the route is served even when connections or memory are exhausted.

@@ -44,6 +44,7 @@ pub(super) async fn partition_lags(
 ) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
     let service = &context.service;
     let mut offsets = service.positions(group).await?;
+    context.shrink_listing(reserved_entries + 2 * offsets.len());
     for assignment in description.members.iter().map(|member| &member.assignment) {
         for (topic, partitions) in decode_assignment(assignment).unwrap_or_default() {
             consume_budget().await;

@@ -8,7 +8,7 @@ use corelog_net::http::tenants::{
 };
 use corelog_net::http::{HttpResponse, Page, Problem};
 
-use super::context::{RequestContext, entry_work, offload_if_large};
+use super::context::{RequestContext, UNPAGED_BYTES_MAX, entry_work, offload_if_large};
 
 /// `GET /v1/tenants`.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
@@ -103,7 +103,7 @@ pub(super) async fn delete_acls(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let filters = body.parse::<DeleteAclsBody>()?.into_filters();
-    context.reserve_listing().await?;
+    context.reserve_listing(UNPAGED_BYTES_MAX).await?;
     let deleted = context.service.delete_acls(Some(tenant), filters).await?;
     Ok(encode_acls(context, deleted.into_iter().flatten().collect()).await)
 }

@@ -7,6 +7,7 @@ mod http;
 mod http_bodies;
 mod http_resources;
 mod kafka;
+mod listings;
 mod readers;
 pub mod records;
 
@@ -143,11 +144,15 @@ impl Fixture {
 
     /// Starts a broker with the flags of `setup`.
     pub fn start_with(setup: Setup) -> Self {
+        Self::start_with_budget(setup, BUDGET_BYTES)
+    }
+
+    fn start_with_budget(setup: Setup, budget_bytes: u64) -> Self {
         let directory = Scratch::new("corelog-costs").unwrap();
         let path = directory.path().join("counters");
         let secured = setup
             .cores(1)
-            .flag("--memory-bytes-per-core", BUDGET_BYTES)
+            .flag("--memory-bytes-per-core", budget_bytes)
             .flag("--cost-file", path.display())
             .start();
         Self::populate(secured, directory)
