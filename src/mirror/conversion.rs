@@ -190,8 +190,8 @@ impl Converter {
             return Ok(true);
         }
         let body = decompress(batch)?;
-        let adds_ids = !has_large_record(&body);
-        let needs_id = |record: &RecordRef<'_>| adds_ids && !has_id(record);
+        let is_near_limit = has_large_record(&body);
+        let needs_id = |record: &RecordRef<'_>| !is_near_limit && !has_id(record);
         let mut is_portable = header.base_offset >= self.end;
         for record in record_refs(header, &body) {
             let record = record.map_err(invalid)?;
@@ -242,7 +242,11 @@ impl Converter {
             let value = copy.as_ref().map(|it| it.0.as_bytes()).or(record.value);
             let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
             let headers = headers::without_repeats(headers.chain(id));
-            let packed = Packed::new(headers.clone());
+            let packed = if is_near_limit {
+                Packed::compact(headers.clone())
+            } else {
+                Packed::new(headers.clone())
+            };
             let headers = packed.replace(headers);
             let (_, builder) = open.get_or_insert_with(|| (offset, BatchBuilder::new(options)));
             let appended = builder.append_with(timestamp_ms, record.key, value, headers);
@@ -383,6 +387,38 @@ mod tests {
             [(0, "last".into(), None), (1, derived, None)]
         );
         assert!(!converter.batches[0].windows(5).any(|text| text == b"first"));
+    }
+
+    #[test]
+    fn large_record_with_too_many_incompressible_headers_does_not_grow() {
+        let mut state = 1_u64;
+        let mut random = || {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 48) as usize
+        };
+        let noise = Vec::from_iter((0..1 << 16).map(|_| random() as u8));
+        let excessive = (0..=headers::APPLICATION_HEADERS_MAX).map(|_| HeaderRef {
+            key: &noise[..random() % 4_096],
+            value: Some(&noise[noise.len() - random() % 4_096..]),
+        });
+        let excessive = Vec::from_iter(excessive);
+        let mut builder = BatchBuilder::new(BatchOptions {
+            batch_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
+            ..BatchOptions::default()
+        });
+        let value = vec![0; EXTENDED_BYTES_MAX];
+        builder.append(9, None, Some(&value), &excessive).unwrap();
+        let batch = builder.build().unwrap().freeze();
+        let header = BatchHeader::parse(&batch).unwrap();
+        let mut converter = Converter::new([1; 16], 4, 0);
+        assert!(converter.push(&header, &batch, &Copies::new()).unwrap());
+        let copy = &converter.batches[0];
+        assert!(converter.end == 1 && copy.len() <= batch.len());
+        for record in record_refs(&BatchHeader::parse(copy).unwrap(), &copy[HEADER_BYTES..]) {
+            assert_eq!(headers::check(record.unwrap().headers), Ok(()));
+        }
     }
 
     #[test]

@@ -43,15 +43,20 @@ fn start_broker(arguments: Vec<String>) -> Fixture {
 
 /// A batch of one record that has exactly `bytes` before compression.
 fn batch_of_size(bytes: usize, codec: Codec) -> Bytes {
+    batch_with_headers(bytes, codec, &[])
+}
+
+/// Like [`batch_of_size`], for a record with `headers`.
+fn batch_with_headers(bytes: usize, codec: Codec, headers: &[HeaderRef<'_>]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
         codec,
         batch_bytes_max: bytes,
         ..BatchOptions::default()
     });
     let value = vec![b'x'; bytes];
-    let overhead = builder.bytes_with(1, None, Some(&value), &[]) - bytes;
+    let overhead = builder.bytes_with(1, None, Some(&value), headers) - bytes;
     builder
-        .append(1, None, Some(&value[overhead..]), &[])
+        .append(1, None, Some(&value[overhead..]), headers)
         .unwrap();
     assert_eq!(builder.bytes(), bytes);
     builder.build().unwrap().freeze()
@@ -391,6 +396,38 @@ fn record_of_an_earlier_version_with_too_many_headers_is_mirrored() {
     assert_eq!(copied[0]["value"], "\x02a\x02b".repeat(3));
     let kept = copied.iter().filter(|header| header["name"] == "a");
     assert_eq!(kept.count(), headers.len() - 3);
+}
+
+/// Without `CORELOG_LONG=1`, it has only an uncompressed record with one header too many.
+#[test]
+fn largest_record_of_an_earlier_version_with_too_many_headers_is_mirrored() {
+    let mut cases = vec![(BATCH_BYTES_MAX, Codec::None, APPLICATION_HEADERS_MAX + 1)];
+    if is_long() {
+        let decompressed_max = HEADER_BYTES + BATCH_DECOMPRESSED_BYTES_MAX;
+        cases.extend([
+            (decompressed_max, Codec::Zstd, APPLICATION_HEADERS_MAX + 1),
+            (BATCH_BYTES_MAX, Codec::None, 1 << 20),
+            (decompressed_max, Codec::Zstd, 1 << 20),
+        ]);
+    }
+    let header = HeaderRef {
+        key: b"a",
+        value: Some(b"b"),
+    };
+    for (bytes, codec, count) in cases {
+        let start = || start_broker(vec!["--memory-bytes-per-core=128MiB".into()]);
+        let (mut source, target) = (start(), start());
+        let settings = json!({ "max.message.bytes": BATCH_BYTES_MAX.to_string() });
+        source.create_topic("legacy", 1, settings);
+        let batch = batch_with_headers(bytes, codec, &vec![header; count]);
+        let kafka = source.broker().kafka().unwrap();
+        let broker = &mut source.cluster.brokers[0];
+        plant_in(broker, kafka, "legacy", &batch);
+        broker.restart().unwrap();
+
+        let _mirror = mirror::start(&source, &target);
+        assert_values(&target, "legacy", &values(batch));
+    }
 }
 
 #[test]

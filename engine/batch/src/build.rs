@@ -414,7 +414,7 @@ impl BatchBuilder {
 const NO_ATTRIBUTES: u8 = 0;
 
 #[inline]
-fn put_varlong(buffer: &mut Vec<u8>, value: i64) {
+pub(crate) fn put_varlong(buffer: &mut Vec<u8>, value: i64) {
     write_varlong(value, |byte| buffer.push(byte));
 }
 

@@ -15,8 +15,10 @@
 
 use std::str::FromStr;
 
-use crate::build::put_nullable;
+use crate::build::{put_nullable, put_varlong};
+use crate::codecs::compress;
 use crate::error::RecordError;
+use crate::header::Codec;
 use crate::records::HeaderRef;
 
 /// Maximum number of headers of a record, without those that this module defines.
@@ -210,6 +212,20 @@ struct Counts {
 }
 
 impl Counts {
+    fn of<'a>(headers: impl Iterator<Item = HeaderRef<'a>>) -> Self {
+        let mut counts = Self::default();
+        for header in headers {
+            if let Some(count) = counts.count_of(header.key) {
+                *count += 1;
+            }
+        }
+        counts
+    }
+
+    fn is_excessive(self) -> bool {
+        self.application > APPLICATION_HEADERS_MAX || self.dead_letter > DEAD_LETTER_HEADERS_MAX
+    }
+
     fn count_of(&mut self, name: &[u8]) -> Option<&mut usize> {
         if is_dead_letter_header(name) {
             Some(&mut self.dead_letter)
@@ -230,16 +246,9 @@ impl Counts {
 impl Packed {
     /// Packs the excess of `headers`, if there is any.
     pub fn new<'a>(headers: impl Iterator<Item = HeaderRef<'a>> + Clone) -> Self {
-        let (mut counts, mut excess, mut value) =
-            (Counts::default(), Counts::default(), Vec::new());
-        for header in headers.clone() {
-            if let Some(count) = counts.count_of(header.key) {
-                *count += 1;
-            }
-        }
-        if counts.application > APPLICATION_HEADERS_MAX
-            || counts.dead_letter > DEAD_LETTER_HEADERS_MAX
-        {
+        let counts = Counts::of(headers.clone());
+        let (mut excess, mut value) = (Counts::default(), Vec::new());
+        if counts.is_excessive() {
             excess = Counts {
                 application: (counts.application + 1).saturating_sub(APPLICATION_HEADERS_MAX),
                 dead_letter: counts.dead_letter.saturating_sub(DEAD_LETTER_HEADERS_MAX),
@@ -253,7 +262,33 @@ impl Packed {
         Self { excess, value }
     }
 
-    /// Replaces the excess of `headers`, which must be those that were passed to [`Self::new`].
+    /// Like [`Self::new`], for a record near a size limit, which has no room for the 28 bytes of another header.
+    ///
+    /// It packs all headers whose names may repeat: first their lengths as one gzip member (RFC 1952), then their names and
+    /// values. Thousands of lengths shrink by more than 28 bytes, even if the names and values are incompressible.
+    pub fn compact<'a>(headers: impl Iterator<Item = HeaderRef<'a>> + Clone) -> Self {
+        let excess = Counts::of(headers.clone());
+        if !excess.is_excessive() {
+            return Self::new(headers);
+        }
+        let mut remaining = excess;
+        let packed = headers.clone();
+        let packed = packed.filter(move |header| remaining.take(header.key));
+        let fields = packed.flat_map(|header| [Some(header.key), header.value]);
+        let (mut lengths, mut value) = (Vec::new(), Vec::new());
+        for field in fields.clone() {
+            put_varlong(&mut lengths, field.map_or(-1, |bytes| bytes.len() as i64));
+        }
+        if compress(Codec::Gzip, None, &lengths, &mut value).is_err() {
+            return Self::new(headers);
+        }
+        for bytes in fields.flatten() {
+            value.extend_from_slice(bytes);
+        }
+        Self { excess, value }
+    }
+
+    /// Replaces the excess of `headers`, which must be those that were packed.
     pub fn replace<'a>(
         &'a self,
         headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
