@@ -113,6 +113,34 @@ fn failed_messages_wait_for_the_quota_before_they_are_copied() {
 }
 
 #[test]
+fn failed_message_that_expires_while_it_waits_for_the_quota_is_counted() {
+    for fails_over in [false, true] {
+        let mut world = World::new(Contract::DeadLetter);
+        world.publish_delayed((0..4).map(|_| ("k".repeat(600_000), 0)));
+        let leased: Vec<_> = (0..4).flat_map(|_| world.fetch(1)).collect();
+        world.is_over_quota = true;
+        for delivery in &leased {
+            world.settle([delivery], release());
+        }
+        world.source.start = 4;
+        if fails_over {
+            world.fail_over();
+        }
+        world.sleep(10_000);
+        // Without a failover, the content may still be in memory.
+        let expired = world.status().totals.expired;
+        assert!(expired == 2 || !fails_over, "{expired}");
+
+        world.is_over_quota = false;
+        world.sleep(2_000);
+        let retried = world.drain(Outcome::Ack).len() as u64;
+        let status = world.status();
+        assert!(retried >= 2);
+        assert_eq!((retried + status.totals.expired, status.unfinished), (4, 0));
+    }
+}
+
+#[test]
 fn idle_partition_releases_its_buffers_and_stops_reading() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish(&"a".repeat(10_000));
@@ -169,6 +197,8 @@ fn message_that_cannot_be_copied_is_retried_and_then_dead_lettered_without_conte
     world.fail_over();
     world.sleep(1_000);
     assert!(world.dead_offsets().is_empty());
+    // The first fetch reads the content and claims the worker.
+    world.expect([]);
     let [retry] = world.expect([0]);
     let bytes = retry.message.value.as_ref().map(Bytes::len);
     assert_eq!((retry.attempt, bytes), (2, Some(33 << 20)));
