@@ -336,7 +336,10 @@ impl Broker {
         let controller_id = Arc::clone(&support_options.controller_id);
         let control_faults = Arc::clone(&support_options.control_faults);
         let (support, image) = support::start(support_options, support_inbox, senders.clone())
-            .map_err(|error| BrokerError::new("failed to open the metadata", error))?;
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData => BrokerError::new("failed to recover the logs", error),
+                _ => BrokerError::new("failed to open the metadata", error),
+            })?;
         drop(startup_server);
         let mut api_settings =
             build_api_settings(&options, &certificates, &directory, defaults, resources);

@@ -203,7 +203,11 @@ pub fn start(
                         run(control, records, options, scan, inbox, cores, health).await
                     }
                     Err(error) => {
-                        let _ = image_sender.send(Err(io::Error::other(error.to_string())));
+                        let kind = match error {
+                            ControlError::DataLost(_) => io::ErrorKind::InvalidData,
+                            _ => io::ErrorKind::Other,
+                        };
+                        let _ = image_sender.send(Err(io::Error::new(kind, error.to_string())));
                         Err(error)
                     }
                 }

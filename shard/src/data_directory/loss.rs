@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use corelog_control::StoredState;
 use corelog_engine::catalog::qualified_name;
 use corelog_engine::controller::{AcceptedLoss, last_replicas};
+use corelog_engine::corruption::Corruption;
 use corelog_engine::disk::{
     CONTROL_NAME, DiskError, DiskRequest, DiskResult, FileId, JOURNALS_NAME, LogFile,
 };
@@ -312,7 +313,7 @@ impl Acceptance<'_> {
                 Ok(end) => Ok(end),
                 Err(LogError::Corruption(cause)) => {
                     list.partitions.insert(list_entry(log.id));
-                    Err(cause.to_string())
+                    Err(describe_cause(&cause, &journals))
                 }
                 Err(error) => return Err(io::Error::other(error.to_string())),
             });
@@ -544,6 +545,17 @@ impl Acceptance<'_> {
         fs::copy(&original, &copy)?;
         File::open(&copy)?.sync_all()?;
         File::open(directory)?.sync_all()
+    }
+}
+
+/// A segment looks truncated if its newest records were in a lost journal, so that is named first.
+fn describe_cause(cause: &Corruption, journals: &[JournalLoss]) -> String {
+    match journals.iter().find(|loss| loss.partitions.is_none()) {
+        Some(loss) => format!(
+            "probably the loss of {}; recovery found {cause}",
+            loss.cause.file
+        ),
+        None => cause.to_string(),
     }
 }
 
