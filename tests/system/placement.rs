@@ -211,6 +211,57 @@ fn checks_start_with_the_contract() {
     });
 }
 
+/// Fails one message of each key in the topic `jobs`, and returns the dead letters so far.
+fn dead_letter(fixture: &Fixture, keys: &[String]) -> Vec<Value> {
+    let messages = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "job")));
+    fixture.publish("jobs", &messages);
+    let leased = fixture.lease("g", "jobs", keys.len());
+    fixture.nack("g", &leased, "permanent", "broken");
+    let list = || {
+        let page = fixture.get("/v1/groups/g/dead-letters?topic=jobs");
+        page["dead_letters"].as_array().unwrap().clone()
+    };
+    wait::until("the dead letters are stored", || {
+        let listed = list();
+        let is_listed = |key: &String| listed.iter().any(|entry| entry["message_key"] == *key);
+        keys.iter().all(is_listed)
+    });
+    list()
+}
+
+#[test]
+fn dead_letters_follow_the_partitioner_of_their_topic_in_three_zones() {
+    let fixture = Fixture::zones();
+    fixture.create_topic("jobs", 2, json!({}));
+    create_ordered(&fixture, 3);
+    fixture.cluster.spread_leaders("t", 3).unwrap();
+    let first = disputed_keys(3).next().unwrap();
+    publish_to(&fixture, &first, partition(KeyHash::Crc32, &first, 3));
+    let settings = json!({
+        "corelog.dead_letter.topic": "t",
+        "share.auto.offset.reset": "earliest",
+    });
+    let change = json!({ "settings": settings });
+    fixture.call("PATCH", "/v1/groups/g/settings", &change);
+
+    let keys = Vec::from_iter((0..24).map(|number| format!("job-{number}")));
+    let (early, late) = keys.split_at(12);
+    dead_letter(&fixture, early);
+    grow_completely(&fixture, 6);
+    let listed = dead_letter(&fixture, late);
+    assert_eq!(listed.len(), keys.len());
+    for entry in &listed {
+        let key = entry["message_key"].as_str().unwrap();
+        let is_early = early.iter().any(|other| other == key);
+        let owner = partition(KeyHash::Crc32, key, if is_early { 3 } else { 6 });
+        assert_eq!(entry["dead_letter_partition"], owner, "{key}");
+    }
+
+    let redrive = json!({ "topic": "jobs", "rate_per_s": 1_000 });
+    fixture.post("/v1/groups/g/redrives", redrive);
+    fixture.lease("g", "jobs", keys.len());
+}
+
 #[test]
 fn mirror_has_the_candidates_of_its_source() {
     let (source, target) = (Fixture::standalone(), Fixture::standalone());

@@ -189,6 +189,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::StartAtEndNoticed => (cutovers::RELEASE, GrownGroups),
         Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
         Rule::NarrowedBeforeAppend => (cutovers::ONE_PARTITION, Cutovers),
+        Rule::DeadLetterPlaced => (cutovers::ONE_PARTITION, Delivery),
         Rule::SourcesCommitted => (cutovers::DRAINING, GrownGroups),
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),

@@ -118,7 +118,7 @@ fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Contex
 }
 
 /// Decides whether a partition of `topic` owns the keys of a publish.
-pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
+pub(super) fn judge_keys(publish: &Publish, topic: &Topic, image: &Image) -> Verdict {
     let check = publish.key_check.unwrap_or_default();
     let (map, candidates) = (topic.slot_map.as_deref(), topic.checked_hashes());
     if map.is_none() && candidates.is_none() {
@@ -129,14 +129,18 @@ pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
             Verdict::Accept
         };
     }
-    // Dead letters go to a fixed partition, whatever their keys.
-    if (publish.batches.start()).is_some_and(|start| start.producer.id.is_outbox()) {
+    let is_outbox = (publish.batches.start()).is_some_and(|start| start.producer.id.is_outbox());
+    if is_outbox && !image.places_dead_letters() {
         return Verdict::Accept;
     }
     let epoch = map.map_or(0, SlotMap::epoch);
     let is_paused = map.is_some_and(|map| map.is_paused(publish.partition.partition.get()));
     let verdict = match (candidates, check.hashes) {
         _ if check.epoch < epoch || is_paused => Verdict::Undecided,
+        // The outbox may have given up this batch, after it checked the keys with the current candidates (invariant 2).
+        (Some(candidates), Some(hashes)) if is_outbox && hashes.candidates != candidates => {
+            Verdict::Undecided
+        }
         (Some(candidates), Some(hashes)) => hashes.verdict(candidates),
         (Some(_), None) => Verdict::Undecided,
         (None, _) if !check.has_foreign_key => Verdict::Accept,
@@ -159,7 +163,7 @@ pub(super) fn check_keys(
     image: &Image,
 ) -> Result<(), Rejection> {
     let topic = image.topic(publish.partition.topic);
-    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic)) {
+    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic, image)) {
         Verdict::Accept => return Ok(()),
         Verdict::Undecided => Rejection::SlotPaused,
         Verdict::Narrow(_) => Rejection::PartitionerUndecided,

@@ -22,7 +22,12 @@ use corelog_batch::{KeyHash, SlotTable};
 use minicbor::{Decode, Encode};
 
 use super::slots::{KeyCheck, KeyRouting, SlotMap};
-use super::{DetailedRejection, MetadataRecord, Partitioner, Setting, Topic, TopicSettings};
+use super::{
+    DetailedRejection, FeatureLevel, Image, MetadataRecord, Partitioner, Setting, Topic,
+    TopicSettings,
+};
+use crate::ids::TopicId;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::Contract;
 
@@ -81,7 +86,7 @@ impl fmt::Display for KeyHashes {
 }
 
 /// How the keys of a topic are placed. A topic has none if it is `routed`, or if it has neither chosen a partitioner nor been
-/// given a contract since [`super::FeatureLevel::KEY_ORDER`]. In the latter case, it checks murmur2 from its first cutover.
+/// given a contract since [`FeatureLevel::KEY_ORDER`]. In the latter case, it checks murmur2 from its first cutover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum KeyPlacement {
     /// By any of these candidates.
@@ -158,7 +163,7 @@ impl TopicSettings {
     }
 
     /// Whether a key may move only in a cutover. A cutover starts to check keys, so a versioned topic from before
-    /// [`super::FeatureLevel::KEY_ORDER`] has none until it chooses a partitioner.
+    /// [`FeatureLevel::KEY_ORDER`] has none until it chooses a partitioner.
     pub(crate) fn needs_cutover(&self) -> bool {
         let contract = self.contract();
         contract.is_ordered() || (contract.needs_cutover() && self.placement.is_some())
@@ -253,6 +258,19 @@ impl Topic {
     }
 }
 
+impl Image {
+    /// Whether dead letters follow the partitioner of their topic. A redrive on an older broker would not find them.
+    pub(crate) fn places_dead_letters(&self) -> bool {
+        self.feature_level() >= FeatureLevel::KEY_ORDER && holds(Rule::DeadLetterPlaced)
+    }
+
+    /// The routing that dead letters follow in `topic`. A topic that has one keeps it.
+    pub(crate) fn dead_letter_routing(&self, topic: TopicId) -> Option<KeyRouting> {
+        let topic = self.topic(topic).filter(|_| self.places_dead_letters())?;
+        topic.key_routing()
+    }
+}
+
 /// The partitions in which a [`KeyRouting`] accepts a key.
 #[derive(Clone, Debug)]
 pub enum KeyRule {
@@ -280,6 +298,25 @@ impl KeyRouting {
                 .any(|hash| hash.scatters(key) || hash.of(key) % count == partition),
             KeyRule::Unchecked => true,
         }
+    }
+
+    /// Checks keys that the broker has placed, possibly with an older routing. Unless this one puts them in `partition` too,
+    /// they count as moved, so that a chance match with another candidate narrows nothing.
+    pub(crate) fn check_placed<'k>(
+        self,
+        partition: u32,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> KeyCheck {
+        let mut checker = KeyChecker::new(self, partition, None);
+        checker.observe(keys);
+        let mut check = checker.result();
+        if let Some(hashes) = &mut check.hashes
+            && !hashes.fitting.contains(hashes.candidates.preferred())
+        {
+            (hashes.fitting, hashes.fitted_earlier) = (KeyHashes::NONE, hashes.candidates);
+            check.has_foreign_key = true;
+        }
+        check
     }
 }
 

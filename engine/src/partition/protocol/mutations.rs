@@ -226,6 +226,8 @@ pub enum Rule {
     MovedKeyRejected,
     /// A batch on which the candidate partitioners differ is appended once they are narrowed. If broken, it is appended at once.
     NarrowedBeforeAppend,
+    /// A dead letter follows the partitioner of a topic that checks keys. If broken, it goes to a fixed partition.
+    DeadLetterPlaced,
     /// A group gets an added partition once it has committed the cutover offsets. If broken, it gets it at once.
     SourcesCommitted,
     /// A share group finishes the messages of a source even if retention has deleted them. If broken, deletion ends the wait.
@@ -240,7 +242,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 102] = [
+    pub const ALL: [Self; 103] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -338,6 +340,7 @@ impl Rule {
         Self::StartAtEndNoticed,
         Self::MovedKeyRejected,
         Self::NarrowedBeforeAppend,
+        Self::DeadLetterPlaced,
         Self::SourcesCommitted,
         Self::DeletedSourceDrained,
         Self::DrainedByKey,

@@ -8,9 +8,10 @@
 //! 1. An intent fixes the partition, the producer id, the sequence and the number of records. It is
 //!    committed before it is published, so a stale leader can send only duplicates.
 //! 2. An intent is replaced only if its batch is not stored: the topic was deleted, or the partition
-//!    rejected the sequence. Any other error is retried indefinitely.
-//! 3. Source partition `p` writes to partition `p` if it exists, and otherwise to partition 0. A redrive
-//!    therefore reads at most two partitions, even after partitions were added.
+//!    rejected the sequence or the keys. Any other error is retried indefinitely.
+//! 3. If the topic checks keys, a dead letter with a key goes to the partition of that key. Otherwise source
+//!    partition `p` writes to partition `p` if it exists, and else to partition 0, so that a redrive reads
+//!    at most two partitions, even after partitions were added.
 
 use core::ops::RangeInclusive;
 
@@ -25,6 +26,8 @@ use crate::encoding::encode;
 use crate::ids::{PartitionId, PartitionIndex, ProducerId, Sequence};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::Topic;
+use crate::metadata::placement::KeyRule;
+use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestResult, Response};
@@ -35,6 +38,8 @@ use crate::time::Monotonic;
 pub const OUTBOX_BATCH_BYTES: usize = 512 << 10;
 
 const BATCH_MESSAGES_MAX: usize = 512;
+/// The limit if the keys choose among partitions. A batch ends at the first key of another one, and the rest is loaded again.
+const KEYED_BATCH_MESSAGES_MAX: usize = 16;
 const PUBLISH_TIMEOUT_MS: u64 = 5_000;
 
 /// The backoff after the first failure. It doubles up to `BACKOFF_DOUBLINGS` times.
@@ -59,6 +64,10 @@ pub struct OutboxState {
     /// The number of dead letters in the open intent, or zero.
     #[n(4)]
     intended: u32,
+    /// The producer's epoch, unless it is zero. It rises with each change of the partition within a topic, which restarts the
+    /// sequence. A new producer id would do that too, but would leave its state in the partition.
+    #[n(5)]
+    epoch: Option<i16>,
 }
 
 /// A logged transition of an outbox: an intent or its end.
@@ -81,7 +90,7 @@ impl OutboxEntry {
 enum Phase {
     Idle,
     /// The batch waits for its intent to be appended.
-    Encoded(PartitionId, Bytes),
+    Encoded(PartitionId, Bytes, Option<KeyCheck>),
     /// A batch of this size is in flight.
     Publishing(usize),
     Backoff(Monotonic),
@@ -137,7 +146,10 @@ impl Outbox {
         if self.has_intent(cx) {
             return Some(self.state.intended as usize..=self.state.intended as usize);
         }
-        if configured_topic(cx).is_some() {
+        if let Some(topic) = configured_topic(cx) {
+            if topic.partition_count() > 1 && checked_routing(topic, cx).is_some() {
+                return Some(1..=KEYED_BATCH_MESSAGES_MAX);
+            }
             return Some(1..=BATCH_MESSAGES_MAX);
         }
         if cx.policy.creates_dead_letter_topic {
@@ -151,18 +163,31 @@ impl Outbox {
     /// logged or the outbox cannot publish now.
     pub fn submit(&mut self, messages: &[Message], cx: &mut ShareContext) -> Option<OutboxEntry> {
         let wanted = self.wanted(cx).filter(|it| messages.len() >= *it.start())?;
-        let messages = &messages[..messages.len().min(*wanted.end())];
+        let mut messages = &messages[..messages.len().min(*wanted.end())];
         let is_logged = self.has_intent(cx);
         let (mut state, bytes_max) = if is_logged {
             (self.state.clone(), BATCH_BYTES_MAX)
         } else {
             let topic = configured_topic(cx)?;
             let bytes_max = OUTBOX_BATCH_BYTES.min(topic.settings.max_message_bytes as usize);
-            (self.state_for(topic, cx), bytes_max)
+            let routing = checked_routing(topic, cx);
+            let place = |message: &Message| self.partition_of(message, topic, routing.as_ref());
+            messages = messages
+                .chunk_by(|first, second| place(first) == place(second))
+                .next()?;
+            let target = PartitionId {
+                topic: topic.id,
+                partition: place(messages.first()?),
+            };
+            (self.state_for(target, cx), bytes_max)
         };
         let (batch, count) = self.encode(&state, messages, bytes_max, cx)?;
         state.intended = count;
-        self.phase = Phase::Encoded(state.target?, batch);
+        let (target, sent) = (state.target?, messages.iter().take(count as usize));
+        let keys = sent.filter_map(|message| message.key.as_deref());
+        let routing = cx.image.dead_letter_routing(target.topic);
+        let key_check = routing.map(|routing| routing.check_placed(target.partition.get(), keys));
+        self.phase = Phase::Encoded(target, batch, key_check);
         self.state = state;
         (!is_logged).then(|| self.entry(0))
     }
@@ -170,7 +195,7 @@ impl Outbox {
     /// Publishes the submitted batch. The append with its intent must already be among the effects.
     pub fn poll(&mut self, cx: &mut ShareContext) {
         self.end_backoff(cx);
-        if let Phase::Encoded(partition, batch) = &self.phase {
+        if let Phase::Encoded(partition, batch, key_check) = &self.phase {
             let publish = Request::Publish(Publish {
                 partition: *partition,
                 batches: VerifiedBatches::from_internal(batch.clone()).with_references(),
@@ -180,7 +205,7 @@ impl Outbox {
                 ignores_min_insync: false,
                 transaction: None,
                 serial: None,
-                key_check: None,
+                key_check: *key_check,
             });
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, *partition, publish));
@@ -202,8 +227,12 @@ impl Outbox {
                 (self.phase, self.consecutive_failures) = (Phase::Idle, 0);
                 Some(self.entry(count))
             }
-            // The partition has lost earlier batches of this producer, so it does not have this one.
-            Err(Rejection::OutOfOrderSequence(_) | Rejection::UnknownProducer) => {
+            // The partition has lost earlier batches of this producer, or a key has moved. Either way, it does not have this one.
+            Err(
+                Rejection::OutOfOrderSequence(_)
+                | Rejection::UnknownProducer
+                | Rejection::WrongPartition,
+            ) => {
                 (self.state.target, self.state.intended) = (None, 0);
                 self.back_off(cx);
                 Some(self.entry(0))
@@ -229,7 +258,7 @@ impl Outbox {
     /// The size of the current batch.
     pub fn memory_bytes(&self) -> usize {
         match &self.phase {
-            Phase::Encoded(_, batch) => batch.len(),
+            Phase::Encoded(_, batch, _) => batch.len(),
             Phase::Publishing(bytes) => *bytes,
             Phase::Idle | Phase::Backoff(_) => 0,
         }
@@ -250,22 +279,41 @@ impl Outbox {
                 .is_some_and(|it| cx.image.partition(it).is_some())
     }
 
-    /// The state for a new intent to `topic`.
-    fn state_for(&self, topic: &Topic, cx: &ShareContext) -> OutboxState {
-        let partition = topic
-            .partition(self.log.partition)
-            .map_or(PartitionIndex::ZERO, |_| self.log.partition);
-        let target = Some(PartitionId {
-            topic: topic.id,
-            partition,
-        });
+    /// The partition for a dead letter (invariant 3).
+    fn partition_of(
+        &self,
+        message: &Message,
+        topic: &Topic,
+        routing: Option<&KeyRouting>,
+    ) -> PartitionIndex {
+        match routing.zip(message.key.as_deref()) {
+            Some((routing, key)) => PartitionIndex(routing.table.partition_of(key)),
+            None if topic.partition(self.log.partition).is_some() => self.log.partition,
+            None => PartitionIndex::ZERO,
+        }
+    }
+
+    /// The state for a new intent to `target`.
+    fn state_for(&self, target: PartitionId, cx: &ShareContext) -> OutboxState {
         let floor = cx.sequence_floor(self.log);
-        if self.state.target == target && self.state.generation >= floor {
+        let previous = self.state.target.filter(|_| self.state.generation >= floor);
+        if previous == Some(target) {
             return self.state.clone();
+        }
+        if previous.is_some_and(|previous| previous.topic == target.topic)
+            && cx.image.places_dead_letters()
+            && let Some(epoch) = self.state.epoch.unwrap_or(0).checked_add(1)
+        {
+            return OutboxState {
+                target: Some(target),
+                sequence: Sequence::ZERO,
+                epoch: Some(epoch),
+                ..self.state.clone()
+            };
         }
         OutboxState {
             next_failure: self.state.next_failure.max(floor),
-            target,
+            target: Some(target),
             generation: self.state.generation.saturating_add(1).max(floor),
             ..OutboxState::default()
         }
@@ -296,7 +344,7 @@ impl Outbox {
             let mut builder = BatchBuilder::new(BatchOptions {
                 batch_bytes_max,
                 producer_id: ProducerId::of_outbox(hash).get() as i64,
-                producer_epoch: 0,
+                producer_epoch: state.epoch.unwrap_or(0),
                 base_sequence: state.sequence.get() as i32,
                 ..BatchOptions::default()
             });
@@ -340,6 +388,12 @@ impl Outbox {
             self.phase = Phase::Idle;
         }
     }
+}
+
+/// The routing of a dead-letter topic, if the topic checks keys.
+fn checked_routing(topic: &Topic, cx: &ShareContext) -> Option<KeyRouting> {
+    let routing = cx.image.dead_letter_routing(topic.id);
+    routing.filter(|routing| !matches!(routing.rule, KeyRule::Unchecked))
 }
 
 /// The dead-letter topic, if it exists. Dead letters in the source topic would fail again without end, and

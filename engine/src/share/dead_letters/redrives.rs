@@ -46,7 +46,8 @@ struct Cursor {
     /// The next offset to examine.
     #[n(1)]
     offset: Offset,
-    /// The oldest failure in the scope. Earlier ones are no longer in the dead-letter topic.
+    /// The oldest failure that was read. Once that is the oldest in the scope, earlier ones are no longer in the dead-letter
+    /// topic. If dead letters are placed by key, this is known only when all partitions are read.
     #[n(2)]
     oldest_failure: Option<u64>,
     #[n(3)]
@@ -69,7 +70,8 @@ impl Cursor {
         }
     }
 
-    /// Moves to the next offset to read: in partition 0, and then in the partition `own`.
+    /// Moves to the next offset to read: in partition 0, and then in the partition `own`. If dead letters may have been placed
+    /// by key, all partitions are read.
     fn seek(&mut self, redrive: &Redrive, own: PartitionIndex, cx: &ShareContext) {
         let is_deleted = is_scope_deleted(redrive, cx);
         self.progress.is_complete |= redrive.filter.partition.is_some_and(|it| it != own.get());
@@ -82,8 +84,15 @@ impl Cursor {
             if self.offset < end {
                 break;
             }
-            self.progress.is_complete = self.partition == own;
-            (self.partition, self.offset) = (own, Offset::ZERO);
+            let next = if is_placed_by_key(redrive, cx) {
+                let next = self.partition.get().saturating_add(1);
+                self.progress.is_complete = next as usize >= redrive.ranges.len();
+                PartitionIndex(next)
+            } else {
+                self.progress.is_complete = self.partition >= own;
+                own
+            };
+            (self.partition, self.offset) = (next, Offset::ZERO);
         }
     }
 }
@@ -234,6 +243,15 @@ impl Redrives {
             scan.buffer_bytes = 0;
             cursor.offset = read_end.unwrap_or(cursor.offset);
             cursor.seek(redrive, self.log.partition, cx);
+            // Makes room for the next redrive of the deferred dead letters.
+            if cursor.progress.is_complete
+                && cursor.progress.deferred > 0
+                && let Some(floor) = cursor.oldest_failure
+                && Some(floor) > self.floor
+            {
+                self.state.redriven.fill_below(floor);
+                self.floor = Some(floor);
+            }
             if read_end.is_some() || cursor.progress.is_complete {
                 entries.push(RedriveEntry {
                     cursor: cursor.clone(),
@@ -370,9 +388,8 @@ impl Redrives {
             DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
         found
             .retain(|it| it.partition == self.log.partition.get() && unread.contains(&it.position));
-        cursor.oldest_failure = cursor
-            .oldest_failure
-            .or(found.first().map(|it| it.sequence));
+        let first = found.first().map(|dead_letter| dead_letter.sequence);
+        cursor.oldest_failure = cursor.oldest_failure.into_iter().chain(first).min();
         found.retain(|it| redrive.filter.matches(it));
         (scan.buffer, scan.buffer_bytes) = (found.into(), bytes);
         read_end
@@ -382,7 +399,7 @@ impl Redrives {
     pub fn peek(&mut self, cx: &mut ShareContext) -> Option<Message> {
         self.offered = None;
         for redrive in &cx.subscription.redrives {
-            self.skip_ineligible(redrive);
+            self.skip_ineligible(redrive, cx);
         }
         let ready = self
             .scans
@@ -398,7 +415,7 @@ impl Redrives {
         Some(message)
     }
 
-    fn skip_ineligible(&mut self, redrive: &Redrive) {
+    fn skip_ineligible(&mut self, redrive: &Redrive, cx: &ShareContext) {
         let RedrivesState {
             cursors, redriven, ..
         } = &mut self.state;
@@ -411,19 +428,21 @@ impl Redrives {
         };
         let uses_marks = redrive.origin == self.log.topic;
         while let Some(next) = scan.buffer.front() {
-            let counter = if next.is_content_omitted
-                || (uses_marks && redriven.contains(next.sequence))
-            {
-                &mut cursor.progress.ignored
-            } else if !uses_marks || redriven.has_capacity_for(next.sequence) {
-                break;
-            } else if let Some(floor) = cursor.oldest_failure.filter(|it| Some(*it) > self.floor) {
-                redriven.fill_below(floor);
-                self.floor = Some(floor);
-                continue;
-            } else {
-                &mut cursor.progress.deferred
-            };
+            let counter =
+                if next.is_content_omitted || (uses_marks && redriven.contains(next.sequence)) {
+                    &mut cursor.progress.ignored
+                } else if !uses_marks || redriven.has_capacity_for(next.sequence) {
+                    break;
+                } else if let Some(floor) = cursor.oldest_failure
+                    && Some(floor) > self.floor
+                    && !is_placed_by_key(redrive, cx)
+                {
+                    redriven.fill_below(floor);
+                    self.floor = Some(floor);
+                    continue;
+                } else {
+                    &mut cursor.progress.deferred
+                };
             *counter = counter.saturating_add(1);
             cursor.offset = next.position.plus(1);
             scan.buffer.pop_front();
@@ -525,6 +544,12 @@ fn sharing_partitions(redrive: &Redrive, log: PartitionId, cx: &ShareContext) ->
         (None, Some(topic)) => topic.partition_count(),
         _ => 1,
     }
+}
+
+/// Whether the dead letters of one source partition can be in any partition of their topic.
+fn is_placed_by_key(redrive: &Redrive, cx: &ShareContext) -> bool {
+    let routing = cx.image.dead_letter_routing(redrive.dead_letter_topic);
+    routing.is_some()
 }
 
 fn is_scope_deleted(redrive: &Redrive, cx: &ShareContext) -> bool {

@@ -462,6 +462,49 @@ fn outbox_changes_its_producer_after_the_topic_lost_data() {
 }
 
 #[test]
+fn outbox_follows_the_partitioner_with_one_producer_id() {
+    let mut world = World::new();
+    let mut ordered = request("dlq", 2);
+    ordered.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    create(&mut world.image, &ordered, &mut *world.ids);
+    world.policy.dead_letter_topic = "dlq".into();
+    let key_of = |partition| {
+        let mut keys = (0_u32..).map(|number| Bytes::from(number.to_le_bytes().to_vec()));
+        keys.find(|key| corelog_batch::KeyHash::Murmur2.of(key) % 2 == partition)
+    };
+    let mut queue = failed(0..4);
+    for (message, partition) in queue.iter_mut().zip([1, 1, 0, 1]) {
+        message.key = key_of(partition);
+    }
+    let (mut outbox, mut sent) = (Outbox::new(world.log), Vec::new());
+    while !queue.is_empty() {
+        let (_, publish) = world.submit(&mut outbox, &queue);
+        assert!(!publish.key_check.unwrap().has_foreign_key);
+        let entry = world.after(0, |cx| {
+            outbox.on_response(Err(Rejection::DuplicateSequence), cx)
+        });
+        queue.drain(..entry.unwrap().completed() as usize);
+        sent.push(publish);
+    }
+    let partitions = sent.iter().map(|publish| publish.partition.partition.get());
+    assert_eq!(Vec::from_iter(partitions), [1, 0, 1]);
+    let first = sent[0].batches.batches()[0].header;
+    for (publish, epoch) in sent.iter().zip(0..) {
+        let header = publish.batches.batches()[0].header;
+        assert_eq!(header.producer_id, first.producer_id);
+        assert_eq!((header.producer_epoch, header.base_sequence), (epoch, 0));
+    }
+
+    // A key moves while its intent is open.
+    world.submit(&mut outbox, &failed([4]));
+    let entry = world.after(0, |cx| {
+        outbox.on_response(Err(Rejection::WrongPartition), cx)
+    });
+    assert_eq!(entry.unwrap().completed(), 0);
+    assert!(world.submit(&mut outbox, &failed([4])).0.is_some());
+}
+
+#[test]
 fn oversized_messages_do_not_block_the_outbox() {
     let mut queue = failed(0..3);
     queue[0].value = Some(vec![0; 2 << 20].into());

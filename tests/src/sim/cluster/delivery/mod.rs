@@ -290,6 +290,15 @@ impl World {
             });
             let (log, letter) =
                 parsed.ok_or_else(|| Violation::new(IDENTITY, format!("{record:?}")))?;
+            let stored_in = self.consensus.image.topic(partition.topic);
+            if let Some(routing) = stored_in.and_then(|topic| topic.key_routing())
+                && let Some(key) = &letter.message.content.key
+            {
+                let is_placed = routing.permits(key.as_bytes(), partition.partition.0);
+                ensure(is_placed, cutovers::ONE_PARTITION, || {
+                    format!("{partition} has the dead letter {letter:?}")
+                })?;
+            }
             let observed = shares.log(log);
             if !observed.positions.contains(&(partition, position)) {
                 self.trace

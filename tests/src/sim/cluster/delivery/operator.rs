@@ -122,11 +122,13 @@ impl World {
     }
 
     fn create_shared_dead_letter_topic(&mut self) {
+        let (partitions, key_order) = self.rng.pick(&[(1, "relaxed"), (3, "strict")]);
         let request = TopicRequest {
             tenant: self.plan.tenant_of(SHARED_DEAD_LETTER_TOPIC).into(),
             name: SHARED_DEAD_LETTER_TOPIC.into(),
-            partitions: 1,
+            partitions,
             replication_factor: -1,
+            configs: vec![("corelog.key_order".into(), Some(key_order.into()))],
             ..TopicRequest::default()
         };
         let (image, defaults) = (&self.consensus.image, self.topic_defaults());
