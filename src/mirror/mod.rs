@@ -7,6 +7,7 @@
 //! 1. A record has the same offset, timestamp and message id in both clusters.
 //! 2. The mirror changes only topics whose `corelog.mirror.source` is the id of the source topic.
 //! 3. A mirrored group offset is never ahead of the source's offset or of the mirrored records.
+//! 4. A record is copied only once the mirror has no more candidate partitioners than the source had after it stored the record.
 
 mod cluster;
 mod comparison;

@@ -5,7 +5,7 @@
 //! at the log end offset of its mirror, and first checks that the source has the mirror's last record.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use super::cluster::{Cluster, FETCH_WAIT_MS, Isolation, Read, Responses, SAMPLE_BYTES, check};
 use super::conversion::{Converter, Copies, Fetched, Fingerprint};
 use super::readahead::{FETCHES_MAX, Readahead};
-use super::{Mirror, Pair, PartitionKey, Plan};
+use super::{Mirror, Pair, PartitionKey, Plan, topics};
 use crate::failure::Failure;
 
 /// The size limit of one partition in a fetch, in bytes. A broker reads no more from its disk.
@@ -134,22 +134,33 @@ impl Copier {
 
     /// Runs until the broker leads no mirrored partition.
     pub async fn run(mut self) {
-        let mirror = self.mirror.clone();
+        let (mirror, leader) = (self.mirror.clone(), self.leader.clone());
         let payloads = (
             mirror.source.payloads().await,
             mirror.target.payloads().await,
         );
-        let (mut appends, mut round) = (Vec::new(), 0);
+        let (mut appends, mut round) = (Vec::<Append>::new(), 0);
         loop {
             let plan = mirror.plan();
             if std::mem::replace(&mut round, plan.round) != plan.round && !self.assign(&plan).await
             {
                 return;
             }
-            let (mut fetched, appended) = tokio::join!(
-                self.fetch(&plan, &payloads),
-                append(&mirror.target, &appends)
-            );
+            let confirm_and_append = async {
+                let names = appends.iter().map(|next| next.key.0.as_str());
+                let unconfirmed = topics::unconfirmed(&mirror, &plan, &leader, names).await;
+                let unconfirmed = BTreeSet::from_iter(unconfirmed.into_iter().map(String::from));
+                let held = appends.extract_if(.., |next| unconfirmed.contains(&next.key.0));
+                let held = Vec::from_iter(held.map(|next| next.key));
+                (held, append(&mirror.target, &appends).await)
+            };
+            let (mut fetched, (held, appended)) =
+                tokio::join!(self.fetch(&plan, &payloads), confirm_and_append);
+            for key in held {
+                fetched.retain(|next| next.key != key);
+                let waiting = "waiting until the mirror has the partitioner of its source";
+                self.track::<()>(&key, Err(Failure::new(waiting)));
+            }
             for (it, result) in appends.iter().zip(appended) {
                 if result.is_ok() {
                     mirror.metrics.count(&it.key.0, &it.converted);
@@ -177,10 +188,11 @@ impl Copier {
         self.failed.retain(|_, round| *round > plan.round);
         let (mut previous, mut reads) = (std::mem::take(&mut self.partitions), Vec::new());
         let (mut is_needed, mut starts) = (false, BTreeMap::new());
-        // A new mirror first needs the slot map of its partitions.
+        // A new mirror first needs the slot map of its partitions, and every mirror the partitioner of its source.
         let is_ready = |Pair { source, target }: &Pair| {
-            source.slot_version == target.slot_version
-                || source.partitions.len() > target.partitions.len()
+            let has_slots = source.slot_version == target.slot_version
+                || source.partitions.len() > target.partitions.len();
+            has_slots && source.key_placement == target.key_placement
         };
         for (name, pair) in plan.pairs.iter().filter(|it| is_ready(it.1)) {
             for index in 0..pair.source.partitions.len() as i32 {

@@ -1,14 +1,15 @@
 //! Gives a mirror the settings, the partitions and the log start offsets of its source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_client::transport::NewTopic;
 use corelog_client::wire::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic, GrowMirrorRequest,
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic, DescribeMirrorRequest,
+    GrowMirrorRequest,
 };
 
 use super::cluster::{Role, SOURCE_SETTING, Topic, check};
-use super::{Mirror, Pair};
+use super::{Mirror, Pair, Plan};
 use crate::failure::Failure;
 
 /// Settings that describe the cluster and not the topic.
@@ -16,6 +17,8 @@ const LOCAL_SETTINGS: [&str; 2] = [SOURCE_SETTING, "corelog.durability"];
 /// After the creation, this setting is copied with the partitions, together with the candidates that remain.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
+/// The most topics in one request that confirms their candidate partitioners.
+const CONFIRMED_TOPICS_MAX: usize = 16;
 
 fn copied_settings<'a>(
     mirror: &Mirror,
@@ -98,7 +101,59 @@ async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
     };
     let response = mirror.target.client().await.call(&request).await?;
     let operation = || "adding partitions".into();
-    check(operation, response.error_code, &response.error_message)
+    check(operation, response.error_code, &response.error_message)?;
+    // An older broker ignores the partitioner without an error.
+    let lacks_partitioner =
+        |pair: &Pair| pair.source.key_placement != 0 && pair.target.key_placement == 0;
+    if lacks_partitioner(pair) && mirror.plan().pairs.get(name).is_some_and(lacks_partitioner) {
+        return Err(Failure::new(
+            "the mirror lacks the partitioner of its source, so no records are copied; upgrade the target to feature level 10",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether the next key of the source can exclude a candidate partitioner.
+fn is_undecided(source: &Topic) -> bool {
+    let partitioner = source.settings.get(PARTITIONER_SETTING);
+    partitioner.is_some_and(|(value, _)| value == "auto")
+        && source.key_placement.count_ones() > 1
+        && source.partitions.len() > 1
+}
+
+/// The topics among `names` whose records must not be copied yet, because they may have excluded a candidate partitioner that
+/// the mirror still has. Asks `leader`, the source broker that has returned the records.
+pub async fn unconfirmed<'a>(
+    mirror: &Mirror,
+    plan: &Plan,
+    leader: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> BTreeSet<&'a str> {
+    let needs_confirmation = |name: &&str| {
+        let pair = plan.pairs.get(*name);
+        pair.is_none_or(|Pair { source, target }| {
+            source.key_placement != target.key_placement || is_undecided(source)
+        })
+    };
+    let mut unconfirmed = BTreeSet::from_iter(names.filter(needs_confirmation));
+    let names = Vec::from_iter(unconfirmed.iter().copied());
+    for names in names.chunks(CONFIRMED_TOPICS_MAX) {
+        let request = DescribeMirrorRequest {
+            topics: names.iter().map(|name| (*name).into()).collect(),
+        };
+        let Ok(response) = mirror.source.call(leader, &request).await else {
+            break;
+        };
+        for topic in &response.topics {
+            let pair = plan.pairs.get(topic.name.as_str());
+            if topic.error_code.is_none()
+                && pair.is_some_and(|pair| pair.target.key_placement == topic.key_placement)
+            {
+                unconfirmed.remove(topic.name.as_str());
+            }
+        }
+    }
+    unconfirmed
 }
 
 /// Deletes what the source has deleted, unless the mirror has a retention of its own.

@@ -268,10 +268,20 @@ fn mirror_has_the_candidates_of_its_source() {
     create_ordered(&source, 2);
     let _mirror = crate::mirror::start(&source, &target);
     wait_for_partitioners(&target, &["murmur2", "crc32", "fnv1a"]);
+    let unkeyed = json!([{ "partition": 1, "payload": "unkeyed" }]);
+    source.publish_json("t", unkeyed);
+    wait::until("the mirror copies records", || {
+        target.get(TOPIC)["partition_states"][1]["high_watermark"] == 1
+    });
     let mut keys = (0..).map(|number| format!("k{number}"));
     let key = keys.find(|key| KeyHash::ALL.map(|hash| partition(hash, key, 2)) == [1, 0, 0]);
     publish_to(&source, &key.unwrap(), 0);
-    wait_for_partitioners(&target, &["crc32", "fnv1a"]);
+    // A promotion is possible at any time, so the candidates must not arrive after the record.
+    wait::until("the record is copied", || {
+        target.get(TOPIC)["partition_states"][0]["high_watermark"] == 1
+    });
+    let candidates = target.get(TOPIC)["placement"]["partitioners"].take();
+    assert_eq!(candidates, json!(["crc32", "fnv1a"]));
 
     grow_completely(&source, 4);
     let mut keys = disputed_keys(4);

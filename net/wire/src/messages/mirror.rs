@@ -33,6 +33,7 @@ structures! {
         /// All partitions, in order.
         partitions: Vec<DescribedMirrorPartition> [0..];
         /// The value for GrowMirror, which identifies the partitioner and its remaining candidates. 0 if there is none.
+        /// Under `auto`, it has one bit for each candidate.
         key_placement: i8 [0..] tag [0];
     }
 
