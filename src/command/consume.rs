@@ -348,24 +348,37 @@ fn with_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure {
     }
 }
 
-/// Whether the coordinator still withholds partitions that a cutover added, and will assign them to this consumer once it has
-/// committed. `slot_partitions` is the partition count of a topic with a slot table, and otherwise zero.
-async fn awaits_partitions(
-    arguments: &ConsumeArguments,
-    consumer: &Consumer,
+/// Finds out whether the coordinator still withholds partitions that a cutover added.
+struct WithheldCheck {
+    /// The partition count of a topic with a slot table, and otherwise zero.
     slot_partitions: usize,
-) -> Result<bool, Failure> {
-    match &arguments.group {
-        Some(group) if consumer.positions().count() < slot_partitions => {
-            let (described, _) = arguments
-                .bootstrap
-                .connect()
-                .await?
-                .describe_group(group)
-                .await?;
-            Ok(described.members.len() == 1)
+    /// Connected by the first check that needs it.
+    client: Option<Client>,
+}
+
+impl WithheldCheck {
+    /// Whether this consumer will get more partitions once it has committed. After a transient error, it may.
+    async fn awaits_partitions(
+        &mut self,
+        arguments: &ConsumeArguments,
+        consumer: &Consumer,
+    ) -> Result<bool, Failure> {
+        let lacks_partitions = consumer.positions().count() < self.slot_partitions;
+        let Some(group) = arguments.group.as_ref().filter(|_| lacks_partitions) else {
+            return Ok(false);
+        };
+        if self.client.is_none() {
+            // The consumer has connected with the same settings, so a failure is an outage, which it reports.
+            self.client = arguments.bootstrap.connect().await.ok();
         }
-        _ => Ok(false),
+        let Some(client) = &mut self.client else {
+            return Ok(true);
+        };
+        match client.describe_group(group).await {
+            Ok((described, _)) => Ok(described.members.len() == 1),
+            Err(error) if error.is_retriable() => Ok(true),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -380,6 +393,10 @@ async fn print_records(
     let bar = output.progress(None, Unit::Steps);
     let mut committed_ms = wall_ms();
     let mut is_stalled = false;
+    let mut withheld = WithheldCheck {
+        slot_partitions,
+        client: None,
+    };
     let mut flushed_at = Instant::now();
     while printer.remaining > 0 && !stop.is_requested() {
         let polled = consumer.next(POLL_TIMEOUT_MS).await;
@@ -435,7 +452,7 @@ async fn print_records(
                 }
                 if arguments.exit_at_end
                     && consumer.is_at_end()
-                    && !awaits_partitions(arguments, consumer, slot_partitions).await?
+                    && !withheld.awaits_partitions(arguments, consumer).await?
                 {
                     break;
                 }
