@@ -5,14 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use corelog_client::batch::partition_for_key;
+use corelog_client::batch::{BatchBuilder, BatchOptions, partition_for_key};
 use corelog_client::core::{
     ConsumerSettings, GroupSettings, ProducerRecord, ProducerSettings, StartAt,
 };
 use corelog_client::tokio::{Client, Consumer, Producer};
-use corelog_client::transport::ClientSettings;
+use corelog_client::transport::{ClientSettings, wall_ms};
+use corelog_client::wire::ErrorCode;
 use corelog_tests::http::Connection;
 use corelog_tests::wait;
+use corelog_tests::zones::leader;
 use serde_json::{Value, json};
 
 use crate::delivery::{Fixture, payloads, receipts};
@@ -130,6 +132,51 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
     wait::until("compaction is allowed", || {
         change(&fixture, compact.clone())["name"] == "t"
     });
+}
+
+#[test]
+fn paused_partition_lets_only_an_idempotent_producer_retry() {
+    let mut fixture = Fixture::zones();
+    let cluster = &fixture.cluster;
+    cluster.create_topic_with_replicas("t", 1, 1).unwrap();
+    let strict = json!({ "settings": { "corelog.key_order": "strict" } });
+    fixture.call("PATCH", "/v1/topics/t", &strict);
+    let addresses = cluster.addresses();
+    let leader_of = |partition| {
+        wait::for_value("the partition has a leader", || {
+            let leader = leader(&addresses, "t", partition)?;
+            addresses.iter().position(|address| *address == leader)
+        })
+    };
+    let producer = fixture.post("/v1/producers", json!({}));
+    // Without its only replica, the source cannot record a cutover offset.
+    fixture.cluster.brokers[leader_of(0)].stop().unwrap();
+    fixture.call("PATCH", "/v1/topics/t", &json!({ "partitions": 2 }));
+
+    let mut kafka = fixture.cluster.brokers[leader_of(1)].kafka().unwrap();
+    let idempotent = BatchOptions {
+        producer_id: producer["producer_id"].as_i64().unwrap(),
+        producer_epoch: 0,
+        base_sequence: 0,
+        ..BatchOptions::default()
+    };
+    let mut produce = |options| {
+        let mut builder = BatchBuilder::new(options);
+        builder.append(wall_ms(), None, Some(b"1"), &[]).unwrap();
+        let batch = builder.build().unwrap().freeze();
+        kafka.produce("t", 1, batch).unwrap()
+    };
+    wait::until("a producer without idempotence gets a final error", || {
+        produce(BatchOptions::default()).error_code == ErrorCode::INVALID_PARTITIONS
+    });
+    let paused = produce(idempotent);
+    assert!(paused.error_code.is_retriable(), "{paused:?}");
+
+    fixture.cluster.start_stopped().unwrap();
+    let stored = wait::for_value("the cutover completes", || {
+        Some(produce(idempotent)).filter(|response| response.error_code.is_none())
+    });
+    assert_eq!(stored.base_offset, 0);
 }
 
 #[test]

@@ -529,6 +529,24 @@ mod tests {
     }
 
     #[test]
+    fn keys_that_the_broker_has_placed_narrow_only_toward_its_own_hash() {
+        let routing = KeyRouting {
+            epoch: 0,
+            table: Arc::new(SlotTable::murmur2(NonZeroU32::MIN.saturating_add(1))),
+            rule: KeyRule::Hashes {
+                candidates: KeyHashes::ALL,
+                earlier_counts: Vec::new(),
+            },
+        };
+        for key in (0_u32..64).map(u32::to_le_bytes) {
+            let check = routing.clone().check_placed(0, [&key[..]].into_iter());
+            let verdict = check.hashes.map(|hashes| hashes.verdict(KeyHashes::ALL));
+            let has_moved = routing.table.partition_of(&key) != 0;
+            assert_eq!(verdict == Some(Verdict::Moved), has_moved);
+        }
+    }
+
+    #[test]
     fn batch_that_may_predate_a_cutover_narrows_only_toward_the_default_of_its_client() {
         let (murmur2, crc32) = (
             KeyHashes::only(KeyHash::Murmur2),

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { setTimeout as pause } from 'node:timers/promises'
 import { inspect } from 'node:util'
-import { Admin, Consumer, Producer, findErrorBy } from '@platformatic/kafka'
+import { Admin, Consumer, Producer, compatibilityPartitioner, findErrorBy } from '@platformatic/kafka'
 
 const TOPIC_RESOURCE = 2
 
@@ -18,7 +18,9 @@ function fail(error) {
 // Two idempotent producers share the keys, so each must get its own producer id. Sends one key at a time, because
 // the client retries all partitions of a request on the new leader of the first one.
 async function produce(options, topic, prefix, codecs, count, pauseMs) {
-  const producers = [0, 1].map(() => new Producer({ ...options, idempotent: true }))
+  // The default partitioner keeps the sign bit of murmur2, so no other client agrees with it.
+  const settings = { ...options, idempotent: true, partitioner: compatibilityPartitioner }
+  const producers = [0, 1].map(() => new Producer(settings))
   const identities = await Promise.all(producers.map(producer => producer.initIdempotentProducer({})))
   if (identities[0].producerId === identities[1].producerId) throw new Error('both producers have the same id')
   const batchSize = pauseMs > 0 ? 50 : 100

@@ -106,6 +106,28 @@ fn publish_as(
 }
 
 #[test]
+fn moving_slots_requires_alter() {
+    let secured = Setup::standalone().start();
+    secured.create_tenant("shop");
+    secured.create_user("shop", "shop", "admin");
+    let settings = json!({ "corelog.partitioner": "routed" });
+    let topic = json!({ "name": "orders", "partitions": 1, "settings": settings });
+    secured.call("shop", "POST", "/v1/topics", &topic);
+    let (path, change) = ("/v1/topics/orders", json!({ "move_slots": [1] }));
+    for (user, operation, status, partitions) in [
+        ("tuner", "alter_configs", 403, 1),
+        ("owner", "alter", 200, 2),
+    ] {
+        let access = secured.create_user("shop", user, "user");
+        secured.allow("shop", user, "describe", "topic", "orders");
+        secured.allow("shop", user, operation, "topic", "orders");
+        let response = secured.request(0, &access, "PATCH", path, &change);
+        assert_eq!(response.status, status, "{user}");
+        secured.wait_everywhere("shop", path, |topic| topic["partitions"] == partitions);
+    }
+}
+
+#[test]
 fn names_and_ids_are_scoped_by_tenant() {
     let mut secured = two_tenants(Setup::standalone());
     secured.create_topic(OPERATOR, "orders", 1);

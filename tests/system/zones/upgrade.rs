@@ -17,7 +17,7 @@ use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
 use corelog_tests::zones::load::Load;
 use corelog_tests::zones::{TestCluster, get_json};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{PARTITIONS, TOPIC, print_longest_gap};
 
@@ -76,6 +76,42 @@ fn assert_key_order(numbers: &[usize], count: usize) {
     assert_eq!(numbers.len(), count);
 }
 
+/// Reads all partitions as a member of a new group, and describes that group, through each broker. Brokers forward the offset
+/// lookups, the fetches and the queries for the lag to leaders of the other build.
+fn read_through_each_broker(zones: &TestCluster, step: usize) {
+    zones.spread_leaders("static", 3).unwrap();
+    for (index, broker) in zones.brokers.iter().enumerate() {
+        let group = format!("/v1/groups/reader-{step}-{index}");
+        let post = |verb: &str, body: &Value| {
+            let mut http = broker.http().ok()?;
+            http.post(&format!("{group}/{verb}"), body).ok()
+        };
+        let join = json!({ "topics": ["static"], "session_timeout_ms": 120_000 });
+        let member = wait::for_value("the member joins", || post("members:join", &join));
+        let fetch = json!({
+            "member_id": member["member_id"],
+            "generation": member["generation"],
+            "from": "earliest",
+        });
+        wait::for_state(
+            || post("messages:fetch", &fetch).unwrap_or_default(),
+            |response| response["messages"].as_array().map(Vec::len) == Some(3),
+        );
+        let offsets = (0..3).map(|partition| json!({ "partition": partition, "offset": 0 }));
+        let commit = json!({
+            "member_id": member["member_id"],
+            "generation": member["generation"],
+            "topic": "static",
+            "offsets": Vec::from_iter(offsets),
+        });
+        wait::for_value("the member commits", || post("offsets:commit", &commit));
+        wait::for_state(
+            || get_json(broker, &group).unwrap_or_default(),
+            |described| described["lag_records"] == 3,
+        );
+    }
+}
+
 /// Follows "Upgrade" in docs/operations.md. The clients are those of the previous build, and never restart.
 #[test]
 fn rolling_upgrade_is_transparent_to_clients() {
@@ -84,6 +120,13 @@ fn rolling_upgrade_is_transparent_to_clients() {
     let previous = previous.unwrap_or_else(|| binary().unwrap());
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     zones.create_topic("offsets", 3).unwrap();
+    zones.create_topic("static", 3).unwrap();
+    zones.wait_converged("static").unwrap();
+    let messages = (0..3).map(|partition| json!({ "partition": partition, "payload": "1" }));
+    let body = json!({ "messages": Vec::from_iter(messages) });
+    let mut http = zones.brokers[0].http().unwrap();
+    let published = http.post("/v1/topics/static/messages:publish", &body);
+    assert_eq!(published.unwrap()["failed"], 0);
     let bootstrap = zones.addresses().join(",");
     let corelog = |program: &Path, arguments: &str| {
         let mut command = Command::new(program);
@@ -138,6 +181,10 @@ fn rolling_upgrade_is_transparent_to_clients() {
         zones.brokers[index].restart().unwrap();
         zones.wait_converged(TOPIC).unwrap();
         wait_for_progress();
+        if index + 1 < zones.brokers.len() {
+            zones.wait_converged("static").unwrap();
+            read_through_each_broker(&zones, index);
+        }
     }
     zones
         .wait("the feature level rises", |status| {

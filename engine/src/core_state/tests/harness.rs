@@ -429,17 +429,8 @@ impl Broker {
 
     /// Publishes one record of producer 7, epoch 0.
     pub fn publish(&mut self, to: PartitionId, sequence: i32) -> Result<Published, Rejection> {
-        let mut builder = BatchBuilder::new(BatchOptions {
-            producer_id: 7,
-            producer_epoch: 0,
-            base_sequence: sequence,
-            ..BatchOptions::default()
-        });
-        builder.append(1_000, None, Some(b"value"), &[]).unwrap();
-        self.publish_batches(
-            to,
-            VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
-        )
+        let batch = producer_batch(None, sequence);
+        self.publish_batches(to, VerifiedBatches::from_internal(batch))
     }
 
     /// Publishes one batch with these timestamps, and without a producer id.
@@ -469,17 +460,7 @@ impl Broker {
         to: PartitionId,
         batches: VerifiedBatches,
     ) -> Result<Published, Rejection> {
-        let response = self.call(Request::Publish(Publish {
-            partition: to,
-            batches,
-            leader_epoch: None,
-            deadline: Monotonic(u64::MAX),
-            follows_rejected: false,
-            ignores_min_insync: false,
-            transaction: None,
-            serial: None,
-            key_check: None,
-        }));
+        let response = self.call(Request::Publish(publish_request(to, batches)));
         match response? {
             Response::Published(published) => Ok(published),
             other => panic!("{other:?}"),
@@ -532,6 +513,33 @@ impl Broker {
     /// The number of bytes that a fetch returned, or `None` while it is pending.
     pub fn fetched(&mut self, id: RequestId) -> Option<Result<usize, Rejection>> {
         Some(fetched_bytes(self.take_response(id)?))
+    }
+}
+
+/// A batch with one record of producer 7, epoch 0.
+pub fn producer_batch(key: Option<&[u8]>, sequence: i32) -> Bytes {
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer_id: 7,
+        producer_epoch: 0,
+        base_sequence: sequence,
+        ..BatchOptions::default()
+    });
+    builder.append(1_000, key, Some(b"value"), &[]).unwrap();
+    builder.build().unwrap().freeze()
+}
+
+/// A publish without a deadline, a transaction or a check of its keys.
+pub fn publish_request(to: PartitionId, batches: VerifiedBatches) -> Publish {
+    Publish {
+        partition: to,
+        batches,
+        leader_epoch: None,
+        deadline: Monotonic(u64::MAX),
+        follows_rejected: false,
+        ignores_min_insync: false,
+        transaction: None,
+        serial: None,
+        key_check: None,
     }
 }
 

@@ -1,14 +1,13 @@
 //! Leaders narrow the candidate partitioners of a topic before they append.
 
-use corelog_batch::{BatchBuilder, BatchOptions, KeyHash};
+use corelog_batch::KeyHash;
 
-use super::harness::{Broker, ORDERS, partition};
+use super::harness::{Broker, ORDERS, partition, producer_batch, publish_request};
 use crate::batch_validation::{BatchValidator, Progress, PublishRules};
 use crate::effect::Report;
 use crate::metadata::placement::{KeyHashes, PartitionerConflict};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
-use crate::time::Monotonic;
 
 /// An ordered topic with two partitions and all candidates.
 fn broker() -> Broker {
@@ -32,30 +31,16 @@ fn key_of(hashes: &[KeyHash]) -> [u8; 4] {
 
 /// Checks a record for partition 0 with the broker's current image.
 fn request(broker: &Broker, key: Option<&[u8]>, sequence: i32) -> Request {
-    let mut builder = BatchBuilder::new(BatchOptions {
-        producer_id: 7,
-        producer_epoch: 0,
-        base_sequence: sequence,
-        ..BatchOptions::default()
-    });
-    builder.append(1_000, key, Some(b"value"), &[]).unwrap();
-    let mut validator =
-        BatchValidator::new(builder.build().unwrap().freeze(), PublishRules::PERMISSIVE);
+    let batch = producer_batch(key, sequence);
+    let mut validator = BatchValidator::new(batch, PublishRules::PERMISSIVE);
     let topic = broker.core.image().topic(ORDERS).unwrap();
     validator.check_keys(topic.key_routing().unwrap(), 0, None);
     let Ok(Progress::Done(batches)) = validator.step(usize::MAX) else {
         panic!("the batch is invalid");
     };
     Request::Publish(Publish {
-        partition: partition(ORDERS, 0),
-        batches,
-        leader_epoch: None,
-        deadline: Monotonic(u64::MAX),
-        follows_rejected: false,
-        ignores_min_insync: false,
-        transaction: None,
-        serial: None,
         key_check: validator.key_check(),
+        ..publish_request(partition(ORDERS, 0), batches)
     })
 }
 

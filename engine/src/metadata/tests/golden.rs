@@ -475,6 +475,43 @@ fn restore_records() -> (Vec<MetadataRecord>, Image) {
     (records, image)
 }
 
+/// A topic with each kind of key placement in turn, and a snapshot with narrowed candidates.
+fn placement_records() -> (Vec<MetadataRecord>, Image) {
+    use corelog_batch::KeyHash;
+    use placement::{KeyHashes, KeyPlacement};
+
+    let mut image = Image::new();
+    let mut records = initial_records();
+    apply_all(&mut image, &records[..4]);
+    image.feature_level = FeatureLevel::KEY_ORDER;
+    let MetadataRecord::TopicCreated(mut created) = records.swap_remove(4) else {
+        panic!("not a topic");
+    };
+    created.settings.placement = Some(KeyPlacement::Named(KeyHashes::only(KeyHash::Fnv1a)));
+    let (topic, settings) = (created.topic, created.settings.clone());
+    let mut records = vec![MetadataRecord::TopicCreated(created)];
+    apply_all(&mut image, &records);
+    for placement in [
+        KeyPlacement::Client,
+        KeyPlacement::Auto(KeyHashes::ALL),
+        KeyPlacement::Auto(KeyHashes::only(KeyHash::Crc32)),
+    ] {
+        let change = MetadataRecord::TopicChanged {
+            topic,
+            expected: image.topic(topic).unwrap().tag(),
+            settings: TopicSettings {
+                placement: Some(placement),
+                ..settings.clone()
+            },
+            added: Vec::new(),
+        };
+        assert_eq!(change.min_feature_level(), FeatureLevel::KEY_ORDER);
+        apply_all(&mut image, core::slice::from_ref(&change));
+        records.push(change);
+    }
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -500,6 +537,7 @@ fn stored_form_is_stable() {
     let (move_records, move_image) = core_move_records();
     let (mirror_records, mirror_image) = mirror_records();
     let (restore_records, restore_image) = restore_records();
+    let (placement_records, placement_image) = placement_records();
     for (images, records) in [
         (vec![image, recovered.unwrap()], records),
         (vec![tenant_image], tenant_records),
@@ -509,6 +547,7 @@ fn stored_form_is_stable() {
         (vec![move_image], move_records),
         (vec![mirror_image], mirror_records),
         (vec![restore_image], restore_records),
+        (vec![placement_image], placement_records),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();
