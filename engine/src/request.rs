@@ -18,6 +18,7 @@ use crate::ids::{
 };
 use crate::metadata::FeatureLevel;
 use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
+use crate::partition::gaps::NextRecord;
 use crate::partition::query::{Query, QueryResponse};
 use crate::partition::readers::ReaderId;
 use crate::rejection::Rejection;
@@ -84,6 +85,10 @@ pub enum Request {
     /// End a transaction in a partition. The response is that of a publish.
     #[n(14)]
     Marker(#[n(0)] PartitionId, #[n(1)] Marker),
+    /// Find the first record that this fetch would deliver from each partition, without waiting for one. Only for brokers.
+    /// Requires feature level 10.
+    #[n(15)]
+    FindRecords(#[n(0)] Fetch),
 }
 
 impl Request {
@@ -147,6 +152,9 @@ pub enum Response {
     /// Response to [`Request::Transaction`].
     #[n(13)]
     Transaction(#[n(0)] TransactionResponse),
+    /// Response to [`Request::FindRecords`]. Partitions that cannot be read are omitted.
+    #[n(14)]
+    RecordsFound(#[n(0)] Vec<NextRecord>),
 }
 
 /// One partition's part of a publish.

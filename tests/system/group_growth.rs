@@ -116,18 +116,82 @@ fn new_group_at_the_latest_offset_skips_the_history_of_added_partitions() {
     });
 }
 
+/// Creates a topic with one message before its growth and one after it, and a member that has skipped both.
+fn start_after_history(fixture: &Fixture) -> Member<'_> {
+    ordered_topic(fixture);
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "before growth")]);
+    grow(fixture, 2);
+    fixture.publish("t", &[(&key, "history")]);
+    let mut member = Member::join(fixture);
+    assert!(member.fetch("latest").is_empty());
+    member.wait_for_both_partitions();
+    member
+}
+
+#[test]
+fn start_at_the_latest_offset_survives_a_restart_and_ends_with_the_last_member() {
+    let mut fixture = Fixture::standalone();
+    let joined = start_after_history(&fixture).joined;
+    fixture.restart();
+    let mut member = Member {
+        fixture: &fixture,
+        joined,
+    };
+    assert_eq!(withheld(&fixture, "g"), json!([]));
+    member.wait_for_both_partitions();
+    fixture.publish("t", &[(&key_of(1, 2), "new")]);
+    assert_eq!(payloads(&member.fetch("latest")), ["new"]);
+
+    let leave = json!({ "member_id": member.joined["member_id"] });
+    fixture.post("/v1/groups/g/members:leave", leave);
+    let joined = Member::join(&fixture).joined;
+    fixture.restart();
+    let mut member = Member {
+        fixture: &fixture,
+        joined,
+    };
+    assert!(member.fetch("latest").is_empty());
+    member.wait_for_both_partitions();
+    assert!(member.fetch("latest").is_empty());
+}
+
+#[test]
+fn start_at_the_latest_offset_is_stored_with_a_transactional_commit() {
+    let fixture = Fixture::standalone();
+    let member = start_after_history(&fixture);
+    let mut body = member.fence();
+    body["group"] = json!("g");
+    body["offsets"] = json!([{ "topic": "t", "partition": 0, "offset": 1 }]);
+    let result = fixture.post("/v1/transactions/worker", body);
+    assert_eq!(result["outcome"], "committed");
+    wait::for_state(
+        || fixture.get("/v1/groups/g"),
+        |group| group["partitions"][1]["committed_offset"] == 1,
+    );
+}
+
+#[test]
+fn reader_without_a_position_passes_a_source_that_has_only_aborted_records() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    transact(&fixture, "t", &[(&key, "aborted")], false);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "1")]);
+    let mut fetch = json!({ "topic": "t", "from": "earliest", "max_wait_ms": 200 });
+    assert_eq!(payloads(&fixture.fetch("g", fetch.clone())), ["aborted"]);
+    fetch["isolation"] = json!("read_committed");
+    wait::until("the reader gets the added partition", || {
+        payloads(&fixture.fetch("g", fetch.clone())) == ["1"]
+    });
+}
+
 #[test]
 fn start_at_the_latest_offset_is_stored_with_the_next_commit() {
     let fixture = Fixture::zones();
-    ordered_topic(&fixture);
-    let key = key_of(1, 2);
-    fixture.publish("t", &[(&key, "before growth")]);
-    grow(&fixture, 2);
-    fixture.publish("t", &[(&key, "history")]);
-    let mut member = Member::join(&fixture);
-    assert!(member.fetch("latest").is_empty());
-    member.wait_for_both_partitions();
-    fixture.publish("t", &[(&key, "new")]);
+    let member = start_after_history(&fixture);
+    fixture.publish("t", &[(&key_of(1, 2), "new")]);
     assert_eq!(payloads(&member.fetch("latest")), ["new"]);
     wait::until("the start is stored", || {
         commit(&fixture, "g", member.fence(), 0, 1);

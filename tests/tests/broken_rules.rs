@@ -187,6 +187,8 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::TombstoneDelivered => (delivery::TOMBSTONES, Scripted("tombstone-behind-retry")),
         Rule::GapFinished => (cutovers::RELEASE, GrownGroups),
         Rule::StartAtEndNoticed => (cutovers::RELEASE, GrownGroups),
+        Rule::StartTimedByLeader => (cutovers::RELEASE, GrownGroups),
+        Rule::StartStored => (cutovers::NO_HISTORY, GrownGroups),
         Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
         Rule::NarrowedBeforeAppend => (cutovers::ONE_PARTITION, Cutovers),
         Rule::DeadLetterPlaced => (cutovers::ONE_PARTITION, Delivery),

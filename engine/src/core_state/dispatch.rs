@@ -320,6 +320,14 @@ impl Subsystems {
                 };
                 self.fetches.start(id, fetch, sources, cx)?;
             }
+            Request::FindRecords(fetch) => {
+                let sources = &mut Sources {
+                    partitions,
+                    cache,
+                    tier,
+                };
+                self.fetches.start_search(id, fetch, sources, cx)?;
+            }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, tier, cx),
             Request::Object(log, _) | Request::Transaction(log, _) => {
                 self.state_logs.handle(id, (log, request), partitions, cx)?

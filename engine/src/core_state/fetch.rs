@@ -21,6 +21,7 @@ use crate::fairness::{Share, SharedLimit, has_several_tenants};
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
+use crate::partition::gaps::Scanner;
 use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, RequestId, Response};
@@ -56,6 +57,7 @@ struct PendingFetch {
     id: RequestId,
     tenant: TenantId,
     fetch: Fetch,
+    purpose: Purpose,
     slots: Vec<Slot>,
     pending_reads: usize,
     complete_early: bool,
@@ -71,6 +73,14 @@ struct PendingFetch {
     remote_deadline: Monotonic,
     /// Whether more data of a partition may be loading from the remote tier.
     is_loading: bool,
+}
+
+/// What the sender of a fetch receives.
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    Batches,
+    /// Only the offsets of the first records ([`crate::partition::gaps`]).
+    Search,
 }
 
 /// The result for one partition, or `None` while its disk read is in flight.
@@ -103,6 +113,37 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
+        self.admit(id, fetch, Purpose::Batches, sources, cx)
+    }
+
+    /// Starts a search for the next records, after the gaps that are already known.
+    pub fn start_search(
+        &mut self,
+        id: RequestId,
+        mut fetch: Fetch,
+        sources: &mut Sources,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        fetch.wait_until = cx.now;
+        for requested in &mut fetch.partitions {
+            if let Some(replica) = sources.partitions.get(requested.partition) {
+                let retained = requested.offset.max(replica.store.log_start());
+                let epoch = replica.epoch();
+                requested.offset = replica.gaps.skip(epoch, fetch.isolation, retained);
+                requested.leader_epoch = Some(epoch);
+            }
+        }
+        self.admit(id, fetch, Purpose::Search, sources, cx)
+    }
+
+    fn admit(
+        &mut self,
+        id: RequestId,
+        fetch: Fetch,
+        purpose: Purpose,
+        sources: &mut Sources,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
         let topic = fetch.partitions.first().map(|it| it.partition.topic);
         let share = topic.map(|topic| Share::of_topic(&cx.env.image, topic));
         let tenant = share.unwrap_or(Share::SYSTEM).tenant;
@@ -117,6 +158,7 @@ impl Fetches {
             remote_deadline: cx.now.plus_ms(REMOTE_WAIT_MS),
             is_loading: false,
             fetch,
+            purpose,
             slots: Vec::new(),
             pending_reads: 0,
             spare_bytes: 0,
@@ -326,7 +368,7 @@ impl Fetches {
     fn complete_or_wait(
         &mut self,
         mut state: PendingFetch,
-        partitions: &Partitions,
+        partitions: &mut Partitions,
         cx: &mut Context,
     ) {
         if state.pending_reads == 0 {
@@ -337,7 +379,10 @@ impl Fetches {
             };
             if state.is_complete(cx.now) {
                 self.pending_limit.release(state.tenant, 1);
-                return state.respond(cx);
+                return match state.purpose {
+                    Purpose::Batches => state.respond(cx),
+                    Purpose::Search => state.respond_to_search(partitions, cx),
+                };
             }
             self.deadlines.insert((state.deadline, state.id));
             // A replica may have been closed while the fetch was reading from another.
@@ -539,6 +584,23 @@ impl PendingFetch {
             result: slot.expect("a fetch completed with a read in flight"),
         });
         cx.reply(self.id, Ok(Response::Fetched(parts.collect())));
+    }
+
+    fn respond_to_search(self, partitions: &mut Partitions, cx: &mut Context) {
+        let isolation = self.fetch.isolation;
+        let (mut scanner, mut found) = (Scanner::new(isolation), Vec::new());
+        for (requested, slot) in self.fetch.partitions.iter().zip(self.slots) {
+            let Some(Ok(fetched)) = slot else { continue };
+            let next = scanner.next_record(requested, &fetched);
+            if let Some(replica) = partitions.get_mut(requested.partition)
+                && let Some(epoch) = requested.leader_epoch
+            {
+                let offsets = requested.offset..next.offset;
+                replica.gaps.insert(epoch, isolation, offsets);
+            }
+            found.push(next);
+        }
+        cx.reply(self.id, Ok(Response::RecordsFound(found)));
     }
 }
 

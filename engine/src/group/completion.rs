@@ -72,6 +72,7 @@ impl Group {
             }
             Change::Incremental => self.complete_incremental_write(result, ctx),
             Change::GenerationsReserved(up_to) => self.complete_reservation(up_to, result, ctx),
+            Change::Starts(value) => self.progress.record.on_appended(value, result.is_ok()),
             Change::Deletion(id) => self.deletion_failed(id, result, ctx),
             Change::TopicPurged(_)
             | Change::Barrier(_)

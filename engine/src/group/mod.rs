@@ -41,6 +41,7 @@ mod record;
 mod replay;
 mod settings;
 mod snapshot;
+mod start_record;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,7 @@ pub use settings::{HTTP_USER_DATA_PREFIX, Settings};
 use self::expiry::ExpiryClock;
 use self::id::GroupId;
 use self::pending::{Change, Context, PendingAppend, PendingOperations};
+use self::rebalance::Phase;
 use self::record::Key;
 use self::replay::ModifiedKeys;
 pub(crate) use self::settings::NAME_BYTES_MAX;
@@ -353,6 +355,10 @@ impl Coordinator {
         let mut probes = Vec::new();
         self.with_group(name, now, out, |group, ctx| {
             change(group, ctx);
+            // The starts that one round has found share an append.
+            if !group.progress.is_probing() {
+                group.store_starts(ctx);
+            }
             probes = group.next_probes(ctx);
         });
         self.probes.append(&mut probes);
@@ -607,7 +613,11 @@ impl Coordinator {
     ) {
         self.probed_groups.insert(name.clone());
         self.with_probes(name, now, out, |group, ctx| {
-            group.forget_starts_if_empty();
+            // The log must lose the starts before it records a new member.
+            if group.phase == Phase::Empty {
+                group.forget_starts_if_empty();
+                group.store_starts(ctx);
+            }
             if let Some(mut action) = group.dispatch_incremental(id, action, metadata, ctx) {
                 group.enforce_draining(&mut action, metadata.image, ctx);
                 Self::dispatch_common(id, action, group, metadata, ctx);
@@ -641,10 +651,8 @@ impl Coordinator {
             GroupAction::Commit(commit) => group.commit(id, commit, ctx),
             GroupAction::FetchOffsets(request) => {
                 let response = group.fetch_offsets(&request, metadata.image);
-                if let (Ok(_), Some(requested)) = (&response, &request.partitions)
-                    && group.expect_starts(requested, metadata.image, ctx)
-                {
-                    group.plan_probes(metadata.image, ctx.now.monotonic);
+                if let (Ok(_), Some(requested)) = (&response, &request.partitions) {
+                    group.expect_starts(requested, metadata.image, ctx);
                 }
                 ctx.reply(id, response)
             }

@@ -54,6 +54,8 @@ pub(super) enum Change {
     StaticReplacements(Vec<(RequestId, Join)>),
     /// Reserves the generations up to and including this one.
     GenerationsReserved(Generation),
+    /// Stores the value of the record of starts, or deletes it.
+    Starts(Option<Bytes>),
     /// Deletes the group and its offsets.
     Deletion(Option<RequestId>),
     /// Removes offsets.

@@ -7,8 +7,8 @@
 //!   at the end that they had when the member asked for its offsets.
 //!
 //! Invariants:
-//! 1. Losing this state never releases a partition early. A new coordinator probes again, and starts are stored with the
-//!    group's next commit.
+//! 1. Losing this state never releases a partition early. A new coordinator probes again, and reads the starts from the
+//!    log (`start_record`). The group's next commit turns them into committed offsets, which outlast its members.
 //! 2. A start is accepted only from a member's client, and only if no such client has looked up another position.
 //! 3. A group has at most [`PROBES_IN_FLIGHT_MAX`] probes in progress.
 //! 4. Queued probes count toward the memory of the groups, and so do their results. Those that do not fit are left to a
@@ -20,6 +20,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
 use super::id::GroupId;
@@ -27,15 +28,16 @@ use super::offsets::topic_range;
 use super::pending::Context;
 use super::rebalance::Phase;
 use super::record::StoredOffset;
+use super::start_record::StartRecord;
 use super::state::Group;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::metadata::{FeatureLevel, Image, Topic};
+use crate::partition::gaps::{NextRecord, search_read};
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition::query::{Query, QueryResponse};
-use crate::partition::readers::{ReaderId, ReaderStart};
+use crate::partition::readers::{ReaderId, RecentStarts};
 use crate::request::{
-    Fetch, FetchPartition, FetchedPartition, FindOffset, OffsetQuery, OffsetToCommit, Request,
-    RequestResult, Response,
+    FetchPartition, FindOffset, OffsetQuery, OffsetToCommit, Request, RequestResult, Response,
 };
 use crate::time::Monotonic;
 use crate::transaction::Isolation;
@@ -43,7 +45,7 @@ use crate::transaction::Isolation;
 const PROBES_IN_FLIGHT_MAX: usize = 16;
 
 /// The size of a read that looks for the next record, in bytes.
-const SCAN_BYTES: usize = 256 << 10;
+const SCAN_BYTES: usize = 64 << 10;
 
 /// The interval between scans from an unchanged position, in milliseconds.
 const SCAN_INTERVAL_MS: u64 = 3_000;
@@ -67,9 +69,6 @@ pub struct GroupProgress {
     /// The withheld partitions, in order.
     #[n(0)]
     pub withheld: Vec<WithheldPartition>,
-    /// Offsets without a record to process, by source partition.
-    #[n(1)]
-    pub gaps: BTreeMap<PartitionId, Range<Offset>>,
 }
 
 /// An added partition, and the first of its sources that it waits for.
@@ -101,6 +100,8 @@ pub struct Probe {
 enum Question {
     /// Where the log ends.
     End,
+    /// What time it is on the leader's clock.
+    Clock,
     /// Where its clients have started.
     Start,
     /// Where the next record is, up to the cutover offset.
@@ -113,10 +114,18 @@ enum Start {
     Unknown {
         since: Monotonic,
         leader_epoch: Option<LeaderEpoch>,
+        first_response: Option<ClockReading>,
     },
     AtEnd(Offset),
     /// Only a commit will tell.
     Elsewhere,
+}
+
+/// The clocks of the coordinator and a partition's leader at a response. They may run at different rates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ClockReading {
+    coordinator: Monotonic,
+    leader: Monotonic,
 }
 
 /// A partition that was added before the group first read its topic.
@@ -137,6 +146,7 @@ struct Gap {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     starts: BTreeMap<PartitionId, Start>,
+    pub record: StartRecord,
     /// The topics in which a start is at the end.
     topics_at_end: BTreeSet<TopicId>,
     added: BTreeMap<PartitionId, Added>,
@@ -170,22 +180,17 @@ impl Probe {
                 isolation,
                 reader: None,
             }),
-            Question::Start => Request::Query(partition, Query::DescribeReaders),
-            Question::NextRecord { from, .. } => Request::Fetch(Fetch {
-                partitions: vec![FetchPartition {
+            Question::Clock | Question::Start => Request::Query(partition, Query::DescribeReaders),
+            Question::NextRecord { from, .. } => {
+                let requested = FetchPartition {
                     partition,
                     offset: from,
                     bytes_max: SCAN_BYTES,
                     leader_epoch: None,
                     last_fetched_epoch: None,
-                }],
-                bytes_min: 0,
-                bytes_max: SCAN_BYTES,
-                wait_until: now,
-                client_zone: None,
-                isolation,
-                reader: None,
-            }),
+                };
+                Request::FindRecords(search_read(vec![requested], isolation, now))
+            }
         }
     }
 }
@@ -259,6 +264,27 @@ impl Progress {
         }
     }
 
+    /// The results of [`Self::start_of`], ordered by partition.
+    pub fn starts_at_end(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        self.starts.iter().filter_map(|(id, start)| match start {
+            Start::AtEnd(offset) => Some((*id, *offset)),
+            Start::Unknown { .. } | Start::Elsewhere => None,
+        })
+    }
+
+    /// Replaces the starts with those of a replayed record.
+    pub fn restore_starts(&mut self, starts: &[(PartitionId, Offset)], value: Option<Bytes>) {
+        let at_end = starts.iter().map(|(id, end)| (*id, Start::AtEnd(*end)));
+        self.starts = at_end.collect();
+        self.topics_at_end = starts.iter().map(|(id, _)| id.topic).collect();
+        self.record.value = value;
+    }
+
+    /// Whether a round of probes is in progress.
+    pub fn is_probing(&self) -> bool {
+        self.in_flight > 0 || !self.queued.is_empty()
+    }
+
     /// Whether the group started to read `topic` at its end.
     pub fn has_start_in(&self, topic: TopicId) -> bool {
         self.topics_at_end.contains(&topic)
@@ -287,18 +313,13 @@ impl Progress {
                 _ => return true,
             };
             self.starts.entry(*id).or_insert(start);
+            self.record.is_outdated = true;
             false
         });
     }
 
-    fn on_scanned(
-        &mut self,
-        id: PartitionId,
-        scanned: Range<Offset>,
-        fetched: &FetchedPartition,
-        now: Monotonic,
-    ) {
-        let (end, has_record) = skip_gap(scanned.start, fetched);
+    fn on_scanned(&mut self, scanned: Range<Offset>, next: NextRecord, now: Monotonic) {
+        let (id, end) = (next.partition, next.offset);
         let earlier = self.gaps.get(&id);
         let earlier = earlier.filter(|gap| gap.offsets.end == scanned.start);
         let gap = Gap {
@@ -306,7 +327,7 @@ impl Progress {
             scanned_at: now,
         };
         self.gaps.insert(id, gap);
-        if !has_record && scanned.start < end && end < scanned.end {
+        if !next.is_final && scanned.start < end && end < scanned.end {
             let question = Question::NextRecord {
                 from: end,
                 cutover: scanned.end,
@@ -327,27 +348,28 @@ impl Group {
     /// Forgets the starts once the group has no members, because the next ones choose their own.
     pub(super) fn forget_starts_if_empty(&mut self) {
         if self.phase == Phase::Empty {
+            self.progress.record.is_outdated |= !self.progress.starts.is_empty();
             self.progress.starts.clear();
             self.progress.topics_at_end.clear();
             self.progress.added.clear();
         }
     }
 
-    /// Notes that a member may now choose its position in the `requested` partitions that have no offset. Returns
-    /// whether there are new ones.
+    /// Notes that a member may now choose its position in the `requested` partitions that have no offset, and queues
+    /// the probes that must not wait for the next round.
     pub(super) fn expect_starts(
         &mut self,
         requested: &[PartitionId],
         image: &Image,
         ctx: &Context<'_>,
-    ) -> bool {
+    ) {
         if self.phase == Phase::Empty
             || image.feature_level() < FeatureLevel::KEY_ORDER
             || !holds(Rule::StartAtEndNoticed)
         {
-            return false;
+            return;
         }
-        let (since, count) = (ctx.now.monotonic, self.progress.starts.len());
+        let since = ctx.now.monotonic;
         let mut free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
         for &id in requested {
             let Some(topic) = image.topic(id.topic) else {
@@ -378,10 +400,11 @@ impl Group {
             let start = Start::Unknown {
                 since,
                 leader_epoch: leader_epoch(id, image),
+                first_response: None,
             };
             self.progress.starts.insert(id, start);
+            self.progress.queued.push_back((id, Question::Clock));
         }
-        self.progress.starts.len() > count
     }
 
     fn expect_added_starts(&mut self, topic: &Topic, since: Monotonic) {
@@ -393,16 +416,17 @@ impl Group {
                 end: None,
                 is_withheld: undrained.contains(&index),
             };
-            self.progress
-                .added
-                .insert(partition_of(topic.id, index), added);
+            let id = partition_of(topic.id, index);
+            self.progress.added.insert(id, added);
+            self.progress.queued.push_back((id, Question::End));
         }
     }
 
     /// The starts that a commit of `committed` must also store (invariant 1).
     pub(super) fn unstored_starts(&self, committed: &[OffsetToCommit]) -> Vec<OffsetToCommit> {
         // An append in progress may have later offsets.
-        if self.progress.starts.is_empty() || self.is_busy() {
+        let is_appending = self.appends_in_flight > self.progress.record.appends_in_flight;
+        if self.progress.starts.is_empty() || self.deleting || is_appending {
             return Vec::new();
         }
         let committed = BTreeSet::from_iter(committed.iter().map(|entry| entry.partition));
@@ -427,14 +451,14 @@ impl Group {
     pub(super) fn plan_probes(&mut self, image: &Image, now: Monotonic) -> bool {
         self.forget_starts_if_empty();
         self.progress.resolve(image, now);
-        if self.progress.in_flight > 0 || !self.progress.queued.is_empty() {
+        if self.progress.is_probing() {
             return true;
         }
         let mut questions = VecDeque::new();
         let added = self.progress.added.iter();
         let unmeasured = added.filter(|(_, added)| added.end.is_none());
         questions.extend(unmeasured.map(|(id, _)| (*id, Question::End)));
-        let mut is_waiting = !self.progress.added.is_empty();
+        let mut is_waiting = !self.progress.added.is_empty() || !self.progress.record.is_settled();
         for (id, start) in &self.progress.starts {
             if let Start::Unknown { since, .. } = start {
                 is_waiting = true;
@@ -452,7 +476,12 @@ impl Group {
                 from: unfinished.start,
                 cutover: unfinished.end,
             };
-            questions.extend((!is_recent && holds(Rule::GapFinished)).then_some((id, question)));
+            if !is_recent
+                && image.feature_level() >= FeatureLevel::KEY_ORDER
+                && holds(Rule::GapFinished)
+            {
+                questions.push_back((id, question));
+            }
         }
         self.progress
             .gaps
@@ -500,17 +529,28 @@ impl Group {
                     added.end = added.end.or(found.offset);
                 }
             }
-            (Question::Start, Ok(Response::Query(QueryResponse::DescribeReaders(starts)))) => {
-                self.on_reader_starts(id, &starts, image, now);
+            (Question::Clock, Ok(Response::Query(QueryResponse::DescribeReaders(recent)))) => {
+                if let Some(Start::Unknown { first_response, .. }) = progress.starts.get_mut(&id)
+                    && first_response.is_none()
+                    && holds(Rule::StartTimedByLeader)
+                {
+                    *first_response = Some(ClockReading {
+                        coordinator: now,
+                        leader: recent.now,
+                    });
+                }
             }
-            (Question::NextRecord { from, cutover }, Ok(Response::Fetched(parts))) => {
-                if let Some(fetched) = parts.first() {
-                    progress.on_scanned(id, from..cutover, fetched, now);
+            (Question::Start, Ok(Response::Query(QueryResponse::DescribeReaders(recent)))) => {
+                self.on_reader_starts(id, &recent, image, now);
+            }
+            (Question::NextRecord { from, cutover }, Ok(Response::RecordsFound(found))) => {
+                if let Some(next) = found.first() {
+                    progress.on_scanned(from..cutover, *next, now);
                 }
             }
             _ => {}
         }
-        if self.progress.in_flight == 0 && self.progress.queued.is_empty() {
+        if !self.progress.is_probing() {
             self.progress.resolve(image, now);
         }
     }
@@ -519,20 +559,26 @@ impl Group {
     fn on_reader_starts(
         &mut self,
         id: PartitionId,
-        starts: &[ReaderStart],
+        recent: &RecentStarts,
         image: &Image,
         now: Monotonic,
     ) {
         let Some(&Start::Unknown {
             since,
             leader_epoch: epoch,
+            first_response,
         }) = self.progress.starts.get(&id)
         else {
             return;
         };
-        let age_ms_max = now.ms_since(since) + PROBE_DELAY_MS;
+        // The leader measures the ages, so its clock also measures most of the wait.
+        let waited_ms = first_response.map_or(now.ms_since(since), |first| {
+            first.coordinator.ms_since(since) + recent.now.ms_since(first.leader)
+        });
+        let age_ms_max = waited_ms + PROBE_DELAY_MS;
         let readers = self.readers();
-        let own = starts
+        let own = recent
+            .starts
             .iter()
             .filter(|start| start.age_ms <= age_ms_max && readers.contains(&start.reader));
         // Any other position sorts before the ends.
@@ -546,6 +592,7 @@ impl Group {
         };
         if matches!(start, Start::AtEnd(_)) {
             self.progress.topics_at_end.insert(id.topic);
+            self.progress.record.is_outdated = true;
         }
         self.progress.starts.insert(id, start);
     }
@@ -575,11 +622,7 @@ impl Group {
                 withheld.push(open.unwrap_or(&waits[0]).withheld);
             }
         }
-        let gaps = self.progress.gaps.iter();
-        GroupProgress {
-            withheld,
-            gaps: gaps.map(|(id, gap)| (*id, gap.offsets.clone())).collect(),
-        }
+        GroupProgress { withheld }
     }
 
     /// For each source that the group may read, the offsets that withheld partitions wait for.
@@ -632,24 +675,6 @@ impl Group {
     }
 }
 
-/// The end of the offsets from `from` that have no committed record, and whether such a record follows.
-fn skip_gap(from: Offset, fetched: &FetchedPartition) -> (Offset, bool) {
-    let fetched = match &fetched.result {
-        Ok(fetched) => fetched,
-        Err(error) => return (from.max(error.log_start_offset.unwrap_or(from)), false),
-    };
-    let (mut end, mut visibility) = (from, fetched.visibility());
-    let chunks = fetched.batches.iter().cloned();
-    for batch in chunks.flat_map(corelog_batch::batches) {
-        let Ok((header, bytes)) = batch else { break };
-        if visibility.is_visible(&header, &bytes) && header.record_count > 0 {
-            return (end, true);
-        }
-        end = end.max(Offset::from_wire(header.next_offset()).unwrap_or(end));
-    }
-    (end, false)
-}
-
 fn partition_of(topic: TopicId, index: u32) -> PartitionId {
     PartitionId {
         topic,
@@ -663,76 +688,24 @@ fn leader_epoch(id: PartitionId, image: &Image) -> Option<LeaderEpoch> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use bytes::Bytes;
-    use corelog_batch::transaction::EndMarker;
-    use corelog_batch::{BatchBuilder, BatchOptions};
-
     use super::*;
-    use crate::rejection::Rejection;
-    use crate::request::{FetchRejection, Fetched};
-    use crate::transaction::aborted_in;
 
     fn source() -> PartitionId {
         partition_of(TopicId([1; 16]), 0)
     }
 
-    /// A response with one batch per character: a record, an aborted record or a marker.
-    fn fetched(from: i64, kinds: &str) -> FetchedPartition {
-        let batch = |(offset, kind)| {
-            let mut builder = BatchBuilder::new(BatchOptions {
-                producer_id: 7,
-                producer_epoch: 0,
-                base_sequence: 0,
-                transactional: kind == 'a',
-                ..BatchOptions::default()
-            });
-            builder.append(1, None, None, &[]).unwrap();
-            let marker = EndMarker {
-                is_commit: false,
-                serial: None,
-            };
-            let mut bytes = match kind {
-                'm' => marker.to_batch(7, 0, 1).unwrap().to_vec(),
-                _ => builder.build().unwrap().to_vec(),
-            };
-            corelog_batch::stamp(&mut bytes, offset, 0);
-            Bytes::from(bytes)
-        };
-        let batches = Vec::from_iter((from..).zip(kinds.chars()).map(batch));
-        FetchedPartition {
-            partition: source(),
-            result: Ok(Fetched {
-                aborted: aborted_in(&batches, |_, _| true),
-                high_watermark: Offset(100),
-                log_start_offset: Offset::ZERO,
-                batches,
-                diverging: None,
-                preferred_replica: None,
-                last_stable_offset: None,
-            }),
-        }
-    }
-
     #[test]
-    fn gap_spans_deleted_records_markers_and_aborted_records() {
-        let deleted = FetchedPartition {
-            partition: source(),
-            result: Err(FetchRejection {
-                rejection: Rejection::OffsetOutOfRange(None),
-                log_start_offset: Some(Offset(5)),
-                high_watermark: None,
-            }),
-        };
+    fn gap_grows_until_the_search_finds_a_record() {
         let mut progress = Progress::default();
-        for (from, response, follow_ups) in [
-            (2, deleted, 1),
-            (5, fetched(5, "ma"), 1),
-            (7, fetched(7, "amrm"), 0),
-        ] {
-            progress.on_scanned(source(), Offset(from)..Offset(11), &response, Monotonic(0));
-            assert_eq!(progress.queued.drain(..).count(), follow_ups);
+        for (from, to, is_final) in [(2, 5, false), (5, 7, false), (7, 9, true)] {
+            let next = NextRecord {
+                partition: source(),
+                offset: Offset(to),
+                timestamp_ms: None,
+                is_final,
+            };
+            progress.on_scanned(Offset(from)..Offset(11), next, Monotonic(0));
+            assert_eq!(progress.queued.drain(..).count(), usize::from(!is_final));
         }
         for (committed, finished) in [(1, 1), (2, 9), (8, 9), (9, 9), (10, 10)] {
             let stored = StoredOffset {

@@ -15,6 +15,7 @@
 //! | 5, 6 | | null: marks the beginning and end of a snapshot |
 //! | 7 | group, partition, producer id | a pending offset; null deletes it |
 //! | 8 | | null: changes nothing |
+//! | 9 | group | the log ends at which its members started to read; null deletes them |
 //!
 //! The high bit of the kind is set for records copied into a snapshot. The next bit is set if the
 //! group is preceded by the id of its tenant, which is omitted for the tenant `default`.
@@ -28,8 +29,8 @@ use super::id::GroupId;
 use super::transactions::PendingKey;
 use super::{GroupRecord, ReplayError};
 use crate::ids::{
-    Generation, GroupOffset, LeaderEpoch, PartitionId, PartitionIndex, ProducerId, TenantId,
-    TopicId, TransactionSerial,
+    Generation, GroupOffset, LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerId,
+    TenantId, TopicId, TransactionSerial,
 };
 
 const KEY_MAGIC: u8 = 0xC7;
@@ -59,6 +60,7 @@ pub(super) enum Key {
     SnapshotEnd,
     Pending(GroupId, PendingKey),
     Barrier,
+    Starts(GroupId),
 }
 
 /// The value of a group record.
@@ -117,6 +119,7 @@ impl Key {
             Self::SnapshotEnd => 6,
             Self::Pending(..) => 7,
             Self::Barrier => 8,
+            Self::Starts(_) => 9,
         };
         out.extend_from_slice(&[
             KEY_MAGIC,
@@ -128,7 +131,9 @@ impl Key {
             },
         ]);
         match self {
-            Self::Group(group) | Self::Generation(group) => put_group(&mut out, group),
+            Self::Group(group) | Self::Generation(group) | Self::Starts(group) => {
+                put_group(&mut out, group);
+            }
             Self::Offset(group, partition) => {
                 put_group(&mut out, group);
                 put_partition(&mut out, *partition);
@@ -162,6 +167,7 @@ impl Key {
                 (reader.partition()?, ProducerId(reader.varint()?)),
             ),
             8 => Self::Barrier,
+            kind if kind & !TENANT_FLAG == 9 => Self::Starts(reader.group(kind)?),
             _ => return Err(reader.malformed()),
         };
         reader.expect_end()?;
@@ -348,6 +354,28 @@ pub(super) fn decode_generation(bytes: &Bytes) -> Result<Generation, ReplayError
     let generation = reader.generation()?;
     reader.expect_end()?;
     Ok(generation)
+}
+
+/// Encodes the value of a record of starts.
+pub(super) fn encode_starts(starts: impl Iterator<Item = (PartitionId, Offset)>) -> Bytes {
+    let mut out = value_header();
+    for (partition, offset) in starts {
+        put_partition(&mut out, partition);
+        put_varint(&mut out, offset.get());
+    }
+    Bytes::from(out)
+}
+
+/// Decodes the value of a record of starts.
+pub(super) fn decode_starts(bytes: &Bytes) -> Result<Vec<(PartitionId, Offset)>, ReplayError> {
+    let mut reader = Reader::open(bytes, VALUE_MAGIC, "record of starts")?;
+    let mut starts = Vec::new();
+    while reader.remaining() > 0 {
+        let partition = reader.partition()?;
+        let offset = Offset::from_wire(reader.varint()?.cast_signed());
+        starts.push((partition, offset.ok_or_else(|| reader.malformed())?));
+    }
+    Ok(starts)
 }
 
 fn value_header() -> Vec<u8> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::id::GroupId;
 use super::record::{
     INCREMENTAL_HEADER, Key, PendingOffset, RecordedGroup, StoredOffset, decode_generation,
+    decode_starts,
 };
 use super::snapshot::SnapshotSchedule;
 use super::state::Group;
@@ -86,7 +87,9 @@ impl ModifiedKeys {
     /// offset is ignored: the log starts at or before a complete snapshot, so a newer one follows.
     fn should_apply(&self, key: &Key) -> bool {
         let is_deleted = match key {
-            Key::Group(group) | Key::Generation(group) => self.groups.contains(group),
+            Key::Group(group) | Key::Generation(group) | Key::Starts(group) => {
+                self.groups.contains(group)
+            }
             Key::Offset(group, partition) | Key::Pending(group, (partition, _)) => {
                 self.groups.contains(group) || self.topics.contains(&partition.topic)
             }
@@ -120,9 +123,11 @@ pub(super) fn apply(
         _ => modified.insert(&key, value.is_none()),
     }
     let name = match &key {
-        Key::Group(name) | Key::Generation(name) | Key::Offset(name, _) | Key::Pending(name, _) => {
-            name
-        }
+        Key::Group(name)
+        | Key::Generation(name)
+        | Key::Starts(name)
+        | Key::Offset(name, _)
+        | Key::Pending(name, _) => name,
         Key::Topic(topic) => {
             groups
                 .values_mut()
@@ -141,6 +146,11 @@ pub(super) fn apply(
             Key::Pending(_, key) => {
                 if let Some(group) = groups.get_mut(name) {
                     group.remove_pending_offset(*key);
+                }
+            }
+            Key::Starts(_) => {
+                if let Some(group) = groups.get_mut(name) {
+                    group.progress.restore_starts(&[], None);
                 }
             }
             _ => drop(groups.remove(name)),
@@ -164,6 +174,11 @@ pub(super) fn apply(
             let reserved = decode_generation(value)?;
             group.reserved_generation = group.reserved_generation.max(reserved);
             group.max_used_generation = group.max_used_generation.max(reserved);
+        }
+        Key::Starts(_) => {
+            let starts = decode_starts(value)?;
+            let value = Bytes::copy_from_slice(value);
+            group.progress.restore_starts(&starts, Some(value));
         }
         Key::Offset(_, partition) => group.put_offset(partition, StoredOffset::decode(value)?),
         Key::Pending(_, key) => group.put_pending_offset(key, PendingOffset::decode(value)?),

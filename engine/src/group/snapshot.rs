@@ -249,17 +249,23 @@ impl Part {
         self.records.push(record);
     }
 
-    /// Adds a group's record and generation reservation if they fit or the part is empty. Returns
+    /// Adds a group's record, starts and generation reservation if they fit or the part is empty. Returns
     /// whether it did.
     fn add_group(&mut self, group: &Group) -> bool {
-        let added_bytes =
-            group.recorded.as_ref().map_or(0, bytes::Bytes::len) + 2 * group.id.name.len() + 64;
+        let starts = group.progress.record.value.as_ref();
+        let added_bytes = group.recorded.as_ref().map_or(0, bytes::Bytes::len)
+            + starts.map_or(0, |starts| starts.len() + group.id.name.len() + 32)
+            + 2 * group.id.name.len()
+            + 64;
         if !self.records.is_empty() && self.bytes + added_bytes > self.bytes_max {
             return false;
         }
         let name = group.id.clone();
         if let Some(recorded) = &group.recorded {
             self.push(Key::Group(name.clone()).snapshot_record(recorded.clone()));
+        }
+        if let Some(starts) = starts {
+            self.push(Key::Starts(name.clone()).snapshot_record(starts.clone()));
         }
         if group.reserved_generation > Generation::ZERO {
             self.push(

@@ -28,6 +28,7 @@ mod delete_records;
 mod election;
 mod epochs;
 mod follower;
+pub mod gaps;
 mod leader;
 mod lifecycle;
 pub mod mirror;
@@ -99,6 +100,7 @@ pub enum Role {
 pub struct Replica {
     pub(crate) store: Store,
     pub(crate) readers: readers::Readers,
+    pub(crate) gaps: gaps::Gaps,
     role: Role,
     publishes: Publishes,
     deletions: Deletions,
@@ -208,6 +210,7 @@ impl Replica {
             segment_repair: None,
             compaction: Compaction::default(),
             readers: readers::Readers::default(),
+            gaps: gaps::Gaps::default(),
             last_read_at: None,
             recent_conflict: None,
             is_role_stale: !is_unreplicated,

@@ -93,6 +93,6 @@ queries! {
     DescribeConflict = 4 => Option<crate::metadata::placement::RecentConflict>, Describe,
         |leader| leader.recent_conflict;
     /// Where clients have recently started to read, oldest first. Requires feature level 10.
-    DescribeReaders = 5 => Vec<super::readers::ReaderStart>, Read,
+    DescribeReaders = 5 => super::readers::RecentStarts, Read,
         |leader, now| leader.readers.starts(now);
 }

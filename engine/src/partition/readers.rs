@@ -58,6 +58,17 @@ pub struct ReaderStart {
     pub end: Option<Offset>,
 }
 
+/// The positions that clients have recently chosen in a partition.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct RecentStarts {
+    /// The leader's clock. It is comparable only with that in another response of the same leader epoch.
+    #[n(0)]
+    pub now: Monotonic,
+    /// The positions, oldest first.
+    #[n(1)]
+    pub starts: Vec<ReaderStart>,
+}
+
 #[derive(Debug)]
 struct Lookup {
     reader: ReaderId,
@@ -102,7 +113,7 @@ impl Readers {
         self.lookups.shrink_to_fit();
     }
 
-    pub fn starts(&self, now: Monotonic) -> Vec<ReaderStart> {
+    pub fn starts(&self, now: Monotonic) -> RecentStarts {
         let lookups = self.lookups.iter();
         let starts = lookups.filter(|lookup| lookup.end.is_none() || lookup.is_fetched);
         let describe = |lookup: &Lookup| ReaderStart {
@@ -110,7 +121,10 @@ impl Readers {
             age_ms: now.ms_since(lookup.at),
             end: lookup.end,
         };
-        starts.map(describe).collect()
+        RecentStarts {
+            now,
+            starts: starts.map(describe).collect(),
+        }
     }
 }
 
@@ -119,7 +133,7 @@ mod tests {
     use super::*;
 
     fn ends(readers: &Readers) -> Vec<Option<Offset>> {
-        let starts = readers.starts(Monotonic(0));
+        let starts = readers.starts(Monotonic(0)).starts;
         starts.iter().map(|start| start.end).collect()
     }
 

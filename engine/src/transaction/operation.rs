@@ -11,7 +11,7 @@ use crate::operation::PartitionOperation;
 use crate::request::{Commit, Request, Response};
 
 /// Which records a read returns (Kafka's `isolation.level`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Isolation {
     /// All records below the high watermark, including those of open and aborted transactions.
     #[default]

@@ -1,7 +1,6 @@
 //! `POST /v1/groups/{group}/messages:fetch`, and `POST /v1/topics/{topic}/messages:read`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,10 @@ use super::context::{RequestContext, entry_work, next_request_number, offload_if
 use super::decoder::BatchDecoder;
 use super::{payloads, share};
 use crate::reservation::Reservation;
-use crate::service::{Delivery, FetchParameters};
+use crate::service::{Delivery, FetchParameters, NextRecords, ReadPosition};
+
+/// Once this many sources of withheld partitions have messages for a reader, the others are left to its later fetches.
+const SEARCHED_SOURCES_MAX: usize = 16;
 
 /// Maximum wait for a member without partitions, because it may receive an assignment meanwhile.
 const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
@@ -103,7 +105,7 @@ pub(super) async fn fetch(
         }
     }
     if request.fence.is_none()
-        && withhold_undrained(context, group, &request, &committed, &mut planned).await
+        && withhold_undrained(context, &request, &committed, &mut planned).await
     {
         wait_until = wait_until.min(context.shard.now().monotonic.plus_ms(DRAINING_WAIT_MS));
     }
@@ -203,17 +205,23 @@ async fn respond(context: &mut RequestContext, read: ReadResult) -> HttpResponse
 /// The coordinator does this for members.
 async fn withhold_undrained(
     context: &RequestContext,
-    group: &str,
     request: &FetchRequest,
     committed: &BTreeMap<TopicPartition, Offset>,
     planned: &mut Vec<PlannedFetch>,
 ) -> bool {
     let mut added = AddedPartitions::find(context, request, committed, &BTreeMap::new()).await;
-    if !added.withheld.is_empty()
-        && let Ok(progress) = context.service.group_progress(group).await
-        && !progress.gaps.is_empty()
-    {
-        added = AddedPartitions::find(context, request, committed, &progress.gaps).await;
+    if !added.unfinished.is_empty() {
+        let position = |(partition, offset)| ReadPosition {
+            partition,
+            offset,
+            isolation: request.isolation,
+        };
+        let positions = Vec::from_iter(added.unfinished.into_iter().map(position));
+        let service = &context.service;
+        let found = service
+            .next_messages(&positions, SEARCHED_SOURCES_MAX)
+            .await;
+        added = AddedPartitions::find(context, request, committed, &found).await;
     }
     let count = planned.len();
     planned.retain_mut(|part| {
@@ -230,17 +238,20 @@ async fn withhold_undrained(
 struct AddedPartitions {
     withheld: BTreeSet<TopicPartition>,
     from_earliest: BTreeSet<TopicPartition>,
+    /// The reader's position in each source that it has not read up to a cutover offset.
+    unfinished: BTreeMap<PartitionId, Offset>,
 }
 
 impl AddedPartitions {
-    /// `gaps` are offsets without a record to process.
+    /// `found` has the next records of sources, up to which the reader has nothing to process.
     async fn find(
         context: &RequestContext,
         request: &FetchRequest,
         committed: &BTreeMap<TopicPartition, Offset>,
-        gaps: &BTreeMap<PartitionId, Range<Offset>>,
+        found: &NextRecords,
     ) -> Self {
         let (mut withheld, mut from_earliest) = (BTreeSet::new(), BTreeSet::new());
+        let mut unfinished = BTreeMap::new();
         for name in &request.topics {
             consume_budget().await;
             // The read reports a deleted topic.
@@ -263,15 +274,21 @@ impl AddedPartitions {
                         Offset(u64::MAX)
                     }
                 };
-                let undrained = map.undrained(|index| {
-                    let position = position(index).unwrap_or(unread(index));
-                    let id = PartitionId {
-                        topic: topic.id,
-                        partition: PartitionIndex(index),
-                    };
-                    let gap = gaps.get(&id).filter(|gap| gap.contains(&position));
-                    gap.map_or(position, |gap| gap.end)
-                });
+                let id = |index| PartitionId {
+                    topic: topic.id,
+                    partition: PartitionIndex(index),
+                };
+                let finished = |index| match found.get(&id(index)) {
+                    Some(next) => next.offset,
+                    None => position(index).unwrap_or(unread(index)),
+                };
+                let undrained = map.undrained(finished);
+                for (source, cutover) in undrained.iter().flat_map(|index| map.sources(*index)) {
+                    let offset = finished(source);
+                    if cutover.is_some_and(|cutover| offset < cutover) {
+                        unfinished.insert(id(source), offset);
+                    }
+                }
                 withheld.extend(undrained.into_iter().map(key));
                 from_earliest.extend(indexes.filter(|index| reads_all(*index)).map(key));
             });
@@ -279,6 +296,7 @@ impl AddedPartitions {
         Self {
             withheld,
             from_earliest,
+            unfinished,
         }
     }
 }

@@ -331,8 +331,10 @@ impl Service {
             Request::Share(log, action) => return self.authorize_share_action(log.topic, action),
             Request::Group(request) => return self.authorize_group_request(request),
             Request::Object(_, action) => return self.authorize_object_action(action),
-            // Brokers send this request without a principal.
-            Request::ReferenceBounds(_) => return Err(Rejection::ClusterAuthorizationFailed(None)),
+            // Brokers send these requests without a principal.
+            Request::ReferenceBounds(_) | Request::FindRecords(_) => {
+                return Err(Rejection::ClusterAuthorizationFailed(None));
+            }
         };
         self.authorize_topic(access, partition.topic)
     }

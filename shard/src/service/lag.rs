@@ -1,64 +1,61 @@
 //! The inputs of a group's lag, other than its committed offsets.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use corelog_batch::{BatchHeader, batches, decompress, record_refs};
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::lag::LagSeries;
 use corelog_engine::metadata::FeatureLevel;
+use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, Scanner, search_read};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Fetch, FetchPartition, Fetched, Request, Response};
+use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
 use corelog_engine::share::{DescribeShare, ShareStatus, SubscriptionKind};
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::transaction::Isolation;
 use corelog_runtime::channel::reply;
-use corelog_runtime::{spawn_local, timeout};
+use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::timeout;
 
 use super::Service;
-use super::routing::fan_out;
-use crate::forwarding::Origin;
+use crate::forwarding::{Origin, Owner};
 use crate::mesh::ToCore;
+use crate::reservation::Pool;
 
 /// Rates are unknown if the core that keeps the history does not respond within this time.
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of reads that search one partition for its next message, and their size after the first, in bytes.
-const SEARCH_READS_MAX: usize = 64;
-const SEARCH_READ_BYTES: usize = 512 << 10;
+/// The size of the first read of a search, in bytes. Most positions have a message or a single marker.
+const FIRST_READ_BYTES: usize = 4 << 10;
 
-/// The partitions that are searched at the same time. The size of a batch is unknown until it is in memory.
-const SEARCHES_MAX: usize = 4;
+/// The smallest size of its later reads, in bytes.
+const LATER_READ_BYTES_MIN: usize = 64 << 10;
 
-/// The searches of one call stop skipping batches after this many bytes.
-const SKIPPED_BYTES_MAX: usize = 32 << 20;
+/// Maximum number of partitions that are read at the same time.
+const READS_MAX: usize = SEARCH_BYTES_MAX / FIRST_READ_BYTES;
 
-/// The searches of one call end after this time.
+/// Maximum number of partitions in one request to a core.
+const REQUEST_PARTITIONS_MAX: usize = 1_024;
+
+/// Maximum number of those requests in flight.
+const REQUESTS_MAX: usize = 128;
+
+/// The searches of one call end after this time. The leaders keep the results, so the next call continues there.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The position from which a group reads a partition.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPosition {
     /// The partition.
     pub partition: PartitionId,
-    /// A retained offset below the high watermark.
+    /// An offset below the high watermark.
     pub offset: Offset,
     /// The records that the group receives.
     pub isolation: Isolation,
 }
 
-/// What follows the markers and the aborted or compacted records at a [`ReadPosition`].
-#[derive(Clone, Copy, Debug)]
-pub struct NextMessage {
-    /// The group has nothing to receive below this offset.
-    pub offset: Offset,
-    /// The first timestamp of the next batch with messages, or `None` if no such batch was found.
-    pub timestamp_ms: Option<i64>,
-}
+/// What follows the markers and the aborted, compacted or deleted records at each [`ReadPosition`].
+pub type NextRecords = BTreeMap<PartitionId, NextRecord>;
 
 /// The state of a group's retry logs, by source partition.
 pub type ShareStatuses = BTreeMap<PartitionId, (SubscriptionKind, Result<ShareStatus, Rejection>)>;
@@ -109,126 +106,143 @@ impl Service {
 
     /// Finds the next message at each position, in order, until `found_max` partitions have one. The lag of a group with
     /// nothing left to receive is therefore exact, and a backlog costs few reads. Partitions that cannot be read are omitted.
+    /// All positions must belong to one tenant.
     ///
     /// The principal needs no read access, because the records stay in the broker.
-    pub async fn next_messages(
-        &self,
-        positions: &[ReadPosition],
-        found_max: usize,
-    ) -> BTreeMap<PartitionId, NextMessage> {
-        let (mut results, mut found) = (BTreeMap::new(), 0);
-        let skipped = Rc::new(Cell::new(0));
+    pub async fn next_messages(&self, positions: &[ReadPosition], found_max: usize) -> NextRecords {
+        let mut results = NextRecords::new();
         let search_all = async {
-            for chunk in positions.chunks(SEARCHES_MAX) {
-                let searches = fan_out(SEARCHES_MAX, chunk, |&position| {
-                    let (service, skipped) = (self.clone(), Rc::clone(&skipped));
-                    spawn_local(async move { service.next_message(position, &skipped).await })
-                });
-                for (position, next) in chunk.iter().zip(searches.await) {
-                    found += usize::from(next.is_none_or(|next| next.timestamp_ms.is_some()));
-                    results.extend(next.map(|next| (position.partition, next)));
-                }
-                if found >= found_max || skipped.get() >= SKIPPED_BYTES_MAX {
-                    return;
-                }
+            // The leaders first answer from memory, unless all partitions would be read anyway.
+            let unknown = if positions.len() > found_max {
+                self.search(positions, 0, &mut results).await
+            } else {
+                positions.to_vec()
+            };
+            let (mut rest, mut found) = (unknown.as_slice(), 0);
+            let mut count = found_max.min(READS_MAX);
+            while !rest.is_empty() && found < found_max {
+                let (chunk, later) = rest.split_at(count.min(rest.len()));
+                self.search_to_end(chunk, &mut results).await;
+                let timestamps = chunk
+                    .iter()
+                    .filter_map(|position| results.get(&position.partition)?.timestamp_ms);
+                found += timestamps.count();
+                rest = later;
+                count = READS_MAX.min(2 * count);
             }
         };
         timeout(SEARCH_TIMEOUT, search_all).await;
         results
     }
 
-    async fn next_message(
+    /// Repeats the searches while any of them advances. A leader reads nothing while the tenant has no memory left.
+    async fn search_to_end(&self, positions: &[ReadPosition], results: &mut NextRecords) {
+        let mut unfinished = self.search(positions, FIRST_READ_BYTES, results).await;
+        while !unfinished.is_empty() {
+            let bytes_max = LATER_READ_BYTES_MIN.max(SEARCH_BYTES_MAX / unfinished.len());
+            let remaining = self.search(&unfinished, bytes_max, results).await;
+            if remaining == unfinished {
+                return;
+            }
+            unfinished = remaining;
+        }
+    }
+
+    /// Asks the leaders to read up to `bytes_max` at each position. Returns the positions at which to continue.
+    async fn search(
         &self,
-        mut position: ReadPosition,
-        skipped: &Cell<usize>,
-    ) -> Option<NextMessage> {
-        // Most positions have a message, which the first batch proves.
-        let mut bytes_max = 1;
-        for _ in 0..SEARCH_READS_MAX {
-            let fetched = self.fetch_as_broker(position, bytes_max).await?;
-            let mut visibility = fetched.visibility();
-            for batch in fetched.batches.iter().cloned().flat_map(batches) {
-                let (header, batch) = batch.ok()?;
-                if visibility.is_visible(&header, &batch)
-                    && has_record_from(&header, &batch, position.offset)
-                {
-                    let timestamp_ms = if header.attributes.is_log_append_time() {
-                        header.max_timestamp_ms
-                    } else {
-                        header.base_timestamp_ms
-                    };
-                    return Some(NextMessage {
-                        offset: position.offset,
-                        timestamp_ms: Some(timestamp_ms),
-                    });
-                }
-                position.offset = Offset::from_wire(header.next_offset())?.max(position.offset);
-                skipped.set(skipped.get() + batch.len());
-            }
-            if fetched.batches.is_empty()
-                || position.offset >= fetched.high_watermark
-                || skipped.get() >= SKIPPED_BYTES_MAX
-            {
-                break;
-            }
-            bytes_max = SEARCH_READ_BYTES;
-        }
-        Some(NextMessage {
-            offset: position.offset,
-            timestamp_ms: None,
-        })
-    }
-
-    async fn fetch_as_broker(&self, position: ReadPosition, bytes_max: usize) -> Option<Fetched> {
-        let ReadPosition {
-            partition,
-            offset,
-            isolation,
-        } = position;
-        if !self.permits_topic(TopicAccess::Describe, partition.topic) {
-            return None;
-        }
-        let origin = self.shard.image(|image| {
-            image.require_feature_level(FeatureLevel::DELIVERY).ok()?;
-            Some(Origin::Broker(
-                Share::of_topic(image, partition.topic).tenant,
-            ))
-        })?;
-        let fetch = Request::Fetch(Fetch {
-            partitions: vec![FetchPartition {
-                partition,
-                offset,
-                bytes_max,
-                leader_epoch: None,
-                last_fetched_epoch: None,
-            }],
-            bytes_min: 0,
-            bytes_max,
-            wait_until: self.shard.now().monotonic,
-            client_zone: None,
-            isolation,
-            reader: None,
-        });
-        let Ok(Response::Fetched(mut fetched)) = self
-            .shard
-            .send_from(origin, self.route(partition).ok()?, fetch)
-            .await
-        else {
-            return None;
+        positions: &[ReadPosition],
+        bytes_max: usize,
+        results: &mut NextRecords,
+    ) -> Vec<ReadPosition> {
+        let Some(first) = positions.first() else {
+            return Vec::new();
         };
-        fetched.pop()?.result.ok()
+        let (tenant, level) = self.shard.image(|image| {
+            let share = Share::of_topic(image, first.partition.topic);
+            (share.tenant, image.feature_level())
+        });
+        let mut reads = self.plan_reads(positions, bytes_max).await.into_iter();
+        if level >= FeatureLevel::KEY_ORDER {
+            while !reads.as_slice().is_empty() {
+                let send = |(owner, fetch)| {
+                    let request = Request::FindRecords(fetch);
+                    self.shard.send_from(Origin::Broker(tenant), owner, request)
+                };
+                let in_flight = Vec::from_iter(reads.by_ref().take(REQUESTS_MAX).map(send));
+                for pending in in_flight {
+                    consume_budget().await;
+                    if let Ok(Response::RecordsFound(found)) = pending.await {
+                        results.extend(found.into_iter().map(|next| (next.partition, next)));
+                    }
+                }
+            }
+        } else if level >= FeatureLevel::DELIVERY {
+            for (owner, fetch) in reads {
+                self.search_by_fetching(tenant, owner, fetch, results).await;
+            }
+        }
+        let unfinished = positions.iter().filter_map(|position| {
+            let next = results.get(&position.partition)?;
+            (!next.is_final).then_some(ReadPosition {
+                offset: next.offset,
+                ..*position
+            })
+        });
+        unfinished.collect()
     }
-}
 
-/// Whether a batch has a record at or after `offset`. Compaction may have removed its last ones.
-fn has_record_from(header: &BatchHeader, batch: &Bytes, offset: Offset) -> bool {
-    let is_complete = header.record_count > header.last_offset_delta;
-    if header.record_count == 0 || is_complete || offset.to_wire() <= header.base_offset {
-        return header.record_count > 0;
+    /// Groups the positions by the core that leads them.
+    async fn plan_reads(
+        &self,
+        positions: &[ReadPosition],
+        bytes_max: usize,
+    ) -> Vec<(Owner, Fetch)> {
+        let mut by_core = BTreeMap::<(Owner, Isolation), Vec<FetchPartition>>::new();
+        for position in positions {
+            consume_budget().await;
+            if self.permits_topic(TopicAccess::Describe, position.partition.topic)
+                && let Ok(owner) = self.route(position.partition)
+            {
+                let entries = by_core.entry((owner, position.isolation)).or_default();
+                entries.push(FetchPartition {
+                    partition: position.partition,
+                    offset: position.offset,
+                    bytes_max,
+                    leader_epoch: None,
+                    last_fetched_epoch: None,
+                });
+            }
+        }
+        let (now, mut reads) = (self.shard.now().monotonic, Vec::new());
+        for ((owner, isolation), entries) in by_core {
+            for chunk in entries.chunks(REQUEST_PARTITIONS_MAX) {
+                reads.push((owner, search_read(chunk.to_vec(), isolation, now)));
+            }
+        }
+        reads
     }
-    let Ok(body) = decompress(batch, SEARCH_READ_BYTES) else {
-        return true;
-    };
-    let mut records = record_refs(header, &body).map_while(Result::ok);
-    records.any(|record| record.offset(header) >= offset.to_wire())
+
+    /// Scans the batches on this core, because a leader may not support searches below feature level 10.
+    async fn search_by_fetching(
+        &self,
+        tenant: TenantId,
+        owner: Owner,
+        fetch: Fetch,
+        results: &mut NextRecords,
+    ) {
+        let _reservation = self.shard.reserve(Pool::Responses, SEARCH_BYTES_MAX).await;
+        let request = Request::Fetch(fetch.clone());
+        let pending = self.shard.send_from(Origin::Broker(tenant), owner, request);
+        let Ok(Response::Fetched(parts)) = pending.await else {
+            return;
+        };
+        let mut scanner = Scanner::new(fetch.isolation);
+        for (requested, part) in fetch.partitions.iter().zip(parts) {
+            if let Ok(fetched) = part.result {
+                let next = scanner.next_record(requested, &fetched);
+                results.insert(next.partition, next);
+            }
+        }
+    }
 }

@@ -59,7 +59,7 @@ use crate::shard::Shard;
 
 pub use self::fetch::{Delivery, FetchParameters};
 pub use self::groups::Positions;
-pub use self::lag::{ReadPosition, ShareStatuses};
+pub use self::lag::{NextRecords, ReadPosition, ShareStatuses};
 pub use self::produce::{PendingPublish, Produce};
 pub use self::routing::{IN_FLIGHT_REQUESTS_MAX, Routing};
 pub use self::share_fetch::{Leases, ShareFetchParameters};

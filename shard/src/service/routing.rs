@@ -300,6 +300,7 @@ fn is_read_only(request: &Request) -> bool {
         Request::Fetch(_)
         | Request::FindOffset(_)
         | Request::FindEpochEnd(_)
+        | Request::FindRecords(_)
         | Request::DescribePartition(_)
         | Request::DescribeReplicas(_)
         | Request::ReferenceBounds(_)

@@ -168,3 +168,39 @@ fn group_with_only_markers_and_aborted_records_left_has_no_lag() {
         assert!(group == "consumer" || lags.eq([lag]), "{described:?}");
     }
 }
+
+#[test]
+fn partitions_that_end_in_markers_are_read_only_once_for_the_lag() {
+    const PARTITIONS: usize = 300;
+    let fixture = Fixture::standalone();
+    fixture.create_topic("wide", PARTITIONS, json!({}));
+    let message = |index| json!({ "topic": "wide", "partition": index, "payload": "1" });
+    let messages = Vec::from_iter((0..PARTITIONS).map(message));
+    fixture.post("/v1/transactions/wide", json!({ "messages": messages }));
+    let offset = |index| json!({ "topic": "wide", "partition": index, "offset": 1 });
+    let offsets = Vec::from_iter((0..PARTITIONS).map(offset));
+    fixture.post("/v1/groups/g/offsets:commit", json!({ "offsets": offsets }));
+    wait::until("the group has no lag", || {
+        let group = fixture.get("/v1/groups/g");
+        let has_marker = |index: usize| group["partitions"][index]["high_watermark"] == 2;
+        (0..PARTITIONS).all(has_marker) && group["lag_records"] == 0
+    });
+
+    let reads = || -> u64 {
+        let mut http = fixture.broker().http().unwrap();
+        let response = http.request("GET", "/metrics", b"").unwrap();
+        let metrics = String::from_utf8_lossy(&response.body);
+        let series = metrics.lines().filter(|line| {
+            line.starts_with("corelog_cache_hits_total")
+                || line.starts_with("corelog_disk_reads_total")
+        });
+        let values = series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+        values.sum()
+    };
+    let before = reads();
+    assert!(before >= PARTITIONS as u64);
+    wait::until("the group still has no lag", || {
+        fixture.get("/v1/groups/g")["lag_records"] == 0
+    });
+    assert_eq!(reads(), before);
+}

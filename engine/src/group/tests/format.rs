@@ -51,6 +51,7 @@ fn records_round_trip() {
         Key::Group(GroupId::new(TenantId(1), "g")),
         Key::Offset(GroupId::new(TenantId(300), "g"), partition(3, 0)),
         Key::Generation(GroupId::new(TenantId(u32::MAX), "g")),
+        Key::Starts(GroupId::new(TenantId(7), "g")),
         Key::Topic(topic_id(9)),
         Key::SnapshotBegin,
         Key::SnapshotEnd,

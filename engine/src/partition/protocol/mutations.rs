@@ -222,6 +222,10 @@ pub enum Rule {
     GapFinished,
     /// A group that starts at the end of a source gets its added partitions from their end. If broken, it gets them late and in full.
     StartAtEndNoticed,
+    /// The age of a member's offset lookup is compared on the leader's clock. If broken, clock drift hides the lookup.
+    StartTimedByLeader,
+    /// A start at the end of a partition is stored before the group commits. If broken, a new coordinator does not know it.
+    StartStored,
     /// After a cutover, a source rejects the moved keys. If broken, it appends them.
     MovedKeyRejected,
     /// A batch on which the candidate partitioners differ is appended once they are narrowed. If broken, it is appended at once.
@@ -242,7 +246,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 103] = [
+    pub const ALL: [Self; 105] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -338,6 +342,8 @@ impl Rule {
         Self::TombstoneDelivered,
         Self::GapFinished,
         Self::StartAtEndNoticed,
+        Self::StartTimedByLeader,
+        Self::StartStored,
         Self::MovedKeyRejected,
         Self::NarrowedBeforeAppend,
         Self::DeadLetterPlaced,

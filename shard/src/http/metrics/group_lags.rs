@@ -151,7 +151,11 @@ impl Series {
             (self.metrics.bytes, self.metrics.retention_percent) = (0, 0);
         }
         let mut largest = self.cursors.iter().take(AGE_LOOKUPS_MAX);
-        if !largest.all(|cursor| found.contains_key(&cursor.partition)) {
+        let is_known = |cursor: &Cursor| {
+            let next = found.get(&cursor.partition);
+            next.is_some_and(|next| next.is_final)
+        };
+        if !largest.all(is_known) {
             return None;
         }
         let mut age_ms = 0;

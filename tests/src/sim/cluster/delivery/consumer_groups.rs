@@ -100,31 +100,57 @@ impl World {
         {
             self.trace.cover("group that commits its last record");
         }
-        // The coordinator compares its own measure of a few seconds with that of the partition's leader. If they
-        // differ by more than half a second, the group has to commit.
-        let mut rates = self.plan.clock_rates_ppm.iter();
-        if rates.all(|rate| rate.abs_diff(1_000_000) < 10_000)
-            && let Some(positions) = self.run_newcomer("latecomer", Self::start_at_end)?
-        {
+        if let Some(mut member) = self.run_newcomer("latecomer", Self::start_at_end)? {
             self.trace.cover("group that starts at the end");
-            for (id, position) in positions {
+            for (&id, &position) in &member.positions {
                 let end = self.invariants.committed_end(id);
                 ensure(position == end, NO_HISTORY, || {
                     format!("the group starts {id} at {position}, which ends at {end}")
                 })?;
+            }
+            if let Err(Interruption::Violation(violation)) = self.check_starts_survive(&mut member)
+            {
+                return Err(violation);
             }
         }
         self.plan.lost_response_one_in = lost_response_one_in;
         Ok(())
     }
 
-    /// Runs a member until it has all partitions, and returns its positions. Returns `None` if a request has failed
+    /// Checks that a new coordinator knows where a member that has committed nothing has started.
+    fn check_starts_survive(&mut self, member: &mut Newcomer) -> Result<(), Interruption> {
+        // Every quorum needs the other brokers once one has been removed.
+        let mut brokers = self.broker_ids().into_iter();
+        if !brokers.all(|id| self.broker(id).is_up()) {
+            return Ok(());
+        }
+        self.run_for_ms(3_000)?;
+        let image = &self.consensus.image;
+        let coordinator = image.group_coordinator(member.name);
+        let coordinator = coordinator.and_then(|id| image.partition(id));
+        let broker = coordinator.ok_or(Interruption::FailedRequest)?.leader;
+        self.must_be_available = false;
+        self.kill(broker);
+        self.await_convergence()?;
+        // The heartbeat fails if the session has expired, which also ends the starts.
+        self.advance_newcomer(member, &[], Self::start_at_end)?;
+        for (&id, &position) in &member.positions {
+            let stored = self.newcomer_offset(member, id)?;
+            ensure(stored == Some(position), NO_HISTORY, || {
+                format!("the group started {id} at {position}, and now starts at {stored:?}")
+            })?;
+        }
+        self.trace.cover("start at the end after a failover");
+        Ok(())
+    }
+
+    /// Runs a member until it has all partitions. Returns `None` if a request has failed
     /// or a leader has changed, after which a group may have to commit again.
     fn run_newcomer(
         &mut self,
         name: &'static str,
         start: Start,
-    ) -> Result<Option<BTreeMap<PartitionId, u64>>, Violation> {
+    ) -> Result<Option<Newcomer>, Violation> {
         let mut member = Newcomer {
             name,
             epoch: MemberHeartbeat::JOIN,
@@ -150,7 +176,7 @@ impl World {
                 self.slot_map()
             )
         })?;
-        Ok(Some(member.positions))
+        Ok(Some(member))
     }
 
     fn leader_epochs(&self) -> Vec<LeaderEpoch> {
@@ -248,8 +274,11 @@ impl World {
         }
     }
 
-    /// Starts to read as a consumer with `auto.offset.reset=latest` does, and commits nothing.
-    fn start_at_end(&mut self, member: &Newcomer, id: PartitionId) -> Result<u64, Interruption> {
+    fn newcomer_offset(
+        &mut self,
+        member: &Newcomer,
+        id: PartitionId,
+    ) -> Result<Option<u64>, Interruption> {
         let fetch_offsets = GroupAction::FetchOffsets(OffsetFetch {
             fence: None,
             partitions: Some(vec![id]),
@@ -258,10 +287,13 @@ impl World {
         let GroupResponse::Offsets(offsets) = self.ask_coordinator(member, fetch_offsets)? else {
             return Err(Interruption::FailedRequest);
         };
-        if let Some(offset) = offsets
-            .first()
-            .and_then(|stored| u64::try_from(stored.offset.0).ok())
-        {
+        let stored = offsets.first();
+        Ok(stored.and_then(|stored| u64::try_from(stored.offset.0).ok()))
+    }
+
+    /// Starts to read as a consumer with `auto.offset.reset=latest` does, and commits nothing.
+    fn start_at_end(&mut self, member: &Newcomer, id: PartitionId) -> Result<u64, Interruption> {
+        if let Some(offset) = self.newcomer_offset(member, id)? {
             return Ok(offset);
         }
         let reader = Some(ReaderId::of_member(member.name));
