@@ -33,6 +33,7 @@ enum Runs {
     GrownGroups,
     Tiering,
     Payloads,
+    CompactedPayloads,
     Transactions,
     /// A scenario, for a violation that random runs rarely cause.
     Scripted(&'static str),
@@ -181,6 +182,9 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::TailFlushedFirst | Rule::FlushedBeforeRetired => (STORED, Replicated),
         Rule::RecordsCanceled => (STORED, Scripted("journaled-tail-is-truncated")),
         Rule::LeasedMessageCopied => (delivery::NACKS, Scripted("nack-after-deletion")),
+        Rule::InheritedLeaseCopied => (delivery::NACKS, Scripted("nack-after-deletion")),
+        Rule::DelaysBacklogged => (delivery::STARVATION, Scripted("delays-of-one-key")),
+        Rule::DuplicateNeedsNoPin => (transactions::KEPT_SEQUENCES, Runs::CompactedPayloads),
         Rule::LostNackReported => (delivery::NACKS, Scripted("nack-after-deletion")),
         Rule::IdleExpiryCounted => (delivery::LOSSES, Scripted("deletion-without-workers")),
         Rule::DelayWithinRetention => (delivery::DELAYS, Scripted("delay-beyond-retention")),
@@ -243,6 +247,7 @@ fn is_detected(rule: Rule) -> bool {
                 Feature::DeleteRecords,
             ],
         ),
+        Runs::CompactedPayloads => combined(&[Feature::Payloads, Feature::Compaction], &[]),
         Transactions => combined(
             &[Feature::Transactions],
             &[Feature::ConsumerGroups, Feature::Compaction],

@@ -84,8 +84,9 @@ function PausedKeys({ group, topic, onRedrive }) {
       <button class="caution" onClick=${() => setSkipped(it)}>Skip…</button>
     </div>
   `;
-  const state = ({ waits_for, retry_at_ms }) => {
+  const state = ({ waits_for, retry_at_ms, error_class }) => {
     if (waits_for) return `held for partition ${waits_for.partition}, offset ${format.offset(waits_for.offset)}`;
+    if (!error_class) return `delayed until ${format.clock(Number(retry_at_ms))}`;
     return retry_at_ms === null ? "dead-lettered" : `retry at ${format.clock(Number(retry_at_ms))}`;
   };
   const columns = [
@@ -95,12 +96,12 @@ function PausedKeys({ group, topic, onRedrive }) {
     ["Attempts", (it) => it.attempts, "number"],
     ["Waiting", (it) => format.count(it.waiting), "number"],
     ["State", state, "nowrap"],
-    ["Last error", (key) => (key.waits_for ? "–" : failure(key)), "preview"],
+    ["Last error", (key) => (key.error_class ? failure(key) : "–"), "preview"],
     ["Actions", (key) => (key.waits_for ? "–" : actions(key)), "number"],
   ];
   const rowKey = (it) => `${it.partition}/${it.offset}`;
   return html`
-    <${Card} title="Paused keys" note="Later messages of these keys wait for the failed one">
+    <${Card} title="Paused keys" note="Later messages of these keys wait for a failed or delayed one">
       <${Loaded} poll=${poll}>
         ${({ paused }) => html`<${Table} columns=${columns} rows=${paused} rowKey=${rowKey} empty="No key is paused." />`}
       <//>

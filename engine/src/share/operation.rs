@@ -48,6 +48,10 @@ pub struct Skip(pub Option<ByteVec>);
 #[derive(Debug)]
 pub struct ResetShare(pub Offset);
 
+/// See [`ShareAction::RecheckSources`].
+#[derive(Debug)]
+pub struct RecheckSources;
+
 /// See [`ShareAction::FindRedriven`].
 #[derive(Debug)]
 pub struct FindRedriven(pub Vec<u64>);
@@ -88,6 +92,8 @@ share_operations! {
     Skip => Offset, |it| ShareAction::Skip(it.0),
         ShareResponse::Skipped(offset) => offset;
     ResetShare => (), |it| ShareAction::Reset(it.0),
+        ShareResponse::Done => ();
+    RecheckSources => (), |_| ShareAction::RecheckSources,
         ShareResponse::Done => ();
     FindRedriven => Vec<u64>, |it| ShareAction::FindRedriven(it.0),
         ShareResponse::Redriven(sequences) => sequences;

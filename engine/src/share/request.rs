@@ -177,7 +177,7 @@ pub enum ShareAction {
     /// Lists paused keys by the offset of their failed message: from this offset, at most this many.
     #[n(3)]
     ListPaused(#[n(0)] Offset, #[n(1)] u32),
-    /// Gives up the failed message that blocks this key, or the partition if it is `None`.
+    /// Gives up the failed or delayed message that blocks this key, or the partition if it is `None`.
     #[n(4)]
     Skip(#[n(0)] Option<ByteVec>),
     /// Restarts delivery at an offset, which voids leases, parked messages and pauses.
@@ -199,6 +199,9 @@ pub enum ShareAction {
     /// Finds the keys that an added partition must hold. Only for brokers, from feature level 10.
     #[n(10)]
     FindUnfinished(#[n(0)] KeyQuery),
+    /// Makes an added partition wait for its sources again, because one of them was reset. From feature level 10.
+    #[n(13)]
+    RecheckSources,
     /// Leases nothing to a worker, because another retry log of the group has a suspect for it. `None`
     /// cancels that log's reservation. Only for brokers, from feature level 10.
     #[n(16)]
@@ -363,7 +366,7 @@ pub enum ShareResponse {
     /// Response to `Settle`, with one result per settlement, and to `DeadLetter`.
     #[n(0)]
     Settled(#[n(0)] Vec<Result<Settled, Rejection>>),
-    /// Response to `EndSession` and `Reset`.
+    /// Response to `EndSession`, `Reset` and `RecheckSources`.
     #[n(1)]
     Done,
     /// Response to `Describe`.
@@ -567,7 +570,7 @@ pub struct RedriveProgress {
     pub expired: BTreeMap<PartitionIndex, u64>,
 }
 
-/// A key or partition that is blocked by a failed message, or a key that is held for an earlier partition.
+/// A key or partition that is blocked by a failed or delayed message, or a key that is held for an earlier partition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PausedKey {
     /// The key of the failed message. A long key is truncated.
@@ -579,7 +582,7 @@ pub struct PausedKey {
     /// When the pause began, in milliseconds since the Unix epoch.
     #[n(2)]
     pub since_ms: u64,
-    /// The number of attempts.
+    /// The number of attempts. If it is 0, the message has not failed, and the fields that describe its error are unused.
     #[n(3)]
     pub attempts: u32,
     /// The class of the last error.

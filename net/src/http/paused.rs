@@ -126,7 +126,7 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
             message_key_base64,
             since_ms: it.since_ms,
             attempts: it.attempts,
-            error_class: it.waits_for.is_none().then(|| it.error_class.name()),
+            error_class: (it.attempts > 0).then(|| it.error_class.name()),
             error: &it.error,
             waiting: it.waiting,
             retry_at_ms: it.retry_at_ms,

@@ -6,15 +6,16 @@
 //! 2. Requests reach the log's leader on any broker, because clients cannot see retry logs.
 //! 3. Neither a quota nor the disk level applies to an operation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    Holder, Outcome, RECEIPT_BYTES, Receipt, ResetShare, Settle, Settled, Settlement, ShareAction,
-    ShareOperation, ShareResponse, SubscriptionKind,
+    Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle, Settled,
+    Settlement, ShareAction, ShareOperation, ShareResponse, SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::sleep;
@@ -125,7 +126,8 @@ impl Service {
 
     /// Restarts the retry logs of `topic` at `offsets`, and returns the error of each partition that failed.
     ///
-    /// An added partition asks its sources for their unfinished keys, so it is reset only after all older partitions.
+    /// An added partition asks its sources for their unfinished keys, so it is reset only after all older partitions. One that
+    /// is not reset asks them again.
     pub async fn reset_shares(
         &self,
         topic: TopicId,
@@ -155,6 +157,16 @@ impl Service {
             let results = partitions.into_iter().zip(self.call_shares(resets).await);
             errors
                 .extend(results.filter_map(|(partition, result)| Some((partition, result.err()?))));
+        }
+        let dependents = self
+            .shard
+            .image(|image| dependent_logs(image, topic, offsets));
+        let rechecks = Vec::from_iter(dependents.into_iter().map(|log| (log, RecheckSources)));
+        let results = self.call_shares(rechecks).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            for &partition in offsets.keys() {
+                errors.entry(partition).or_insert(error);
+            }
         }
         errors
     }
@@ -289,6 +301,7 @@ impl Service {
             | ShareAction::EndSession(..)
             | ShareAction::Skip(_)
             | ShareAction::Reset(_)
+            | ShareAction::RecheckSources
             | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
             // Brokers send these actions without a principal.
             ShareAction::FindHeld(_)
@@ -342,4 +355,35 @@ impl Service {
                 None => log.to_string(),
             })
     }
+}
+
+/// The other retry logs of `topic` whose messages must follow those of the partitions in `reset`.
+fn dependent_logs(
+    image: &Image,
+    topic: TopicId,
+    reset: &BTreeMap<PartitionIndex, Offset>,
+) -> Vec<PartitionId> {
+    let policy = image.retry_policy(topic);
+    let is_ordered = policy.is_some_and(|policy| policy.contract.is_ordered());
+    if !is_ordered || image.feature_level() < FeatureLevel::KEY_ORDER {
+        return Vec::new();
+    }
+    let subscription = image.subscription(topic);
+    let map = subscription.and_then(|subscription| image.slot_map(subscription.source));
+    let (Some(map), Some(logs)) = (map, image.topic(topic)) else {
+        return Vec::new();
+    };
+    let mut affected = BTreeSet::from_iter(reset.keys().map(|partition| partition.get()));
+    let mut dependents = Vec::new();
+    // A source has a lower index than its new partitions.
+    for (log, _) in logs.iter() {
+        let index = log.partition.get();
+        let follows = map
+            .sources(index)
+            .any(|(source, _)| affected.contains(&source));
+        if follows && affected.insert(index) {
+            dependents.push(log);
+        }
+    }
+    dependents
 }

@@ -55,7 +55,7 @@ pub struct SettingsArguments {
     connection: ConnectionArguments,
 }
 
-/// Lists the keys and partitions that wait for a failed message.
+/// Lists the keys and partitions that wait for a failed or delayed message.
 pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), Failure> {
     let (path, query) = (
         group_path(&arguments.group, "/paused-keys"),
@@ -83,7 +83,11 @@ pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), 
                     Value::Null => cell("dead-lettered").with_severity(Severity::Bad),
                     at_ms => time_cell(at_ms),
                 },
-                error_cell(&entry["error"]),
+                if source.is_null() && entry["attempts"] == 0 {
+                    cell("(delayed)")
+                } else {
+                    error_cell(&entry["error"])
+                },
             ]
         });
         Table::new(
@@ -102,7 +106,7 @@ pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), 
     })
 }
 
-/// Gives up the failed message of a paused key or partition.
+/// Gives up the failed or delayed message of a paused key or partition.
 pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
     let SubscriptionArguments {
         group,

@@ -260,6 +260,7 @@ fn format_description(description: &GroupDescription) -> String {
     text.extend(tables.iter().map(|table| format!("\n\n{table}")));
     text.extend(shadow_notes(positions));
     text.extend(positions.iter().filter_map(share_wait_note));
+    text.extend(positions.iter().filter_map(share_loss_note));
     if !details.withheld.is_empty() {
         text.push('\n');
         text.extend(details.withheld.iter().map(withheld_note));
@@ -320,6 +321,19 @@ fn share_wait_note(position: &PartitionPosition) -> Option<String> {
     Some(format!(
         "\n\n{topic}/{partition} holds {} with unfinished messages in an earlier partition. See `corelog group paused`.",
         pluralize(held, "key", "keys")
+    ))
+}
+
+/// Says how many messages of a partition a share group has lost.
+fn share_loss_note(position: &PartitionPosition) -> Option<String> {
+    let lost = position.share["expired"]
+        .as_u64()
+        .filter(|count| *count > 0)?;
+    Some(format!(
+        "\n\n{}/{} has lost {}, which the topic removed before the group had finished.",
+        position.topic,
+        position.partition,
+        pluralize(lost, "message", "messages")
     ))
 }
 

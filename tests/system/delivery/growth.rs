@@ -119,6 +119,12 @@ fn only_unfinished_keys_wait(mut fixture: Fixture, fail: fn(&mut Fixture)) {
     finish(&fixture, 1, "second");
     finish(&fixture, 1, "third");
     await_held_keys(&fixture, 2);
+    fixture.post(
+        "/v1/groups/g/keys:skip",
+        json!({ "topic": "t", "message_key": delayed }),
+    );
+    finish(&fixture, 1, "second");
+    finish(&fixture, 1, "third");
 }
 
 #[test]
@@ -183,6 +189,46 @@ fn moved_key_keeps_its_order_through_a_redrive_and_a_reset() {
         fixture.ack("g", &replayed);
     }
     finish(&fixture, 1, "3");
+}
+
+#[test]
+fn reset_of_a_source_alone_holds_its_keys_again() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let key = keys_that_move_twice().next().unwrap();
+    for (total, payload) in [(1, "first"), (2, "second"), (4, "third")] {
+        grow(&fixture, "t", total);
+        fixture.publish("t", &[(&key, payload)]);
+        finish(&fixture, 1, payload);
+    }
+    fixture.post(
+        "/v1/groups/g/offsets:reset",
+        json!({ "topic": "t", "to": "earliest", "partitions": [0] }),
+    );
+    fixture.publish("t", &[(&key, "fourth")]);
+    let replayed = fixture.lease("g", "t", 1);
+    assert_eq!(payloads(&replayed), ["first"]);
+    assert_eq!(await_held_keys(&fixture, 1)[0]["partition"], 3);
+    fixture.ack("g", &replayed);
+    finish(&fixture, 1, "fourth");
+}
+
+#[test]
+fn delayed_message_that_blocks_its_key_is_listed_and_skipped() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    let delayed = json!([{ "message_key": "alice", "payload": "late", "delay_ms": 3_600_000 }]);
+    fixture.publish_json("t", delayed);
+    fixture.publish("t", &[("alice", "next"), ("bob", "other")]);
+    finish(&fixture, 1, "other");
+    let entry = &fixture.get("/v1/groups/g/paused-keys?topic=t")["paused"][0];
+    assert_eq!(entry["message_key"], "alice", "{entry}");
+    assert_eq!(entry["waiting"], 1, "{entry}");
+    assert!(entry["error_class"].is_null() && entry["retry_at_ms"].is_u64());
+    let listed = run(&fixture, "corelog group paused g --topic t");
+    assert!(listed.contains("(delayed)"), "{listed}");
+    run(&fixture, "corelog group skip g --topic t --key alice");
+    finish(&fixture, 1, "next");
 }
 
 fn await_dead_letters(fixture: &Fixture, count: usize) {

@@ -3,9 +3,7 @@
 use corelog_tests::wait;
 use serde_json::{Value, json};
 
-use super::{Fixture, payloads, receipts};
-
-const NACK: &str = "/v1/groups/g/messages:nack";
+use super::{Fixture, payloads};
 
 fn compacted(contract: &str) -> Value {
     json!({
@@ -84,19 +82,15 @@ fn message_that_is_compacted_during_its_lease_survives_a_restart() {
 }
 
 #[test]
-fn nack_reports_a_message_that_has_no_copy_as_lost() {
+fn message_that_is_leased_before_a_restart_survives_a_later_deletion() {
     let mut fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({}));
-    fixture.publish("t", &[("a", "lost"), ("b", "kept")]);
+    fixture.create_topic("t", 1, json!({ "corelog.retry.backoff.ms": "10" }));
+    fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     let leased = fixture.lease("g", "t", 2);
     fixture.restart();
-    fixture.delete_before(1);
-    let (_, nacked) = fixture.request("POST", NACK, &json!({ "receipts": receipts(&leased) }));
-    let results = &nacked["results"];
-    assert_eq!(results[0]["error"]["type"], "message_lost", "{nacked}");
-    assert_eq!(nacked["failed"], 1, "{nacked}");
-    assert_eq!(fixture.expired_records(), 1);
-    assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["kept"]);
+    fixture.wait_for_copies(2);
+    fixture.delete_before(2);
+    fixture.expect_dead_letter_and_retry(&leased);
 }
 
 #[test]
@@ -116,17 +110,35 @@ fn delay_beyond_the_retention_is_rejected() {
     assert!(!fixture.has_record(1));
 }
 
-#[test]
-fn loss_to_a_lowered_retention_is_reported_without_a_fetch() {
+/// Applies `retention` to a delayed message that no worker has fetched.
+fn loss_is_reported_without_a_fetch(retention: Value) {
     let mut fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ "segment.ms": "300" }));
     fixture.poll("g", "t", 1);
     // The restart ends the reads that follow a fetch.
     fixture.restart();
     fixture.publish_json("t", json!([{ "payload": "x", "delay_ms": 3_600_000 }]));
-    let settings = json!({ "settings": { "retention.ms": "1" } });
-    fixture.call("PATCH", "/v1/topics/t", &settings);
+    fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": retention }));
     wait::until("the loss is reported", || fixture.expired_records() == 1);
+
+    let address = fixture.cluster.addresses().join(",");
+    let described = crate::readme::run("corelog group describe g", &address);
+    assert!(described.contains("t/0 has lost 1 message"), "{described}");
+    wait::until("the metric has the loss", || {
+        let mut http = fixture.broker().http().unwrap();
+        let metrics = http.request("GET", "/metrics", b"").unwrap().body;
+        String::from_utf8_lossy(&metrics).contains("topic=\"t\",event=\"expired\"} 1\n")
+    });
+}
+
+#[test]
+fn loss_to_a_lowered_retention_is_reported_without_a_fetch() {
+    loss_is_reported_without_a_fetch(json!({ "retention.ms": "1" }));
+}
+
+#[test]
+fn loss_to_size_retention_is_reported_without_a_fetch() {
+    loss_is_reported_without_a_fetch(json!({ "retention.bytes": "0" }));
 }
 
 #[test]

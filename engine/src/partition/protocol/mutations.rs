@@ -240,13 +240,19 @@ pub enum Rule {
     DrainedByKey,
     /// A moved key waits for its unfinished messages in a source. If broken, it is delivered at once.
     HeldKeyBlocked,
+    /// The delayed messages behind a blocked key stay in the source once room is short. If broken, they can fill the state.
+    DelaysBacklogged,
+    /// A new leader copies the messages of inherited leases. If broken, a later deletion loses their content.
+    InheritedLeaseCopied,
+    /// The retry of a stored batch is a duplicate even if its payload is deleted. If broken, it is rejected.
+    DuplicateNeedsNoPin,
     /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
     VersionedCutover,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 105] = [
+    pub const ALL: [Self; 108] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -351,6 +357,9 @@ impl Rule {
         Self::DeletedSourceDrained,
         Self::DrainedByKey,
         Self::HeldKeyBlocked,
+        Self::DelaysBacklogged,
+        Self::InheritedLeaseCopied,
+        Self::DuplicateNeedsNoPin,
         Self::VersionedCutover,
     ];
 

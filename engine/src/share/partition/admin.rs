@@ -4,6 +4,8 @@ use alloc::vec::Vec;
 
 use super::Budget;
 use super::admission::key_hash;
+use super::delays::{self, is_delayed_head};
+use super::draining::Draining;
 use super::entry::{Entry, KeyHash, Reason};
 use super::state::State;
 use crate::ids::Offset;
@@ -13,6 +15,9 @@ use crate::share::Redrives;
 use crate::share::{PausedKey, RedriveCandidate, ShareContext, ShareStatus, SubscriptionKind};
 
 const LISTED_KEYS_MAX: u32 = 10_000;
+
+/// The list of paused keys counts at most this many parked messages of each key.
+const COUNTED_SUCCESSORS_MAX: usize = 256;
 
 /// The part of the status that follows from the durable tables.
 pub(super) fn status(state: &State) -> ShareStatus {
@@ -62,7 +67,7 @@ pub(super) fn status(state: &State) -> ShareStatus {
     }
 }
 
-pub(super) fn list_paused(state: &State, from: Offset, limit: u32) -> Vec<PausedKey> {
+pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) -> Vec<PausedKey> {
     let limit = limit.min(LISTED_KEYS_MAX) as usize;
     let waiting = |key| {
         let backlog = state.backlogs.get(key).map_or(0, |backlog| backlog.count);
@@ -70,8 +75,12 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32) -> Vec<Paused
     };
     let failed = state.parked.failures_from(from.0).filter_map(|failure| {
         let parked = state.parked.get(failure.offset.0)?;
+        if parked.reason == Reason::Delayed && !is_delayed_head(failure.offset.0, state, now_ms) {
+            return None;
+        }
+        let successors = state.parked.successors(parked.key, failure.offset.0);
         Some(PausedKey {
-            waiting: waiting(parked.key),
+            waiting: waiting(parked.key) + successors.take(COUNTED_SUCCESSORS_MAX).count() as u64,
             retry_at_ms: (parked.reason != Reason::Paused).then_some(parked.due_ms),
             ..failure
         })
@@ -85,6 +94,8 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32) -> Vec<Paused
         });
     let mut keys = Vec::from_iter(failed.take(limit).chain(held.take(limit)));
     keys.sort_by_key(|key| key.offset);
+    // After a reset of a source, a key can be both paused and held.
+    keys.dedup_by_key(|key| key.offset);
     keys.truncate(limit);
     keys
 }
@@ -97,11 +108,18 @@ pub(super) fn failed_head(state: &State, key: KeyHash) -> Option<u64> {
 
 pub(super) fn skip(
     key: Option<&[u8]>,
+    draining: &mut Draining,
     state: &mut State,
     cx: &ShareContext,
 ) -> Result<Offset, Rejection> {
     let hash = key_hash(key, cx);
-    let offset = failed_head(state, hash).ok_or(Rejection::NotPaused)?;
+    draining.prepare(state, cx);
+    // An unchecked key may have an earlier message in a source, which is the one to skip.
+    let delayed = state.parked.first_of(hash).filter(|first| {
+        is_delayed_head(*first, state, cx.now.wall.0) && !draining.has_unchecked_keys()
+    });
+    let offset = failed_head(state, hash).or(delayed);
+    let offset = offset.ok_or(Rejection::NotPaused)?;
     if hash == KeyHash::PARTITION
         && let Some(key) = key
         && state.parked.failure(offset).and_then(|it| it.key)
@@ -113,7 +131,7 @@ pub(super) fn skip(
         return Err(Rejection::MessageLeased);
     }
     count_skipped(1, state);
-    state.write(Entry::Unparked(offset));
+    delays::unpark(offset, hash, state, cx);
     Ok(Offset(offset))
 }
 

@@ -2,9 +2,10 @@
 //! or is added to the backlog of its key.
 //!
 //! Invariants:
-//! 1. Under `pause-key`, no message in the window waits behind a parked message or for a held key.
+//! 1. Under `pause-key`, no message in the window waits behind a parked message or for a key that was held before
+//!    the message was read.
 //! 2. A message that must wait for its key enters only while the window is less than half full, so hot
-//!    keys cannot fill it.
+//!    keys cannot fill it. It is parked only while three quarters of the state are free.
 
 use alloc::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use corelog_batch::RecordRef;
 use siphasher::sip::SipHasher13;
 
 use super::Budget;
+use super::delays::{self, Delayed};
 use super::draining::Draining;
 use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
 use super::source_batch::SourceBatch;
@@ -19,7 +21,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::limits::COPY_BYTES_MAX;
 use crate::partition::protocol::mutations::{Rule, holds};
-use crate::share::{Contract, DELAY_MS_MAX, ShareContext};
+use crate::share::{Contract, ShareContext};
 
 pub(super) fn key_hash(key: Option<&[u8]>, cx: &ShareContext) -> KeyHash {
     match (cx.policy.contract, key) {
@@ -169,6 +171,7 @@ impl Step<'_> {
                 run.message_bytes = batch.record_bytes() as u32;
             }
             let (count, end) = (run.count, run.end(offset));
+            delays::list_blocker(offset, run.key, record.key, self.state, cx);
             if !self
                 .draining
                 .admit(offset, run.key, record.key, self.state, cx)
@@ -187,22 +190,19 @@ impl Step<'_> {
 
     /// Returns `false` if the frontier must stop before the message.
     fn admit(&mut self, batch: &SourceBatch, offset: u64, run: Run, cx: &ShareContext) -> bool {
-        let (key, now_ms) = (run.key, cx.now.wall.0);
-        if batch.has_delays
-            && let Some(message) = batch.messages(offset).next()
-            && let Some(due_ms) = message.deliver_at_ms().filter(|it| *it > now_ms)
-        {
-            if cx.is_congested
-                || message.bytes() > COPY_BYTES_MAX
-                || !self.state.admits_copy(message.bytes(), cx)
-            {
+        let key = run.key;
+        if let Some(delayed) = Delayed::find(batch, offset, cx) {
+            if delayed.bytes() > COPY_BYTES_MAX {
                 return false;
             }
-            self.budget.spend(message.bytes());
-            let due_ms = due_ms.min(now_ms.saturating_add(DELAY_MS_MAX));
-            self.state
-                .write(Entry::Parked(key, Reason::Delayed, due_ms, message));
-            return true;
+            if !self.must_stay_in_source(key, offset, cx) {
+                if cx.is_congested || !self.state.admits_copy(delayed.bytes(), cx) {
+                    return false;
+                }
+                self.budget.spend(delayed.bytes());
+                delayed.park(key, self.state);
+                return true;
+            }
         }
         if !key.is_ordered() {
             self.extend_run(offset, run);
@@ -225,6 +225,13 @@ impl Step<'_> {
         true
     }
 
+    /// Whether a message must join the backlog of its key instead of being parked (invariant 2).
+    fn must_stay_in_source(&self, key: KeyHash, offset: u64, cx: &ShareContext) -> bool {
+        key != KeyHash::PARTITION
+            && self.state.is_blocked(key, offset)
+            && delays::is_short_of_room(self.state, cx)
+    }
+
     /// Copies a tombstone that directly follows a parked message, and returns whether it did. In a backlog, it would
     /// keep all later tombstones in the source for as long as its key is paused.
     fn park_tombstone(
@@ -238,6 +245,7 @@ impl Step<'_> {
             && !cx.is_congested
             && !cx.is_over_quota
             && cx.is_source_compacted()
+            && !self.must_stay_in_source(key, offset, cx)
             && holds(Rule::TombstoneDelivered)
             && let Some(message) = batch.messages(offset).next()
             && message.value.is_none()

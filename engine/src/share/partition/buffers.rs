@@ -34,6 +34,8 @@ pub(super) struct Needs<'a> {
     pub has_demand: bool,
     pub frontier: Option<u64>,
     pub rescan: Option<u64>,
+    /// A leased message that is about to be copied.
+    pub leased: Option<u64>,
     pub dead_letters: &'a [CopyRef],
 }
 
@@ -41,7 +43,7 @@ pub(super) struct Needs<'a> {
 pub(super) struct Buffers {
     pub source: SourceCache,
     pub copies: Copies,
-    /// For failed messages, ready messages, the rescan and the frontier.
+    /// For failed or leased messages, ready messages, the rescan and the frontier.
     loaders: [SourceLoader; 4],
     /// The level with which `source` was read.
     isolation: Isolation,
@@ -168,7 +170,8 @@ impl Buffers {
             .failed()
             .next()
             .filter(|it| !it.1.is_parked)
-            .map(|it| it.0);
+            .map(|it| it.0)
+            .or(needs.leased);
         let omitted = next_omitted(state, &self.copies, cx).map(|omitted| omitted.offset);
         let ready = omitted
             .or_else(|| window.ready().next().map(|(first, _)| first))

@@ -5,12 +5,13 @@
 //! Otherwise it answers only for the keys in the query, which are the next keys at the frontier and a page of the held keys.
 //! A message of an unfinished key makes it a *held key* ([`super::held_keys`]), until a later round finds it finished.
 //!
-//! The whole partition waits for its sources instead under `pause-partition`, below [`FeatureLevel::KEY_ORDER`], and if its
-//! retry log has messages that were admitted below that level.
+//! The whole partition waits for its sources instead under `pause-partition` and below [`FeatureLevel::KEY_ORDER`]. The keys that
+//! it has admitted below that level, or before a reset of a source, are *unchecked*. Rounds ask for them page by page, and hold
+//! those that are unfinished.
 //!
 //! Invariants:
 //! 1. With `Progress::checks_keys`, an ordered message passes the frontier only if its key is held, or a round has found the
-//!    key finished in every source. Without it, nothing is leased until all sources are drained.
+//!    key finished in every source. Without it, nothing is leased until all sources are drained. It is set once no key is unchecked.
 //! 2. Findings come only from complete rounds. Old findings are safe, because only a reset makes a finished key unfinished.
 //! 3. Held keys are durable. Findings are not, so a new leader admits no ordered message before its first round.
 
@@ -18,6 +19,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::iter::successors;
+
+use minicbor::bytes::ByteVec;
 
 use super::admission::key_hash;
 use super::entry::{Entry, KeyHash};
@@ -75,6 +78,8 @@ struct Round {
     findings: Findings,
     /// The held keys to update at the end.
     page: Vec<KeyHash>,
+    /// The next unchecked keys, in ascending order.
+    unchecked: Vec<KeyHash>,
     /// Whether the round started before a reset.
     is_outdated: bool,
 }
@@ -89,6 +94,8 @@ pub(super) struct Draining {
     last_round: Monotonic,
     /// The first held key of the next page, unless it is the first page.
     next_page: Option<KeyHash>,
+    /// The keys above this one are unchecked. `None` unless the partition is about to wait by key.
+    checked_through: Option<KeyHash>,
     /// Whether the frontier has stopped at a key that the findings do not cover.
     is_frontier_waiting: bool,
     /// The source at which the last round failed, because it has not reached its cutover offset or did not respond.
@@ -106,6 +113,7 @@ impl Draining {
             round: None,
             last_round: Monotonic(0),
             next_page: None,
+            checked_through: None,
             is_frontier_waiting: false,
             obstacle: None,
         }
@@ -116,14 +124,22 @@ impl Draining {
         if self.sources.is_none() {
             self.sources = find_sources(self.log.partition, cx);
         }
+        let checked_through = self.checked_through.take().unwrap_or(KeyHash::UNORDERED);
         if !self.allows_leases(state)
             && cx.policy.contract == Contract::PauseKey
             && cx.image.feature_level() >= FeatureLevel::KEY_ORDER
-            && !state.has_messages()
             && holds(Rule::DrainedByKey)
         {
-            state.progress.checks_keys = Some(true);
+            if state.next_key(checked_through).is_some() {
+                self.checked_through = Some(checked_through);
+            } else {
+                state.progress.checks_keys = Some(true);
+            }
         }
+    }
+
+    pub fn has_unchecked_keys(&self) -> bool {
+        self.checked_through.is_some()
     }
 
     /// Whether no source has an unfinished message that precedes this partition.
@@ -144,26 +160,15 @@ impl Draining {
         state: &mut State,
         cx: &ShareContext,
     ) -> bool {
-        if self.is_drained()
-            || !hash.is_ordered()
-            || !checks_keys(state)
-            || state.held_keys.get(hash).is_some()
-        {
+        if self.is_drained() || !hash.is_ordered() || state.held_keys.get(hash).is_some() {
             return true;
+        }
+        if !checks_keys(state) {
+            return !self.has_unchecked_keys();
         }
         let findings = self.findings.as_ref();
         if let Some(position) = findings.and_then(|found| found.unfinished.get(&hash)) {
-            let held = PausedKey {
-                key: key.map(listed_key),
-                offset: Offset(offset),
-                since_ms: cx.now.wall.0,
-                attempts: 0,
-                error_class: ErrorClass::Transient,
-                error: String::new(),
-                waiting: 0,
-                retry_at_ms: None,
-                waits_for: Some(*position),
-            };
+            let held = held_key(key.map(listed_key), offset, *position, cx);
             state.write(Entry::Held(hash, Some(held)));
             return true;
         }
@@ -186,7 +191,10 @@ impl Draining {
             .held_keys
             .iter_from(self.next_page.unwrap_or_default());
         let page = Vec::from_iter(held.map(|(key, _)| key).take(cx.settings.handover_keys_max));
-        let mut asked = BTreeSet::from_iter(page.iter().copied());
+        let first = self.checked_through.and_then(|key| state.next_key(key));
+        let unchecked = successors(first, |key| state.next_key(*key));
+        let unchecked = Vec::from_iter(unchecked.take(cx.settings.handover_keys_max));
+        let mut asked = BTreeSet::from_iter(page.iter().chain(&unchecked).copied());
         if checks_keys(state)
             && !self
                 .findings
@@ -204,6 +212,7 @@ impl Draining {
             source: 0,
             findings,
             page,
+            unchecked,
             is_outdated: false,
         };
         self.continue_round(round, state, cx);
@@ -238,7 +247,7 @@ impl Draining {
         let Some(source) = self.sources.iter().flatten().nth(round.source) else {
             return self.end_round(round, state, cx);
         };
-        let action = if checks_keys(state) {
+        let action = if checks_keys(state) || !round.unchecked.is_empty() {
             let listed = round.findings.unfinished.len();
             ShareAction::FindUnfinished(KeyQuery {
                 below: source.offset,
@@ -268,11 +277,41 @@ impl Draining {
                 let mut later = state.held_keys.iter_from(*last).map(|(key, _)| key);
                 later.find(|key| key > last)
             });
+            self.check_keys(&round, state, cx);
         }
         self.findings = (!self.is_drained()).then_some(round.findings);
         self.last_round = cx.now.monotonic;
         self.is_frontier_waiting = false;
         self.obstacle = None;
+    }
+
+    /// Holds the round's unchecked keys that are unfinished in a source, as far as the memory allows.
+    fn check_keys(&mut self, round: &Round, state: &mut State, cx: &mut ShareContext) {
+        let Some(checked_through) = &mut self.checked_through else {
+            return;
+        };
+        for &key in &round.unchecked {
+            if let Some(position) = round.findings.unfinished.get(&key)
+                && state.held_keys.get(key).is_none()
+                && let Some(offset) = state.oldest_of(key)
+            {
+                if state.message_memory_bytes() > cx.memory_bytes_max {
+                    return;
+                }
+                let held = held_key(None, offset, *position, cx);
+                state.write(Entry::Held(key, Some(held)));
+                state.end_transition(cx);
+            }
+            *checked_through = key;
+        }
+    }
+
+    /// Makes all keys unchecked, because a source was reset.
+    pub fn recheck(&mut self, state: &mut State) {
+        self.reset();
+        state.progress.checks_keys = None;
+        // A deposed leader cannot commit this entry, so it never reports success.
+        state.write(Entry::Progress(state.progress.clone()));
     }
 
     /// Checks the sources again, because their offsets may have been reset too.
@@ -318,7 +357,7 @@ impl Draining {
             POLL_INTERVAL_MS
         } else if self.is_frontier_waiting || (self.findings.is_none() && !self.is_drained()) {
             0
-        } else if self.next_page.is_some() {
+        } else if self.next_page.is_some() || self.has_unchecked_keys() {
             PAGE_INTERVAL_MS
         } else if has_held_keys {
             POLL_INTERVAL_MS
@@ -337,6 +376,25 @@ impl Draining {
 
 fn checks_keys(state: &State) -> bool {
     state.progress.checks_keys == Some(true)
+}
+
+fn held_key(
+    key: Option<ByteVec>,
+    offset: u64,
+    waits_for: SourcePosition,
+    cx: &ShareContext,
+) -> PausedKey {
+    PausedKey {
+        key,
+        offset: Offset(offset),
+        since_ms: cx.now.wall.0,
+        attempts: 0,
+        error_class: ErrorClass::Transient,
+        error: String::new(),
+        waiting: 0,
+        retry_at_ms: None,
+        waits_for: Some(waits_for),
+    }
 }
 
 /// The partitions that had keys of `partition`, with their latest cutover offsets. Returns `None` if an offset is not recorded yet.

@@ -64,7 +64,7 @@ pub(super) enum Entry {
     /// Removes a parked or paused message and its `LastFailure`.
     #[n(5)]
     Unparked(#[n(0)] u64),
-    /// Describes the failed message at the head of a key.
+    /// Describes the failed message at the head of a key, or a delayed message that has successors.
     #[n(6)]
     LastFailure(#[n(0)] PausedKey),
     #[n(7)]

@@ -24,6 +24,7 @@ mod copies;
 mod oversized;
 mod buffers;
 mod admission;
+mod delays;
 mod rescan;
 mod retention;
 mod source_watch;
@@ -200,6 +201,7 @@ impl SharePartition {
         if holds(Rule::LeaseSurvivesFailover) {
             self.state.window.restart_leases(cx.now.monotonic);
         }
+        self.watch.inherit(&self.state);
         self.next_wake = Some(cx.now.monotonic);
         self.snapshots.activate(log.start, cx)
     }
@@ -344,10 +346,11 @@ impl SharePartition {
             }
             ShareAction::Describe => ShareResponse::Status(self.status()),
             ShareAction::ListPaused(from, limit) => {
-                ShareResponse::Paused(admin::list_paused(state, from, limit))
+                ShareResponse::Paused(admin::list_paused(state, from, limit, cx.now.wall.0))
             }
             ShareAction::Skip(key) => ShareResponse::Skipped(admin::skip(
                 key.as_ref().map(|it| it.as_slice()),
+                &mut self.draining,
                 state,
                 cx,
             )?),
@@ -363,6 +366,10 @@ impl SharePartition {
                 }
                 self.rescan = Rescan::default();
                 self.buffers.source.release_below(u64::MAX);
+                ShareResponse::Done
+            }
+            ShareAction::RecheckSources => {
+                self.draining.recheck(state);
                 ShareResponse::Done
             }
             ShareAction::DeadLetter(_) if cx.subscription.kind != SubscriptionKind::Consumer => {
@@ -386,6 +393,9 @@ impl SharePartition {
             ShareAction::Reserve(claimant, request) => {
                 self.isolation
                     .reserve(claimant, request, state, cx.now.monotonic)
+            }
+            ShareAction::FindRedrivable(candidates) => {
+                ShareResponse::Redrivable(admin::find_redrivable(&candidates, state, cx))
             }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::Redriven(self.redrives.find_redriven(sequences))
@@ -608,6 +618,7 @@ impl SharePartition {
             has_demand: self.has_demand(cx),
             frontier: reads_source.then_some(self.state.progress.frontier),
             rescan: self.rescan.position().filter(|_| reads_source),
+            leased: self.watch.position(),
             dead_letters: &self.outbox_batch,
         };
         self.buffers.update(&needs, &self.state, cx);

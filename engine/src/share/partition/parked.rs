@@ -86,7 +86,7 @@ pub(super) struct Parked {
     timers: CompactMap<(u64, u64), ()>,
     /// The same for redriven messages.
     redriven: CompactMap<(u64, u64), ()>,
-    /// An encoded [`PausedKey`] for each ordered message that has failed.
+    /// An encoded [`PausedKey`] for each ordered message that has failed, or is delayed and has successors.
     failures: BTreeMap<u64, Box<[u8]>>,
     failure_bytes: usize,
     counts: [u64; 4],
@@ -137,6 +137,18 @@ impl Parked {
         (found == key && holds(Rule::ParkedBlocksKey)).then_some(offset)
     }
 
+    /// The offsets of the messages of `key` after `offset`.
+    pub fn successors(&self, key: KeyHash, offset: u64) -> impl Iterator<Item = u64> {
+        let rows = self.keys.iter_from((key, offset + 1));
+        rows.map_while(move |((found, later), ())| (found == key).then_some(later))
+    }
+
+    /// The lowest key above `after`.
+    pub fn next_key(&self, after: KeyHash) -> Option<KeyHash> {
+        let ((key, _), ()) = self.keys.iter_from((after, u64::MAX)).next()?;
+        Some(key)
+    }
+
     /// Whether an earlier message of the key is parked.
     pub fn blocks(&self, key: KeyHash, offset: u64) -> bool {
         self.first_of(key).is_some_and(|first| first < offset)
@@ -170,6 +182,10 @@ impl Parked {
         self.failures
             .range(offset..)
             .filter_map(|it| encoding::decode(it.1).ok())
+    }
+
+    pub fn has_failure(&self, offset: u64) -> bool {
+        self.failures.contains_key(&offset)
     }
 
     pub fn failure(&self, offset: u64) -> Option<PausedKey> {

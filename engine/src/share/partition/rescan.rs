@@ -8,11 +8,16 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use corelog_batch::RecordRef;
+
 use super::Budget;
 use super::admission::{extend_backlog, key_has_capacity, key_hash, pending_run, window_capacity};
-use super::entry::{Backlog, Entry, KeyHash, Run};
+use super::delays::{self, Delayed};
+use super::entry::{Backlog, Entry, KeyHash};
+use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use crate::limits::COPY_BYTES_MAX;
 use crate::share::ShareContext;
 
 /// A pass ends after this many transitions, so that a sparse key does not delay the others.
@@ -33,6 +38,8 @@ struct Pass {
     excluded: BTreeSet<KeyHash>,
     /// The backlogs to log at the end of the transition.
     changed: BTreeMap<KeyHash, Backlog>,
+    /// The size of the delayed message at `position`, if the pass waits for room to copy it.
+    awaited_bytes: Option<usize>,
 }
 
 impl Rescan {
@@ -97,11 +104,18 @@ impl Rescan {
                 steps: 0,
                 excluded: BTreeSet::new(),
                 changed: BTreeMap::new(),
+                awaited_bytes: None,
             });
         }
         let Some(pass) = &mut self.pass else {
             return true;
         };
+        if let Some(bytes) = pass.awaited_bytes
+            && !has_room_for_copy(bytes, state, cx)
+        {
+            return false;
+        }
+        pass.awaited_bytes = None;
         pass.position = pass.position.max(source.log_start);
         if pass.position < state.progress.frontier && source.needs_read(pass.position) {
             return false;
@@ -138,12 +152,10 @@ impl Pass {
                         }
                         records_left -= 1;
                         budget.spend_row(record.key.map_or(0, <[u8]>::len));
-                        self.visit(
-                            offset,
-                            pending_run(key_hash(record.key, cx), &record, batch),
-                            state,
-                            cx,
-                        );
+                        self.visit(&record, batch, state, budget, cx);
+                        if self.awaited_bytes.is_some() {
+                            return;
+                        }
                     }
                     batch.end()
                 }
@@ -165,8 +177,17 @@ impl Pass {
         (is_covered && !self.excluded.contains(&key)).then_some(backlog)
     }
 
-    fn visit(&mut self, offset: u64, run: Run, state: &mut State, cx: &ShareContext) {
-        let key = run.key;
+    /// Examines the record at `position`.
+    fn visit(
+        &mut self,
+        record: &RecordRef,
+        batch: &SourceBatch,
+        state: &mut State,
+        budget: &mut Budget,
+        cx: &ShareContext,
+    ) {
+        let (offset, key) = (self.position, key_hash(record.key, cx));
+        let run = pending_run(key, record, batch);
         let Some(mut backlog) = self.backlog(key, state).filter(|it| offset <= it.last) else {
             return;
         };
@@ -177,7 +198,18 @@ impl Pass {
             backlog.cursor = offset + 1;
             backlog.count = backlog.count.saturating_sub(1);
             backlog.bytes = backlog.bytes.saturating_sub(run.bytes());
-            state.write(Entry::Run(offset, run));
+            let delayed = Delayed::find(batch, offset, cx);
+            if let Some(delayed) = delayed.filter(|delayed| delayed.bytes() <= COPY_BYTES_MAX) {
+                if !has_room_for_copy(delayed.bytes(), state, cx) {
+                    self.awaited_bytes = Some(delayed.bytes());
+                    return;
+                }
+                budget.spend(delayed.bytes());
+                delayed.park(key, state);
+                delays::list_blocker(backlog.last, key, record.key, state, cx);
+            } else {
+                state.write(Entry::Run(offset, run));
+            }
         } else {
             self.excluded.insert(key);
             // Logging the backlog of the pass's own key requests its next rescan.
@@ -211,6 +243,11 @@ impl Pass {
         self.steps += 1;
         self.steps >= PASS_STEPS_MAX || self.backlog(self.key, state).is_none()
     }
+}
+
+/// The limit of parked messages does not apply, because a backlog counts toward it and ends only through such copies.
+fn has_room_for_copy(bytes: usize, state: &mut State, cx: &ShareContext) -> bool {
+    !cx.is_congested && !state.exceeds_quota(cx) && state.admits_copy(bytes, cx)
 }
 
 /// Logs a backlog whose cursor has advanced. If it has ended, returns the number of messages that were not found.

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::Budget;
 use super::copies::Copies;
+use super::delays;
 use super::entry::{Entry, FailedDelivery, Lease, Phase, Run, SettledRange, SettlementKind};
 use super::state::State;
 use crate::partition::protocol::mutations::{Rule, holds};
@@ -66,7 +67,7 @@ impl Held {
                 state.progress.totals.acked += u64::from(count);
                 if let Some(parked) = state.parked.get(first) {
                     copies.take(parked.copy);
-                    state.write(Entry::Unparked(first));
+                    delays::unpark(first, parked.key, state, cx);
                 }
                 state.write(Entry::RunRemoved(first, count));
             }

@@ -2,7 +2,8 @@
 //!
 //! The content of a leased message is only in the source and in the buffers, which a failover loses. Once the
 //! source has deleted it, or compaction may remove it, the message is copied into the retry log. It is then
-//! in the same state as a leased delayed message.
+//! in the same state as a leased delayed message. A new leader has empty buffers, so it reads and copies all messages whose
+//! leases it has inherited.
 //!
 //! Invariant 1: a copy changes neither the lease nor the order of its key.
 
@@ -16,6 +17,7 @@ use crate::ids::PartitionId;
 use crate::limits::COPY_BYTES_MAX;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
+use crate::share::message::Message;
 use crate::share::{CallToken, ShareContext, ShareEffect, SubscriptionKind};
 use crate::time::Monotonic;
 
@@ -35,6 +37,12 @@ pub(super) struct SourceWatch {
     is_querying: bool,
     /// The offsets whose leased messages remain to be copied.
     endangered: Range<u64>,
+    /// The offsets at which messages of inherited leases remain to be copied.
+    inherited: Range<u64>,
+    /// The id of the latest inherited lease.
+    last_inherited: u64,
+    /// The next of those messages, if it has to be read.
+    uncached: Option<u64>,
 }
 
 impl SourceWatch {
@@ -46,7 +54,23 @@ impl SourceWatch {
             checked_at: now,
             is_querying: false,
             endangered: 0..0,
+            inherited: 0..0,
+            last_inherited: 0,
+            uncached: None,
         }
+    }
+
+    /// Starts to copy the messages that earlier leaders have leased.
+    pub fn inherit(&mut self, state: &State) {
+        if state.window.counts().leased > 0 && holds(Rule::InheritedLeaseCopied) {
+            self.inherited = 0..state.window.end();
+            self.last_inherited = state.progress.last_lease;
+        }
+    }
+
+    /// The source offset whose content a copy waits for.
+    pub fn position(&self) -> Option<u64> {
+        self.uncached
     }
 
     /// Queries the log start offset if that is due, and copies the leased messages that need it.
@@ -68,6 +92,7 @@ impl SourceWatch {
                 .push(ShareEffect::Call(Self::TOKEN, self.source, request));
         }
         self.copy_leased(state, source, budget, cx);
+        self.copy_inherited(state, source, budget, cx);
     }
 
     pub fn on_response(
@@ -112,8 +137,7 @@ impl SourceWatch {
         while !self.endangered.is_empty() && !budget.is_spent() {
             let (window, cursor) = (&state.window, self.endangered.start);
             let next = window.find(cursor).or_else(|| window.next(cursor));
-            let has_room = !cx.is_congested && !cx.is_over_quota && !state.is_full(cx);
-            let Some((first, run)) = next.filter(|_| has_room) else {
+            let Some((first, run)) = next.filter(|_| has_room(state, cx)) else {
                 self.endangered = 0..0;
                 return;
             };
@@ -126,21 +150,71 @@ impl SourceWatch {
                 && let Some(message) = batch.messages(offset).next()
             {
                 self.endangered.start = offset + 1;
-                if message.offset.0 == offset && message.bytes() <= COPY_BYTES_MAX {
-                    budget.spend(message.bytes());
-                    state.write(Entry::Parked(run.key, Reason::Delayed, 0, message));
-                    let copied = Run {
-                        count: 1,
-                        message_bytes: 0,
-                        is_parked: true,
-                        ..run
-                    };
-                    state.write(Entry::Run(offset, copied));
-                    state.end_transition(cx);
+                if message.offset.0 == offset {
+                    copy(message, run, state, budget, cx);
                 }
             }
         }
     }
+
+    fn copy_inherited(
+        &mut self,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &mut ShareContext,
+    ) {
+        while !self.inherited.is_empty() && !budget.is_spent() {
+            self.uncached = None;
+            let (window, cursor) = (&state.window, self.inherited.start);
+            let Some((first, run)) = window.find(cursor).or_else(|| window.next(cursor)) else {
+                self.inherited = 0..0;
+                return;
+            };
+            let (offset, end, run) = (first.max(cursor), run.end(first), run.clone());
+            let is_inherited =
+                matches!(run.phase, Phase::Leased(lease) if lease.id.0 <= self.last_inherited);
+            self.inherited.start = match source.lookup(offset) {
+                _ if run.is_parked || !is_inherited => end,
+                _ if !has_room(state, cx) => return,
+                Lookup::Uncached => {
+                    self.uncached = Some(offset);
+                    return;
+                }
+                Lookup::Gap(next) | Lookup::Deleted(next) => next.min(end),
+                Lookup::Batch(batch) => {
+                    let next = batch.messages(offset).next();
+                    if let Some(message) = next.filter(|message| message.offset.0 == offset) {
+                        copy(message, run, state, budget, cx);
+                    }
+                    offset + 1
+                }
+            };
+            budget.spend_row(0);
+        }
+    }
+}
+
+fn has_room(state: &State, cx: &ShareContext) -> bool {
+    !cx.is_congested && !cx.is_over_quota && !state.is_full(cx)
+}
+
+/// Copies one message of a leased run into the retry log.
+fn copy(message: Message, run: Run, state: &mut State, budget: &mut Budget, cx: &mut ShareContext) {
+    if message.bytes() > COPY_BYTES_MAX {
+        return;
+    }
+    let offset = message.offset.0;
+    budget.spend(message.bytes());
+    state.write(Entry::Parked(run.key, Reason::Delayed, 0, message));
+    let copied = Run {
+        count: 1,
+        message_bytes: 0,
+        is_parked: true,
+        ..run
+    };
+    state.write(Entry::Run(offset, copied));
+    state.end_transition(cx);
 }
 
 fn is_worth_copying(run: &Run, cx: &ShareContext) -> bool {

@@ -80,9 +80,15 @@ impl State {
         self.parked.copy_bytes() + self.dead_letters.copy_bytes()
     }
 
-    /// Whether a message below the frontier is unfinished.
-    pub fn has_messages(&self) -> bool {
-        self.window.next(0).is_some() || self.parked.len() + self.backlogs.len() > 0
+    /// The lowest key above `after` that has an unfinished message.
+    pub fn next_key(&self, after: KeyHash) -> Option<KeyHash> {
+        let backlog = self.backlogs.next(KeyHash(after.0.checked_add(1)?));
+        let keys = [
+            self.window.next_key(after),
+            self.parked.next_key(after),
+            backlog.map(|(key, _)| key),
+        ];
+        keys.into_iter().flatten().min()
     }
 
     /// The offset of the oldest unfinished message of an ordered key. For a backlog, it is a lower bound.
@@ -279,7 +285,7 @@ impl State {
     }
 
     /// The message of `key` that may be delivered next (invariant 4).
-    fn head(&self, key: KeyHash) -> Option<u64> {
+    pub fn head(&self, key: KeyHash) -> Option<u64> {
         if self.window.outstanding(key).is_some() {
             return None;
         }

@@ -140,6 +140,13 @@ impl Window {
         offsets.next().map(|it| it.1)
     }
 
+    /// The lowest key above `after`.
+    pub fn next_key(&self, after: KeyHash) -> Option<KeyHash> {
+        let indexes = [&self.queues, &self.outstanding].into_iter();
+        let rows = indexes.filter_map(|index| index.range((after, u64::MAX)..).next());
+        rows.map(|(key, _)| *key).min()
+    }
+
     pub fn put(&mut self, first: u64, run: Run) {
         let position = self.runs.get(&first).and_then(|it| it.1);
         let position = position.filter(|_| matches!(run.phase, Phase::Pending));

@@ -171,6 +171,34 @@ fn leased_messages_are_copied_when_the_source_may_remove_them() {
 }
 
 #[test]
+fn messages_of_inherited_leases_are_copied() {
+    for contract in [Contract::DeadLetter, Contract::PauseKey] {
+        let mut world = World::new(contract);
+        world.settings.read_bytes = 1;
+        world.publish("ab");
+        world.publish("cd");
+        let mut leased = Vec::new();
+        (0..3).for_each(|_| leased.extend(world.fetch(1)));
+        world.fail_over();
+        world.is_congested = true;
+        world.run();
+        world.is_congested = false;
+        world.sleep(1);
+        assert_eq!(world.partition.as_ref().unwrap().state.parked.len(), 3);
+
+        world.source.start = 4;
+        world.fail_over();
+        world.settle([&leased[0]], reject());
+        world.settle([&leased[1]], Outcome::Ack);
+        world.settle([&leased[2]], release());
+        world.sleep(1_000);
+        world.expect([2]);
+        assert_eq!(world.dead_offsets(), [0]);
+        assert_eq!(world.status().totals.expired, 1);
+    }
+}
+
+#[test]
 fn failure_without_content_is_reported_as_a_loss() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish("a");

@@ -228,20 +228,88 @@ fn resets_check_the_sources_again() {
 }
 
 #[test]
-fn messages_that_were_admitted_without_a_check_wait_for_the_whole_source() {
-    let mut topic = Topic::with_paused_keys("a");
-    topic.grow();
-    // The retry log of an earlier version, which read ahead while it waited.
-    let mut earlier = World::new(Contract::PauseKey);
-    earlier.publish("ab");
-    earlier.availability();
-    earlier.run();
-    let added = &mut topic.partitions[1];
-    (added.source, added.log) = (earlier.source, earlier.log);
-    added.fail_over();
-    assert!(topic.drain(1).is_empty());
-    topic.partitions[0].skip("a").unwrap();
-    assert_eq!(topic.drain(1).len(), 2);
+fn keys_that_were_admitted_without_a_check_are_held_only_if_unfinished() {
+    for handover_keys_max in [1, 2, 1_024] {
+        let mut topic = Topic::with_paused_keys("ad");
+        topic.partitions[0].settings.handover_keys_max = handover_keys_max;
+        topic.grow();
+        // The retry log of an earlier version, which read ahead while it waited.
+        let mut earlier = World::new(Contract::PauseKey);
+        earlier.publish("abca");
+        earlier.publish_delayed([("d".into(), 100)]);
+        earlier.availability();
+        earlier.run();
+        let added = &mut topic.partitions[1];
+        (added.source, added.log) = (earlier.source, earlier.log);
+        added.fail_over();
+        added.publish("ea");
+        assert_eq!(topic.drain(1), [1, 2, 5]);
+        topic.partitions[1].fail_over();
+        assert!(topic.drain(1).is_empty());
+        assert_eq!(topic.held(1), [[0, 0, 0], [4, 0, 1]]);
+        topic.partitions[0].skip("a").unwrap();
+        assert_eq!(topic.drain(1), [0, 3, 6]);
+    }
+}
+
+#[test]
+fn reset_of_a_source_holds_released_keys_again() {
+    for contract in [Contract::PauseKey, Contract::PausePartition] {
+        let mut topic = Topic::new(World::new(contract));
+        topic.partitions[0].publish("a");
+        assert_eq!(topic.drain(0), [0]);
+        topic.grow();
+        topic.partitions[1].publish("aab");
+        topic.exchange(1);
+        let first = topic.partitions[1].fetch(1);
+        topic.partitions[1].settle(&first, Outcome::Ack);
+
+        let reset = ShareAction::Reset(Offset(0));
+        topic.partitions[0].handle(reset).unwrap();
+        topic.partitions[1]
+            .handle(ShareAction::RecheckSources)
+            .unwrap();
+        topic.partitions[1].fail_over();
+        let replayed = topic.partitions[0].expect([0]);
+        let early = topic.drain(1);
+        topic.partitions[0].settle(&replayed, Outcome::Ack);
+        let expected = if contract == Contract::PauseKey {
+            (vec![2], vec![1])
+        } else {
+            (vec![], vec![1, 2])
+        };
+        assert_eq!((early, topic.drain(1)), expected);
+    }
+}
+
+#[test]
+fn one_blocked_key_never_keeps_a_source_from_its_cutover_offset() {
+    let limits: [fn(&mut World); 4] = [
+        |world| world.settings.window_messages_max = 4,
+        |world| world.settings.parked_max = 8,
+        |world| world.memory_bytes_max = 50_000,
+        |world| world.is_over_quota = true,
+    ];
+    let key = "k".repeat(600);
+    for limit in limits {
+        // The first message is paused unless it has a delay.
+        for (first_ms, later_ms) in [(0, 0), (0, 60_000), (60_000, 0), (60_000, 60_000)] {
+            let mut source = World::new(Contract::PauseKey);
+            limit(&mut source);
+            source.publish_delayed([(key.clone(), first_ms)]);
+            source.drain(reject());
+            for _ in 0..100 {
+                source.publish_delayed(vec![(key.clone(), later_ms); 20]);
+            }
+            source.publish("b");
+            let mut topic = Topic::new(source);
+            topic.grow();
+            topic.partitions[1].publish_delayed([(key.clone(), 0), ("b".into(), 0)]);
+            assert_eq!(topic.drain(0), [2_001]);
+            assert_eq!(topic.drain(1), [1]);
+            assert_eq!(topic.held(1), [[0, 0, 0]]);
+        }
+    }
 }
 
 #[test]

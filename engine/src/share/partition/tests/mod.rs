@@ -8,6 +8,7 @@ mod limits;
 mod replay;
 mod gaps;
 mod growth;
+mod delays;
 
 use self::world::*;
 use super::*;

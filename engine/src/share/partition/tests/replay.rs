@@ -203,6 +203,7 @@ impl Workload {
             &self.world.partition.as_ref().unwrap().state,
             Offset::ZERO,
             1,
+            self.world.now.wall.0,
         )
         .pop();
         if let Some(paused) = paused

@@ -14,7 +14,7 @@ use corelog_engine::share::{
 use corelog_engine::time::Monotonic;
 
 use super::Scenario;
-use crate::delivery::{BYSTANDERS, DELAYS, LOSSES, NACKS, SUSPECTS, TOMBSTONES};
+use crate::delivery::{BYSTANDERS, DELAYS, LOSSES, NACKS, STARVATION, SUSPECTS, TOMBSTONES};
 use crate::sim::batches::{self, GeneratedBatch};
 use crate::sim::cluster::clients::SCENARIO_CLIENT;
 use crate::sim::cluster::objects::configured;
@@ -28,9 +28,16 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "nack-after-deletion",
         description: "a leased message is deleted before or after a restart, and then fails",
-        variants: 2,
+        variants: 3,
         plan: || standalone(1, &[]),
         run: nack_after_deletion,
+    },
+    Scenario {
+        name: "delays-of-one-key",
+        description: "one key has more delayed messages than a retry log can park",
+        variants: 1,
+        plan: few_parked_messages,
+        run: delays_of_one_key,
     },
     Scenario {
         name: "deletion-without-workers",
@@ -99,6 +106,12 @@ fn standalone(partitions: u32, configs: &[(&str, &str)]) -> Plan {
 fn short_retention() -> Plan {
     let mut plan = standalone(1, &[("retention.ms", "5000")]);
     plan.topics[0].settings.segment_ms = 500;
+    plan
+}
+
+fn few_parked_messages() -> Plan {
+    let mut plan = standalone(1, &[("corelog.on_failure", "pause-key")]);
+    plan.core.share.parked_max = 8;
     plan
 }
 
@@ -337,13 +350,15 @@ fn nack_after_deletion(world: &mut World, variant: u64) -> CheckResult {
     let queue = set_up(world)?[0];
     queue.publish(world, "alice", Some("paris"))?;
     let receipt = queue.lease_one(world, None, LONG_LEASE_MS)?;
-    // After a restart, the broker has no content to copy.
-    let has_content = variant == 0;
-    if !has_content {
+    if variant == 1 {
         restart(world)?;
     }
     queue.delete_records(world, 1)?;
-    world.run_for_ms(1_000)?;
+    // A broker that stops right after the deletion has had no time for a copy.
+    let has_content = variant < 2;
+    if has_content {
+        world.run_for_ms(1_000)?;
+    }
     restart(world)?;
     let result = queue.settle(world, receipt, nack(10))?;
     let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
@@ -351,6 +366,25 @@ fn nack_after_deletion(world: &mut World, variant: u64) -> CheckResult {
     let is_reported = result == Err(Rejection::MessageLost) && expired == 1;
     ensure(is_retried || is_reported && !has_content, NACKS, || {
         format!("{result:?}, then {delivered:?} are delivered and {expired} are lost")
+    })
+}
+
+fn delays_of_one_key(world: &mut World, _: u64) -> CheckResult {
+    let queue = set_up(world)?[0];
+    for _ in 0..10 {
+        let batch = record(world, "alice", Some("reminder"), Some(10_000));
+        queue.publish_batch(world, batch)?;
+    }
+    queue.publish(world, "bob", Some("paris"))?;
+    let early = queue.process(world)?.concat();
+    ensure(early == [10], STARVATION, || {
+        format!("{early:?} are delivered before the delay ends")
+    })?;
+    restart(world)?;
+    world.run_for_ms(10_000)?;
+    let late = queue.process(world)?.concat();
+    ensure(late == Vec::from_iter(0..10), DELAYS, || {
+        format!("{late:?} are delivered after the delay")
     })
 }
 
