@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! 1. A publish with references is appended only in the leader epoch of its ticket, after all its pins are committed.
+//!    A duplicate appends nothing, so it succeeds even if its objects have been deleted.
 //! 2. A publish never overtakes a held one of the same producer. The service layer orders those without a producer id.
 
 use alloc::boxed::Box;
@@ -20,6 +21,7 @@ use crate::objects::{
 };
 use crate::partition::Partitions;
 use crate::partition::protocol::mutations::{Rule, holds};
+use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, RequestResult};
 use crate::share::CallToken;
@@ -251,7 +253,10 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
     let end = |partitions: &Partitions| partitions.get(partition).map(|it| it.log().end());
     let is_current = (to.partitions.get(partition)).is_some_and(|it| it.epoch() == ticket.epoch);
     let first = end(to.partitions);
-    let result = match held.error.or((!is_current).then_some(Rejection::NotLeader)) {
+    let error = held
+        .error
+        .filter(|_| !is_duplicate(&publish, to.partitions));
+    let result = match error.or((!is_current).then_some(Rejection::NotLeader)) {
         Some(rejection) => {
             to.producers
                 .on_publish_rejected(&publish, rejection, cx.now);
@@ -283,6 +288,18 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
         };
         cx.emit(call);
     }
+}
+
+/// Whether the partition has already stored the batch of a publish.
+fn is_duplicate(publish: &Publish, partitions: &Partitions) -> bool {
+    let replica = partitions.get(publish.partition);
+    let (Some(replica), [only]) = (replica, publish.batches.batches()) else {
+        return false;
+    };
+    matches!(
+        replica.producers().check(&only.header),
+        SequenceCheck::Duplicate(_) | SequenceCheck::OldDuplicate { .. }
+    ) && holds(Rule::DuplicateNeedsNoPin)
 }
 
 fn producer_of(publish: &Publish) -> Option<ProducerId> {

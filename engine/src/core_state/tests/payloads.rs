@@ -45,10 +45,19 @@ fn put(broker: &mut Broker, reference: &PayloadRef) -> String {
 }
 
 fn validate(codec: Codec, name: &str, value: &str) -> Result<VerifiedBatches, Rejection> {
-    let mut builder = BatchBuilder::new(BatchOptions {
+    let options = BatchOptions {
         codec,
         ..BatchOptions::default()
-    });
+    };
+    validate_with(options, name, value)
+}
+
+fn validate_with(
+    options: BatchOptions,
+    name: &str,
+    value: &str,
+) -> Result<VerifiedBatches, Rejection> {
+    let mut builder = BatchBuilder::new(options);
     let header = HeaderRef {
         key: name.as_bytes(),
         value: Some(value.as_bytes()),
@@ -161,6 +170,30 @@ fn payload_lives_until_a_grace_period_after_its_last_reference() {
         publish(&mut broker, LOG, &upload),
         Err(Rejection::UnknownUpload)
     );
+}
+
+#[test]
+fn retry_of_a_stored_batch_is_a_duplicate_after_its_payload_is_deleted() {
+    let mut broker = broker();
+    let upload = open(&mut broker, 1);
+    put(&mut broker, &upload);
+    let send = |broker: &mut Broker, base_sequence| {
+        let options = BatchOptions {
+            producer_id: 7,
+            producer_epoch: 0,
+            base_sequence,
+            ..BatchOptions::default()
+        };
+        let batches = validate_with(options, headers::UPLOAD_ID, &upload.upload_id()).unwrap();
+        let published = broker.publish_batches(LOG, batches);
+        published.map(|published| published.first_offset.0)
+    };
+    assert_eq!(send(&mut broker, 0), Ok(0));
+    broker.call(Request::DeleteRecords(LOG, None)).unwrap();
+    broker.advance_ms(6 * GRACE_MS);
+    assert!(broker.objects.is_empty());
+    assert_eq!(send(&mut broker, 0), Ok(0));
+    assert_eq!(send(&mut broker, 1), Err(Rejection::UnknownUpload));
 }
 
 #[test]

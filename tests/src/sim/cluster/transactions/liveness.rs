@@ -163,7 +163,7 @@ impl World {
         let stored = stored.filter(|it| !self.transactions.by_batch.contains_key(it));
         let last =
             stored.filter_map(|it| Some((self.ledger.sent(it).batch.producer_sequence?.id, it)));
-        'batches: for batch in last.collect::<BTreeMap<_, _>>().into_values() {
+        for batch in last.collect::<BTreeMap<_, _>>().into_values() {
             let since_us = self.now_us;
             loop {
                 if let Some(route) = self.route(partition) {
@@ -171,12 +171,9 @@ impl World {
                     self.eventually("a request completes", |it| !it.requests.contains_key(&id))?;
                     match self.clients.outcomes.remove(&id) {
                         Some(Outcome::Completed(Ok(Response::Published(_)))) => break,
-                        // The payload of a removed record is deleted, and then cannot be pinned for the retry.
-                        Some(Outcome::Completed(Err(error))) if is_upload_error(error) => {
-                            continue 'batches;
-                        }
                         Some(Outcome::Completed(Err(error))) => {
-                            ensure(!is_sequence_error(error), KEPT_SEQUENCES, || {
+                            let is_refused = is_sequence_error(error) || is_upload_error(error);
+                            ensure(!is_refused, KEPT_SEQUENCES, || {
                                 format!("{error:?} for {:?}", self.ledger.sent(batch).offset)
                             })?;
                         }
