@@ -29,6 +29,8 @@ enum Runs {
     Replicated,
     Delivery,
     Cutovers,
+    /// Ordered share groups on a topic that grows and deletes records.
+    DeletedSources,
     /// Consumer groups on a topic that grows.
     GrownGroups,
     Tiering,
@@ -200,7 +202,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
         Rule::DrainedByKey => (delivery::STARVATION, Cutovers),
-        Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Cutovers),
+        Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Runs::DeletedSources),
     }
 }
 
@@ -225,6 +227,15 @@ fn is_detected(rule: Rule) -> bool {
         Cutovers => combined(
             &[Feature::ShareGroups, Feature::Growth],
             &[Feature::Delays, Feature::Retention],
+        ),
+        Runs::DeletedSources => combined(
+            &[
+                Feature::ShareGroups,
+                Feature::PauseKey,
+                Feature::Growth,
+                Feature::DeleteRecords,
+            ],
+            &[],
         ),
         GrownGroups => combined(
             &[Feature::ConsumerGroups, Feature::Growth],
