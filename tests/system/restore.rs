@@ -387,6 +387,28 @@ fn restore_rejects_settings_that_would_delete_its_records() {
     }
 }
 
+#[test]
+fn restore_checks_the_metadata_limit_before_it_copies() {
+    let directory = Scratch::new("corelog-restore").unwrap();
+    let mut body = write_expired_topic(directory.path());
+    let mut arguments = directory_arguments(directory.path());
+    arguments.push("--metadata-bytes-max=64KiB".into());
+    let target = start(arguments, &[]);
+    let list = "0:1,".repeat(7_000) + "0:2";
+    let [leaders, followers] =
+        ["leader", "follower"].map(|role| format!("{role}.replication.throttled.replicas"));
+    target.create_topic(
+        "ballast",
+        1,
+        json!({ leaders.clone(): list, followers: list }),
+    );
+    target.post("/v1/store:restore", body.clone());
+
+    body["settings"][leaders] = json!(list);
+    let (_, problem) = target.request("POST", "/v1/store:restore", &body);
+    assert_eq!(problem["type"], "policy_violation", "{problem}");
+}
+
 /// Waits until the newest state of the only topic in the store satisfies `condition`.
 fn wait_for_topic_state(directory: &Path, condition: impl Fn(&TopicState) -> bool) {
     wait::until("the store has the state of the topic", || {

@@ -9,11 +9,12 @@ use siphasher::sip::SipHasher24;
 use super::RandomId;
 use super::topics::{TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
+use crate::encoding::encoded_bytes;
 use crate::ids::{LeaderEpoch, TenantId, TopicId};
 use crate::metadata::slots::SlotMap;
 use crate::metadata::{
     DetailedRejection, FeatureLevel, Image, MetadataRecord, Partitioner, RemoteLog, Setting,
-    TopicRestored, TopicSettings,
+    SizeLimit, TopicRestored, TopicSettings,
 };
 use crate::rejection::Rejection;
 use crate::tier::TopicState;
@@ -118,7 +119,7 @@ pub fn restored_id_prefix(source: TopicId, tenant: TenantId, name: &str) -> [u8;
 ///
 /// # Errors
 /// Those of [`create_topic`], and [`Rejection::InvalidConfig`] if tiering is disabled, if keys would lose their order, or if an inherited retention limit
-/// would delete restored records immediately.
+/// would delete restored records immediately. A dry run also fails with those of [`SizeLimit::admit`].
 pub fn restore_topic(
     image: &Image,
     request: &RestoreRequest,
@@ -131,7 +132,11 @@ pub fn restore_topic(
         topic: request.original.description.settings.clone(),
         ..defaults.clone()
     };
-    let mut creation = request.topic.clone();
+    // A dry run also needs the record, to check its size.
+    let mut creation = TopicRequest {
+        validate_only: false,
+        ..request.topic.clone()
+    };
     if outcome.partitioner == Partitioner::Routed && !request.overrides(Setting::Partitioner) {
         let value = Some(outcome.partitioner.name().into());
         creation
@@ -157,7 +162,13 @@ pub fn restore_topic(
         logs: outcome.logs,
         slot_map: outcome.slot_map,
     };
-    Ok(alloc::vec![MetadataRecord::TopicRestored(restored.into())])
+    let records = alloc::vec![MetadataRecord::TopicRestored(restored.into())];
+    if request.topic.validate_only {
+        let record_bytes = records.iter().map(encoded_bytes).sum();
+        SizeLimit::new(defaults.limits.metadata_bytes_max).admit(image, &records, record_bytes)?;
+        return Ok(Vec::new());
+    }
+    Ok(records)
 }
 
 fn check_settings(request: &RestoreRequest, outcome: &RestoreOutcome) -> Result<(), String> {
