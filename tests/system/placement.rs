@@ -385,7 +385,7 @@ fn http_follows_each_kafka_client_before_and_after_growth() {
         }
         client.produce(&bootstrap, &load("after"));
 
-        let mut consumer = client.consume(&bootstrap, "t", None);
+        let mut consumer = client.consume(&bootstrap, "t", Some("readers"));
         let after = |record: &clients::Record| record.key.starts_with("after");
         consumer.wait("the records after the growth", |consumer| {
             consumer
