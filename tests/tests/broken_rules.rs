@@ -187,6 +187,8 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::InheritedLeaseCopied => (delivery::NACKS, Scripted("nack-after-deletion")),
         Rule::DelaysBacklogged => (delivery::STARVATION, Scripted("delays-of-one-key")),
         Rule::DuplicateNeedsNoPin => (transactions::KEPT_SEQUENCES, Runs::CompactedPayloads),
+        Rule::CopiedTombstoneKept => (delivery::TOMBSTONES, Scripted("tombstone-behind-retry")),
+        Rule::PartialLossCounted => (delivery::LOSSES, Scripted("deletion-behind-retry")),
         Rule::LostNackReported => (delivery::NACKS, Scripted("nack-after-deletion")),
         Rule::IdleExpiryCounted => (delivery::LOSSES, Scripted("deletion-without-workers")),
         Rule::DelayWithinRetention => (delivery::DELAYS, Scripted("delay-beyond-retention")),

@@ -246,13 +246,17 @@ pub enum Rule {
     InheritedLeaseCopied,
     /// The retry of a stored batch is a duplicate even if its payload is deleted. If broken, it is rejected.
     DuplicateNeedsNoPin,
+    /// A reset keeps the copies of later tombstones. If broken, it discards them, although the source may have removed them.
+    CopiedTombstoneKept,
+    /// The deletion of a part of a backlog is reported at once. If broken, it is counted only when the backlog ends.
+    PartialLossCounted,
     /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
     VersionedCutover,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 108] = [
+    pub const ALL: [Self; 110] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -360,6 +364,8 @@ impl Rule {
         Self::DelaysBacklogged,
         Self::InheritedLeaseCopied,
         Self::DuplicateNeedsNoPin,
+        Self::CopiedTombstoneKept,
+        Self::PartialLossCounted,
         Self::VersionedCutover,
     ];
 

@@ -35,7 +35,10 @@ pub(super) fn status(state: &State) -> ShareStatus {
     let first_backlog = backlogs
         .oldest()
         .map(|(_, it)| (it.cursor, it.timestamp_ms));
-    let first_parked = parked.next(0).map(|(offset, it)| (offset, it.timestamp_ms));
+    let first_parked = parked
+        .next(0)
+        .filter(|(offset, _)| !state.awaits_frontier(*offset))
+        .map(|(offset, it)| (offset, it.timestamp_ms));
     let in_source = first_run.into_iter().chain(first_backlog).min();
     let oldest = in_source.into_iter().chain(first_parked).min();
     let parked_count = if holds(Rule::LagIncludesParked) {
@@ -144,6 +147,7 @@ pub(super) fn reset(Offset(offset): Offset, state: &mut State) {
     count_skipped(state.parked.messages_below(offset), state);
     count_skipped(offset.saturating_sub(state.progress.frontier), state);
     state.progress.frontier = offset;
+    state.write(Entry::Progress(state.progress.clone()));
     state.write(Entry::Reset);
 }
 

@@ -16,10 +16,12 @@ use super::Budget;
 use super::delays::{self, Delayed};
 use super::draining::Draining;
 use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
+use super::parked::TOMBSTONE_DUE_MS;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::limits::COPY_BYTES_MAX;
+use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{Contract, ShareContext};
 
@@ -74,7 +76,12 @@ pub(super) fn key_has_capacity(
 }
 
 /// Returns the backlog with one more message.
-pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -> Backlog {
+pub(super) fn extend_backlog(
+    backlog: Option<Backlog>,
+    offset: u64,
+    run: &Run,
+    cx: &ShareContext,
+) -> Backlog {
     let timestamp_ms = run.timestamp_ms;
     let old = backlog.unwrap_or(Backlog {
         cursor: offset,
@@ -83,6 +90,7 @@ pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -
         bytes: 0,
         timestamp_ms,
         is_truncated: None,
+        first: None,
     });
     Backlog {
         cursor: old.cursor.min(offset),
@@ -95,7 +103,17 @@ pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -
             old.timestamp_ms
         },
         is_truncated: old.is_truncated,
+        first: if offset <= old.cursor {
+            first_of_backlog(offset, cx)
+        } else {
+            old.first
+        },
     }
+}
+
+/// The value of [`Backlog::first`] for a message at `offset`.
+pub(super) fn first_of_backlog(offset: u64, cx: &ShareContext) -> Option<u64> {
+    (cx.image.feature_level() >= FeatureLevel::KEY_ORDER).then_some(offset)
 }
 
 /// Performs one transition, and returns whether the frontier moved.
@@ -191,6 +209,10 @@ impl Step<'_> {
     /// Returns `false` if the frontier must stop before the message.
     fn admit(&mut self, batch: &SourceBatch, offset: u64, run: Run, cx: &ShareContext) -> bool {
         let key = run.key;
+        if key.is_ordered() && self.state.parked.is_tombstone(offset) {
+            // A reset has kept its copy.
+            return true;
+        }
         if let Some(delayed) = Delayed::find(batch, offset, cx) {
             if delayed.bytes() > COPY_BYTES_MAX {
                 return false;
@@ -220,7 +242,7 @@ impl Step<'_> {
             return false;
         } else if backlog.is_some() || !self.park_tombstone(batch, offset, key, cx) {
             self.backlogs
-                .insert(key, extend_backlog(backlog, offset, &run));
+                .insert(key, extend_backlog(backlog, offset, &run, cx));
         }
         true
     }
@@ -252,8 +274,11 @@ impl Step<'_> {
             && message.bytes() <= COPY_BYTES_MAX
         {
             self.budget.spend(message.bytes());
+            let is_marked = cx.image.feature_level() >= FeatureLevel::KEY_ORDER
+                && holds(Rule::CopiedTombstoneKept);
+            let due_ms = if is_marked { TOMBSTONE_DUE_MS } else { 0 };
             self.state
-                .write(Entry::Parked(key, Reason::Delayed, 0, message));
+                .write(Entry::Parked(key, Reason::Delayed, due_ms, message));
             return true;
         }
         false

@@ -41,7 +41,7 @@ impl KeyHash {
 
 #[derive(Debug, Encode, Decode)]
 pub(super) enum Entry {
-    /// The last entry of a batch.
+    /// The last entry of a batch. It may also occur earlier.
     #[n(0)]
     Progress(#[n(0)] Progress),
     /// Overwrites the window from this offset.
@@ -88,7 +88,8 @@ pub(super) enum Entry {
     Outbox(#[n(0)] OutboxEntry),
     #[n(14)]
     Redrive(#[n(0)] RedriveEntry),
-    /// Clears the window, the parked messages, the backlogs, the held keys and the settlements.
+    /// Clears the window, the parked messages, the backlogs, the held keys and the settlements. Keeps the tombstones from
+    /// the frontier of the preceding `Progress`.
     #[n(15)]
     Reset,
     /// The first entry of its batch.
@@ -246,6 +247,9 @@ pub(super) struct Backlog {
     /// Set if a compacted source has deleted a part of the range. Missing messages then count as lost.
     #[n(5)]
     pub is_truncated: Option<bool>,
+    /// The offset of a message that was the oldest of the backlog. It is obsolete once the cursor has passed it.
+    #[n(6)]
+    pub first: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Encode, Decode)]

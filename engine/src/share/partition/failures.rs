@@ -65,7 +65,7 @@ pub(super) fn park_failed(
         }
         budget.spend_row(message.bytes() + delivery.failure.error.len());
         park(message, key, &delivery, state, cx);
-        rescan.evict(key, state);
+        rescan.evict(key, state, cx);
         state.write(Entry::RunRemoved(offset, 1));
         state.end_transition(cx);
     }

@@ -3,6 +3,8 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::compact_map::CompactMap;
 use super::entry::{KeyHash, Reason};
@@ -12,6 +14,9 @@ use crate::share::PausedKey;
 use crate::share::message::Message;
 
 const FAILURE_OVERHEAD_BYTES: usize = 56;
+
+/// The due time that marks the copy of a tombstone. The source may have removed the record, so a reset keeps the copy.
+pub(super) const TOMBSTONE_DUE_MS: u64 = 1;
 
 /// The location of a message's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +43,12 @@ pub(super) struct ParkedMessage {
     pub timestamp_ms: u64,
     /// Unused if the reason is `Paused`.
     pub copy: CopyRef,
+}
+
+impl ParkedMessage {
+    fn is_tombstone(&self) -> bool {
+        self.reason == Reason::Delayed && self.due_ms == TOMBSTONE_DUE_MS
+    }
 }
 
 /// A [`ParkedMessage`] with 48 bits for each time, 30 for the size and 2 for the reason.
@@ -129,6 +140,19 @@ impl Parked {
     pub fn next(&self, offset: u64) -> Option<(u64, ParkedMessage)> {
         let (offset, packed) = self.messages.iter_from(offset).next()?;
         Some((offset, packed.unpack()))
+    }
+
+    pub fn is_tombstone(&self, offset: u64) -> bool {
+        self.get(offset).is_some_and(|parked| parked.is_tombstone())
+    }
+
+    /// The copies of tombstones at these offsets.
+    pub fn tombstones(&self, offsets: Range<u64>) -> Vec<(u64, ParkedMessage)> {
+        let rows = self.messages.iter_from(offsets.start);
+        rows.take_while(|(offset, _)| *offset < offsets.end)
+            .map(|(offset, packed)| (offset, packed.unpack()))
+            .filter(|(_, parked)| parked.is_tombstone())
+            .collect()
     }
 
     /// The offset of the oldest message of `key`.

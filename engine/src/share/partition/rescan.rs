@@ -11,7 +11,9 @@ use alloc::vec::Vec;
 use corelog_batch::RecordRef;
 
 use super::Budget;
-use super::admission::{extend_backlog, key_has_capacity, key_hash, pending_run, window_capacity};
+use super::admission::{
+    extend_backlog, first_of_backlog, key_has_capacity, key_hash, pending_run, window_capacity,
+};
 use super::delays::{self, Delayed};
 use super::entry::{Backlog, Entry, KeyHash};
 use super::source_batch::SourceBatch;
@@ -49,7 +51,7 @@ impl Rescan {
     }
 
     /// Moves the pending messages of a blocked key from the window to its backlog.
-    pub fn evict(&mut self, key: KeyHash, state: &mut State) {
+    pub fn evict(&mut self, key: KeyHash, state: &mut State, cx: &ShareContext) {
         let offsets = Vec::from_iter(state.window.queue(key));
         if key == KeyHash::PARTITION || offsets.is_empty() {
             return;
@@ -57,7 +59,7 @@ impl Rescan {
         let mut backlog = state.backlogs.get(key);
         for offset in offsets {
             if let Some((_, run)) = state.window.find(offset) {
-                backlog = Some(extend_backlog(backlog, offset, run));
+                backlog = Some(extend_backlog(backlog, offset, run, cx));
             }
             state.write(Entry::RunRemoved(offset, 1));
         }
@@ -217,6 +219,7 @@ impl Pass {
                 return;
             }
             backlog.cursor = offset;
+            backlog.first = first_of_backlog(offset, cx);
         }
         self.changed.insert(key, backlog);
     }

@@ -72,13 +72,17 @@ pub(super) fn expire(
             rescan.exclude(key);
             let is_marked =
                 cx.is_source_compacted() && cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
+            let lost = deleted_at_least(&backlog, source.log_start);
+            let message_bytes = backlog.bytes / backlog.count.max(1);
             let backlog = Backlog {
                 cursor: source.log_start,
+                count: backlog.count - lost,
+                bytes: backlog.bytes - lost * message_bytes,
                 is_truncated: is_marked.then_some(true),
                 ..backlog
             };
             let missing = write_backlog(state, key, backlog);
-            state.count_expired(missing);
+            state.count_expired(lost + missing);
         } else if cx.subscription.kind == SubscriptionKind::Share
             && let Lookup::Deleted(end) = source.lookup(state.progress.frontier)
         {
@@ -92,6 +96,19 @@ pub(super) fn expire(
         is_changed = true;
     }
     is_changed
+}
+
+/// A lower bound for the messages of a backlog below `log_start`. An exact count would take a read of all later records
+/// after each deletion, so the rest is counted when the backlog ends.
+fn deleted_at_least(backlog: &Backlog, log_start: u64) -> u64 {
+    if !holds(Rule::PartialLossCounted) {
+        return 0;
+    }
+    let retained_offsets = (backlog.last + 1).saturating_sub(log_start);
+    let deleted = backlog.cursor..log_start;
+    let is_first_deleted = backlog.first.is_some_and(|first| deleted.contains(&first));
+    let excess = backlog.count.saturating_sub(retained_offsets);
+    excess.max(u64::from(is_first_deleted)).min(backlog.count)
 }
 
 /// The number of messages at the start of a run whose content is gone.

@@ -7,6 +7,7 @@
 //! 3. An unfinished message below the frontier is in the window, parked, or in the backlog of its key.
 //! 4. An ordered message is ready only if it is the oldest unfinished message of its key, no
 //!    message of that key is outstanding, and the key is not held.
+//! 5. A tombstone that a reset has kept is ready only after the frontier has passed it again.
 
 use alloc::collections::BTreeSet;
 
@@ -107,6 +108,11 @@ impl State {
         self.parked.blocks(key, offset) || self.held_keys.blocks(key, offset)
     }
 
+    /// Whether the message at `offset` is a tombstone that must wait (invariant 5).
+    pub fn awaits_frontier(&self, offset: u64) -> bool {
+        offset >= self.logged_progress.frontier && self.parked.is_tombstone(offset)
+    }
+
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
         self.message_memory_bytes() > cx.memory_bytes_max
@@ -174,8 +180,12 @@ impl State {
     pub fn apply(&mut self, log_offset: u64, entry: Entry) {
         match entry {
             Entry::Progress(progress) => {
+                let passed = self.logged_progress.frontier..progress.frontier;
                 self.logged_progress = progress.clone();
                 self.progress = progress;
+                for (_, tombstone) in self.parked.tombstones(passed) {
+                    self.update_key(tombstone.key, |_| ());
+                }
             }
             Entry::Run(first, run) => self.update(run.key, first, |it| it.window.put(first, run)),
             Entry::RunRemoved(first, count) => {
@@ -239,7 +249,11 @@ impl State {
             Entry::Reported(offset, false) => _ = self.reported.remove(&offset),
             Entry::Reset => {
                 self.window = Window::default();
+                let kept = self.parked.tombstones(self.progress.frontier..u64::MAX);
                 self.parked = Parked::default();
+                for (offset, tombstone) in kept {
+                    self.parked.put(offset, tombstone);
+                }
                 self.backlogs = Backlogs::default();
                 self.held_keys = HeldKeys::default();
                 self.recent = RecentSettlements::default();
@@ -295,7 +309,7 @@ impl State {
             .take(1)
             .chain(self.parked.first_of(key))
             .min()
-            .filter(|head| !self.held_keys.blocks(key, *head))?;
+            .filter(|head| !self.held_keys.blocks(key, *head) && !self.awaits_frontier(*head))?;
         self.backlogs
             .get(key)
             .is_none_or(|it| head < it.cursor)

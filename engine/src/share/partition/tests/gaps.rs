@@ -219,6 +219,27 @@ fn failure_without_content_is_reported_as_a_loss() {
 }
 
 #[test]
+fn partly_deleted_backlog_is_reported_while_its_key_is_paused() {
+    // The count is exact only if no other key has messages in the retained part.
+    for (keys, counted) in [("aaaaaa", 3), ("aaaa...a", 1)] {
+        let mut world = World::new(Contract::PauseKey);
+        world.publish(keys);
+        world.drain(reject());
+        let unfinished = world.status().unfinished;
+        world.fail_over();
+        world.source.start = 4;
+        world.sleep(5_000);
+        let status = world.status();
+        assert_eq!(status.totals.expired, counted);
+        assert_eq!(status.unfinished, unfinished - counted);
+        world.skip("a").unwrap();
+        world.drain(Outcome::Ack);
+        let status = world.status();
+        assert_eq!((status.totals.expired, status.unfinished), (3, 0));
+    }
+}
+
+#[test]
 fn deleted_messages_are_counted_without_a_fetch() {
     let mut world = World::new(Contract::DeadLetter);
     world.fail_over();
@@ -241,4 +262,26 @@ fn tombstone_behind_a_paused_key_does_not_depend_on_the_source() {
     world.expect([]);
     let status = world.status();
     assert_eq!((status.unfinished, status.source_cursor.0), (2, 2));
+}
+
+#[test]
+fn reset_keeps_a_copied_tombstone_in_its_place() {
+    for (removed, expected) in [(0, vec![0, 1, 2]), (1, vec![1, 2]), (2, vec![1, 2])] {
+        let mut world = World::new(Contract::PauseKey);
+        world.enable_compaction();
+        world.publish("a");
+        world.drain(reject());
+        let mut builder = corelog_batch::BatchBuilder::new(world.batch_options);
+        builder.append(1, Some(b"a"), None, &[]).unwrap();
+        world.source.append(&builder.build().unwrap());
+        world.publish("a");
+        world.expect([]);
+        (0..removed).for_each(|offset| world.compact(offset));
+        world.sleep(world.settings.idle_ms);
+        world.handle(ShareAction::Reset(Offset(0))).unwrap();
+        world.fail_over();
+        assert_eq!(world.status().start_offset, Offset(0));
+        assert_eq!(world.drain(Outcome::Ack), expected);
+        assert_eq!(world.status().unfinished, 0);
+    }
 }

@@ -459,13 +459,8 @@ impl World {
         for range in &leased.ranges {
             for offset in (range.first.0..).take(range.count as usize) {
                 let message = records.find(|it| it.offset.0 == offset).unwrap();
-                assert!(
-                    message
-                        .value
-                        .as_ref()
-                        .unwrap()
-                        .starts_with(&offset.to_be_bytes())
-                );
+                let value = message.value.as_ref();
+                assert!(value.is_none_or(|value| value.starts_with(&offset.to_be_bytes())));
                 deliveries.push(Delivery {
                     holder,
                     attempt: range.attempt,

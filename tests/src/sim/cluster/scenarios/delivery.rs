@@ -56,7 +56,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "tombstone-behind-retry",
         description: "a key is deleted while its value waits for longer than delete.retention.ms",
-        variants: 2,
+        variants: 3,
         plan: compacted,
         run: tombstone_behind_retry,
     },
@@ -444,12 +444,19 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     }
     restart(world)?;
     world.run_for_ms(15_000)?;
+    let is_reset = variant == 2;
+    if is_reset {
+        queue.act(world, ShareAction::Reset(Offset::ZERO))?;
+    }
     let delivered = queue.process(world)?.concat();
-    ensure(
-        delivered.first() == Some(&0) && delivered.last() == Some(&tombstone),
-        TOMBSTONES,
-        || format!("{delivered:?} are delivered, and the tombstone is at {tombstone}"),
-    )
+    let is_delivered = if is_reset {
+        delivered.contains(&tombstone)
+    } else {
+        delivered.first() == Some(&0) && delivered.last() == Some(&tombstone)
+    };
+    ensure(is_delivered, TOMBSTONES, || {
+        format!("{delivered:?} are delivered, and the tombstone is at {tombstone}")
+    })
 }
 
 fn deletion_behind_retry(world: &mut World, _: u64) -> CheckResult {
@@ -463,7 +470,12 @@ fn deletion_behind_retry(world: &mut World, _: u64) -> CheckResult {
     }
     queue.process(world)?;
     queue.delete_records(world, 3)?;
-    world.run_for_ms(10_000)?;
+    world.run_for_ms(7_000)?;
+    let expired = queue.expired(world)?;
+    ensure(expired == 2, LOSSES, || {
+        format!("{expired} of 2 are counted while the key waits")
+    })?;
+    world.run_for_ms(3_000)?;
     let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
     ensure(delivered == [0, 3] && expired == 2, LOSSES, || {
         format!("{delivered:?} are delivered, and {expired} are counted")
