@@ -1,12 +1,12 @@
 //! When a consumer group gets an added partition, and where it starts to read it (`docs/partitions.md`).
 
-use corelog_client::core::StartAt;
+use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_tests::wait;
 use serde_json::{Value, json};
 
 use crate::delivery::transactions::transact;
 use crate::delivery::{Fixture, payloads};
-use crate::partitions::{block_on, classic_member, commit, grow, key_of};
+use crate::partitions::{block_on, classic_member, classic_member_with, commit, grow, key_of};
 
 fn ordered_topic(fixture: &Fixture) {
     fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
@@ -211,6 +211,68 @@ fn group_that_has_read_nothing_gets_a_partition_that_is_added_later() {
     fixture.publish("t", &[(&key, "new")]);
     member.wait_for_both_partitions();
     assert_eq!(payloads(&member.fetch("latest")), ["new"]);
+}
+
+#[test]
+fn running_group_reads_the_added_partitions_of_a_topic_that_gets_its_contract_later() {
+    for restarts in [false, true] {
+        let mut fixture = Fixture::standalone();
+        fixture.create_topic("t", 1, json!({}));
+        let key = key_of(1, 2);
+        fixture.publish("t", &[(&key, "history")]);
+        let member = Member::join(&fixture);
+        assert!(member.fetch("latest").is_empty());
+        let rejoin = json!({ "topics": ["t"], "member_id": member.joined["member_id"] });
+        if restarts {
+            fixture.restart();
+        }
+        let settings = json!({ "settings": { "corelog.key_order": "strict" } });
+        fixture.call("PATCH", "/v1/topics/t", &settings);
+        grow(&fixture, 2);
+        fixture.publish("t", &[(&key, "new")]);
+        let mut member = Member {
+            fixture: &fixture,
+            joined: fixture.post("/v1/groups/g/members:join", rejoin),
+        };
+        assert!(member.fetch("latest").is_empty());
+        member.wait_for_both_partitions();
+        assert_eq!(payloads(&member.fetch("latest")), ["new"]);
+    }
+}
+
+#[test]
+fn group_that_jumps_from_a_deleted_offset_to_the_end_gets_the_added_partition() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "deleted"), (&key, "skipped")]);
+    commit(&fixture, "g", json!({}), 0, 0);
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "new")]);
+    let bootstrap = fixture.cluster.addresses().join(",");
+    block_on(async {
+        let settings = ConsumerSettings {
+            reset_to: Some(StartAt::Latest),
+            ..ConsumerSettings::default()
+        };
+        let mut consumer = classic_member_with(&bootstrap, "g", StartAt::Latest, settings).await;
+        let batch = consumer.next(wait::TIMEOUT.as_millis() as u64).await;
+        let value = batch.unwrap().unwrap().records[0].value.clone();
+        assert_eq!(value.as_deref(), Some(&b"new"[..]));
+    });
+}
+
+#[test]
+fn history_that_a_group_has_skipped_is_no_lag() {
+    let fixture = Fixture::standalone();
+    let _member = start_after_history(&fixture);
+    let group = fixture.get("/v1/groups/g");
+    assert_eq!(group["lag_records"], 0, "{group}");
+    assert_eq!(group["lag_ms"], 0, "{group}");
+    fixture.publish("t", &[(&key_of(1, 2), "new")]);
+    assert_eq!(fixture.get("/v1/groups/g")["lag_records"], 1);
 }
 
 #[test]

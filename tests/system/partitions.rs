@@ -42,7 +42,17 @@ pub async fn connect(bootstrap: &str) -> Client {
 
 /// A member of a classic group, which uses the Kafka protocol.
 pub async fn classic_member(bootstrap: &str, group: &str, start: StartAt) -> Consumer {
-    let mut consumer = Consumer::new(connect(bootstrap).await, ConsumerSettings::default());
+    classic_member_with(bootstrap, group, start, ConsumerSettings::default()).await
+}
+
+/// Like [`classic_member`], with other settings.
+pub async fn classic_member_with(
+    bootstrap: &str,
+    group: &str,
+    start: StartAt,
+    settings: ConsumerSettings,
+) -> Consumer {
+    let mut consumer = Consumer::new(connect(bootstrap).await, settings);
     let settings = GroupSettings {
         session_timeout_ms: 6_000,
         heartbeat_interval_ms: 100,

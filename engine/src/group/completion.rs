@@ -98,6 +98,7 @@ impl Group {
 
     /// Starts the sessions of the members restored from the log.
     pub(super) fn finish_loading(&mut self, ctx: &mut Context<'_>) {
+        self.progress.is_inherited = true;
         if let Some(group) = &mut self.incremental {
             group.finish_loading(ctx.now.monotonic);
         }

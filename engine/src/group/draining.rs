@@ -66,6 +66,20 @@ impl Group {
         image.topic_named(&image.registry().tenant(self.id.tenant)?.name, name)
     }
 
+    /// The topics that the members of a classic or consumer group read.
+    pub(super) fn assigned_topics(&self, image: &Image) -> BTreeSet<TopicId> {
+        let mut topics = BTreeSet::new();
+        if let Some(group) = self.incremental.as_ref().filter(|group| !group.is_share()) {
+            topics.extend(group.topic_ids());
+        }
+        for member in self.members.values() {
+            for (name, _) in decode_assignment(&member.assignment).unwrap_or_default().0 {
+                topics.extend(self.topic(&name, image).map(|topic| topic.id));
+            }
+        }
+        topics
+    }
+
     fn remove_undrained(&self, assignments: &mut [(String, Bytes)], image: &Image) -> Withheld {
         let (mut removed, mut by_topic) = (Withheld::new(), Withheld::new());
         for (_, assignment) in assignments {
@@ -133,7 +147,9 @@ impl Group {
             return None;
         }
         let starts_at_zero = map.epoch_of(id.partition.get()) > 0
-            && (self.has_topic(id.topic) || self.progress.has_start_in(id.topic));
+            && (self.has_topic(id.topic)
+                || self.progress.has_start_in(id.topic)
+                || self.progress.is_added_later(id));
         let start = self.progress.start_of(id);
         start.or(starts_at_zero.then_some(Offset::ZERO))
     }

@@ -613,6 +613,7 @@ impl Coordinator {
     ) {
         self.probed_groups.insert(name.clone());
         self.with_probes(name, now, out, |group, ctx| {
+            group.inherit_topics(metadata.image);
             // The log must lose the starts before it records a new member.
             if group.phase == Phase::Empty {
                 group.forget_starts_if_empty();

@@ -4,7 +4,7 @@
 //! *probes* to partition leaders, to learn:
 //! - *gaps*: offsets after the committed one that hold only markers, aborted records or deleted records;
 //! - *starts*: the log end at which a member without a committed offset began to read. The added partitions then start
-//!   at the end that they had when the member asked for its offsets.
+//!   at the end that they had when the member asked for its offsets. An offset below the log start counts as none.
 //!
 //! Invariants:
 //! 1. Losing this state never releases a partition early. A new coordinator probes again, and reads the starts from the
@@ -69,6 +69,9 @@ pub struct GroupProgress {
     /// The withheld partitions, in order.
     #[n(0)]
     pub withheld: Vec<WithheldPartition>,
+    /// The log ends at which the members have started to read, for lack of a retained committed offset.
+    #[n(1)]
+    pub starts: BTreeMap<PartitionId, Offset>,
 }
 
 /// An added partition, and the first of its sources that it waits for.
@@ -115,6 +118,8 @@ enum Start {
         since: Monotonic,
         leader_epoch: Option<LeaderEpoch>,
         first_response: Option<ClockReading>,
+        /// The offset that the member was given. It chooses another only if that is no longer retained.
+        committed: Option<Offset>,
     },
     AtEnd(Offset),
     /// Only a commit will tell.
@@ -140,6 +145,7 @@ struct Added {
 #[derive(Debug)]
 struct Gap {
     offsets: Range<Offset>,
+    log_start_offset: Offset,
     scanned_at: Monotonic,
 }
 
@@ -149,6 +155,11 @@ pub(super) struct Progress {
     pub record: StartRecord,
     /// The topics in which a start is at the end.
     topics_at_end: BTreeSet<TopicId>,
+    /// The partition count of each topic when the members first lacked an offset in it, or 0 if that was under an earlier
+    /// coordinator. All records of later partitions are new to the group.
+    initial_counts: BTreeMap<TopicId, u32>,
+    /// Whether the group was loaded from the log, and `initial_counts` lacks its topics.
+    pub is_inherited: bool,
     added: BTreeMap<PartitionId, Added>,
     gaps: BTreeMap<PartitionId, Gap>,
     queued: VecDeque<(PartitionId, Question)>,
@@ -215,9 +226,15 @@ impl Positions<'_> {
 
     /// The offset up to which the group has nothing left to process.
     fn finished(self, id: PartitionId) -> Offset {
-        let position = self.committed(id).or(self.progress.start_of(id));
-        let position = position.unwrap_or(Offset::ZERO);
-        let gap = self.progress.gaps.get(&id);
+        let (gap, start) = (self.progress.gaps.get(&id), self.progress.start_of(id));
+        let position = match (self.committed(id), start) {
+            (Some(committed), Some(start))
+                if gap.is_some_and(|gap| committed < gap.log_start_offset) =>
+            {
+                committed.max(start)
+            }
+            (committed, start) => committed.or(start).unwrap_or(Offset::ZERO),
+        };
         let gap = gap.filter(|gap| gap.offsets.contains(&position));
         gap.map_or(position, |gap| gap.offsets.end)
     }
@@ -290,6 +307,12 @@ impl Progress {
         self.topics_at_end.contains(&topic)
     }
 
+    /// Whether the group may have been reading the topic before this partition existed.
+    pub fn is_added_later(&self, id: PartitionId) -> bool {
+        let count = self.initial_counts.get(&id.topic);
+        count.is_some_and(|count| id.partition.get() >= *count)
+    }
+
     /// Ends the waits that are too old, and passes the starts of sources on to their added partitions.
     fn resolve(&mut self, image: &Image, now: Monotonic) {
         let is_overdue = |since| now.ms_since(since) >= START_WAIT_MS.end;
@@ -324,6 +347,7 @@ impl Progress {
         let earlier = earlier.filter(|gap| gap.offsets.end == scanned.start);
         let gap = Gap {
             offsets: earlier.map_or(scanned.start, |gap| gap.offsets.start)..end,
+            log_start_offset: next.log_start_offset,
             scanned_at: now,
         };
         self.gaps.insert(id, gap);
@@ -351,7 +375,23 @@ impl Group {
             self.progress.record.is_outdated |= !self.progress.starts.is_empty();
             self.progress.starts.clear();
             self.progress.topics_at_end.clear();
+            self.progress.initial_counts.clear();
             self.progress.added.clear();
+        }
+    }
+
+    /// Notes the topics that the members were reading under the previous coordinator. Their next lookups would otherwise
+    /// look like those of a new group, which skips the records of added partitions.
+    pub(super) fn inherit_topics(&mut self, image: &Image) {
+        if !core::mem::take(&mut self.progress.is_inherited)
+            || image.feature_level() < FeatureLevel::KEY_ORDER
+        {
+            return;
+        }
+        for topic in self.assigned_topics(image) {
+            if self.offsets.range(topic_range(topic)).next().is_none() {
+                self.progress.initial_counts.insert(topic, 0);
+            }
         }
     }
 
@@ -371,16 +411,32 @@ impl Group {
         }
         let since = ctx.now.monotonic;
         let mut free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
+        let mut unfinished = None;
         for &id in requested {
             let Some(topic) = image.topic(id.topic) else {
                 continue;
             };
+            let committed = self.positions().committed(id);
+            // The topic may get its contract later.
+            if committed.is_none() && !self.progress.initial_counts.contains_key(&id.topic) {
+                let Some(rest) = free_bytes.checked_sub(ENTRY_BYTES) else {
+                    break;
+                };
+                free_bytes = rest;
+                let count = topic.partition_count();
+                self.progress.initial_counts.insert(id.topic, count);
+            }
             if !topic.keeps_key_order()
-                || self.positions().committed(id).is_some()
                 || self.progress.starts.contains_key(&id)
                 || self.initial_offset(id, image).is_some()
             {
                 continue;
+            }
+            if committed.is_some() {
+                let unfinished = unfinished.get_or_insert_with(|| self.unfinished_sources(image));
+                if !unfinished.contains_key(&id) {
+                    continue;
+                }
             }
             let is_first = !self.has_topic(id.topic)
                 && self
@@ -401,6 +457,7 @@ impl Group {
                 since,
                 leader_epoch: leader_epoch(id, image),
                 first_response: None,
+                committed,
             };
             self.progress.starts.insert(id, start);
             self.progress.queued.push_back((id, Question::Clock));
@@ -411,12 +468,15 @@ impl Group {
         let Some(map) = &topic.slot_map else { return };
         let undrained = self.positions().undrained(topic);
         for index in (0..topic.partition_count()).filter(|index| map.epoch_of(*index) > 0) {
+            let id = partition_of(topic.id, index);
+            if self.progress.is_added_later(id) {
+                continue;
+            }
             let added = Added {
                 since,
                 end: None,
                 is_withheld: undrained.contains(&index),
             };
-            let id = partition_of(topic.id, index);
             self.progress.added.insert(id, added);
             self.progress.queued.push_back((id, Question::End));
         }
@@ -495,7 +555,10 @@ impl Group {
         let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
         let progress = &mut self.progress;
         let entries_max = free_bytes.saturating_add(progress.accounted_bytes) / ENTRY_BYTES;
-        let known = progress.starts.len() + progress.added.len() + progress.gaps.len();
+        let known = progress.starts.len()
+            + progress.added.len()
+            + progress.gaps.len()
+            + progress.initial_counts.len();
         let queued_max = entries_max.saturating_sub(known + progress.in_flight);
         progress.queued.truncate(queued_max);
         progress.queued.shrink_to(2 * progress.queued.len());
@@ -567,6 +630,7 @@ impl Group {
             since,
             leader_epoch: epoch,
             first_response,
+            committed,
         }) = self.progress.starts.get(&id)
         else {
             return;
@@ -586,6 +650,9 @@ impl Group {
         let start = match lowest {
             // A new leader has not seen all lookups.
             _ if leader_epoch(id, image) != epoch => Start::Elsewhere,
+            _ if committed.is_some_and(|offset| offset >= recent.log_start_offset) => {
+                Start::Elsewhere
+            }
             Some(Some(end)) => Start::AtEnd(end),
             Some(None) => Start::Elsewhere,
             None => return,
@@ -622,7 +689,10 @@ impl Group {
                 withheld.push(open.unwrap_or(&waits[0]).withheld);
             }
         }
-        GroupProgress { withheld }
+        GroupProgress {
+            withheld,
+            starts: self.progress.starts_at_end().collect(),
+        }
     }
 
     /// For each source that the group may read, the offsets that withheld partitions wait for.
@@ -703,6 +773,7 @@ mod tests {
                 offset: Offset(to),
                 timestamp_ms: None,
                 is_final,
+                log_start_offset: Offset(5),
             };
             progress.on_scanned(Offset(from)..Offset(11), next, Monotonic(0));
             assert_eq!(progress.queued.drain(..).count(), usize::from(!is_final));

@@ -44,6 +44,9 @@ pub struct NextRecord {
     /// Whether the search has reached a record or the end of the readable offsets. If not, repeat it from `offset`.
     #[n(3)]
     pub is_final: bool,
+    /// The oldest retained offset.
+    #[n(4)]
+    pub log_start_offset: Offset,
 }
 
 /// The read of a search. A partition whose `bytes_max` is 0 is answered from memory.
@@ -82,6 +85,7 @@ impl Scanner {
             offset: requested.offset,
             timestamp_ms: None,
             is_final: false,
+            log_start_offset: fetched.log_start_offset,
         };
         let mut visibility = fetched.visibility();
         let chunks = fetched.batches.iter().cloned();

@@ -94,5 +94,5 @@ queries! {
         |leader| leader.recent_conflict;
     /// Where clients have recently started to read, oldest first. Requires feature level 10.
     DescribeReaders = 5 => super::readers::RecentStarts, Read,
-        |leader, now| leader.readers.starts(now);
+        |leader, now| leader.readers.starts(leader.store.log_start(), now);
 }

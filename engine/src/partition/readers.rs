@@ -67,6 +67,9 @@ pub struct RecentStarts {
     /// The positions, oldest first.
     #[n(1)]
     pub starts: Vec<ReaderStart>,
+    /// The oldest retained offset.
+    #[n(2)]
+    pub log_start_offset: Offset,
 }
 
 #[derive(Debug)]
@@ -113,7 +116,7 @@ impl Readers {
         self.lookups.shrink_to_fit();
     }
 
-    pub fn starts(&self, now: Monotonic) -> RecentStarts {
+    pub fn starts(&self, log_start_offset: Offset, now: Monotonic) -> RecentStarts {
         let lookups = self.lookups.iter();
         let starts = lookups.filter(|lookup| lookup.end.is_none() || lookup.is_fetched);
         let describe = |lookup: &Lookup| ReaderStart {
@@ -124,6 +127,7 @@ impl Readers {
         RecentStarts {
             now,
             starts: starts.map(describe).collect(),
+            log_start_offset,
         }
     }
 }
@@ -133,7 +137,7 @@ mod tests {
     use super::*;
 
     fn ends(readers: &Readers) -> Vec<Option<Offset>> {
-        let starts = readers.starts(Monotonic(0)).starts;
+        let starts = readers.starts(Offset::ZERO, Monotonic(0)).starts;
         starts.iter().map(|start| start.end).collect()
     }
 

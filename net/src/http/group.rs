@@ -345,10 +345,10 @@ impl LogStats {
 impl PartitionLag {
     /// The oldest retained record that the group must still read from the partition.
     pub fn cursor(&self) -> Option<Offset> {
-        let next = self
-            .share
-            .as_ref()
-            .map_or(self.committed, |it| Some(it.source_cursor));
+        let next = match &self.share {
+            Some(share) => Some(share.source_cursor),
+            None => self.unread_from(),
+        };
         self.stats.ok()?.offsets_from(next).next().map(Offset)
     }
 

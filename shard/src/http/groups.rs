@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
@@ -191,8 +192,9 @@ pub(super) async fn describe(
         .map(|member| member_entries(&member.assignment))
         .sum();
     context.reserve_entries(entries).await?;
-    let (lags, net_rate) = partition_lags(context, group, &description, entries).await?;
-    let withheld = withheld_partitions(context, group).await?;
+    let progress = context.service.group_progress(group).await?;
+    let (lags, net_rate) = partition_lags(context, group, &description, &progress, entries).await?;
+    let withheld = withheld_partitions(context, progress).await;
     let (group, now_ms) = (group.to_owned(), context.shard.now().wall.0);
     let work = entry_work(entries + lags.len() + withheld.len());
     let encode =
@@ -203,11 +205,11 @@ pub(super) async fn describe(
 /// The withheld partitions of the topics that the principal may describe.
 async fn withheld_partitions(
     context: &RequestContext,
-    group: &str,
-) -> Result<Vec<WithheldView>, Rejection> {
+    progress: GroupProgress,
+) -> Vec<WithheldView> {
     let service = &context.service;
     let mut views = Vec::new();
-    for withheld in service.group_progress(group).await?.withheld {
+    for withheld in progress.withheld {
         consume_budget().await;
         let view = service.catalog(|catalog| {
             let topic = catalog.unaudited().topic(withheld.partition.topic);
@@ -215,7 +217,7 @@ async fn withheld_partitions(
         });
         views.extend(view);
     }
-    Ok(views)
+    views
 }
 
 /// Removes an empty group with its offsets, subscriptions and settings.

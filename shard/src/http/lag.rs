@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{Offset, PartitionId, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};
@@ -40,6 +41,7 @@ pub(super) async fn partition_lags(
     context: &RequestContext,
     group: &str,
     description: &GroupDescription,
+    progress: &GroupProgress,
     reserved_entries: usize,
 ) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
     let service = &context.service;
@@ -70,6 +72,7 @@ pub(super) async fn partition_lags(
         .await?;
     let logs = service.describe_partitions(offsets.keys()).await;
     let mut lags = combine(&offsets, &shares, logs);
+    skip_to_starts(&mut lags, progress);
     skip_empty_offsets(service, group, &mut lags).await;
     let net_rate = net_rate(service, group, &lags).await;
     let mut timestamps = oldest_unread_timestamps(context, &lags).await;
@@ -131,6 +134,18 @@ pub(super) fn combine(
             (*id, lag)
         });
     lags.collect()
+}
+
+/// Excludes the records that the members have skipped by starting at the latest offset.
+fn skip_to_starts(lags: &mut Lags, progress: &GroupProgress) {
+    for (partition, start) in &progress.starts {
+        if let Some(lag) = lags.get_mut(partition)
+            && let Ok(stats) = lag.stats
+            && lag.committed < Some(stats.log_start_offset)
+        {
+            lag.empty_until = Some(*start);
+        }
+    }
 }
 
 /// Excludes the markers and the aborted or compacted records that the group would pass next.
