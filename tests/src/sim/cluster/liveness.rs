@@ -319,17 +319,15 @@ impl World {
 
     /// Checks that reads have released their memory reservations.
     fn check_read_buffers(&mut self) -> CheckResult {
-        let incarnation = self.brokers[0].incarnation.iter_mut();
-        for core in incarnation.flat_map(|incarnation| &mut incarnation.cores) {
-            let used = core.state.budget().used_bytes();
-            let cached = core.state.tail_cache_bytes() + core.state.readahead_bytes();
-            ensure(
-                used == cached,
-                "memory reserved for reads is released",
-                || format!("{used} bytes reserved, {cached} bytes cached or read ahead"),
-            )?;
-        }
-        Ok(())
+        // Compaction and the scans of the catalog may have a read in flight.
+        self.eventually("memory reserved for reads is released", |world| {
+            let incarnation = world.brokers[0].incarnation.iter_mut();
+            let mut cores = incarnation.flat_map(|incarnation| &mut incarnation.cores);
+            cores.all(|core| {
+                let cached = core.state.tail_cache_bytes() + core.state.readahead_bytes();
+                core.state.budget().used_bytes() == cached
+            })
+        })
     }
 
     /// Whether the segment files are no larger than their data plus the minimum preallocation.

@@ -1,7 +1,7 @@
 //! Simulated producers. An idempotent producer retries each batch on the current leader until it is
 //! acknowledged. A non-idempotent producer sends each batch once and may never learn the outcome.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Request, RequestId};
@@ -131,15 +131,9 @@ impl World {
         self.ledger.register_batch(target, built)
     }
 
-    /// Sends a publish request with these batches.
-    pub(super) fn publish(
-        &mut self,
-        client: usize,
-        partition: PartitionId,
-        route: Route,
-        sent: &[BatchIndex],
-    ) -> RequestId {
-        let bytes = match sent {
+    /// The bytes with which a client publishes these batches.
+    pub(super) fn concatenate(&self, sent: &[BatchIndex]) -> Bytes {
+        match sent {
             [only] => self.bytes_to_send(*only).clone(),
             several => {
                 let mut bytes = BytesMut::new();
@@ -148,7 +142,18 @@ impl World {
                 }
                 bytes.freeze()
             }
-        };
+        }
+    }
+
+    /// Sends a publish request with these batches.
+    pub(super) fn publish(
+        &mut self,
+        client: usize,
+        partition: PartitionId,
+        route: Route,
+        sent: &[BatchIndex],
+    ) -> RequestId {
+        let bytes = self.concatenate(sent);
         let sends_epoch = client != SCENARIO_CLIENT && self.rng.one_in(4);
         let epoch = sends_epoch.then_some(route.epoch);
         let pending = PendingRequest {

@@ -13,7 +13,7 @@ use corelog_engine::request::Publish;
 
 use super::broker::Incarnation;
 use super::clients::SCENARIO_CLIENT;
-use super::requests::PendingRequest;
+use super::requests::{PendingRequest, RequestKind};
 use super::world::{ProcessEvent, World};
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
@@ -117,7 +117,9 @@ impl World {
     ) -> Option<Rejection> {
         let is_full =
             pending.client != SCENARIO_CLIENT && !self.in_liveness_phase && self.rng.one_in(50);
-        publish.key_check = self.check_keys(publish);
+        if let RequestKind::Publish(sent) = &pending.kind {
+            publish.key_check = self.check_keys(publish.partition, sent);
+        }
         let now = self.broker(pending.broker).now(self.now_us).monotonic;
         let support = &mut self.process(pending.broker).support;
         let is_rejected = std::mem::take(&mut support.rejects_next_publish) || is_full;

@@ -8,13 +8,13 @@ use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
-use corelog_engine::request::Publish;
 use corelog_engine::share::Contract;
 
 use super::messages;
 use crate::sim::cluster::combined::SOURCE_TOPIC;
 use crate::sim::cluster::world::World;
 use crate::sim::features::Feature;
+use crate::sim::ledger::BatchIndex;
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
 /// The promise of a topic with an order or version contract, whichever clients publish.
@@ -124,18 +124,27 @@ impl World {
     }
 
     /// Checks the keys of a publish with the metadata of a random core, which may be older or newer than the leader's.
-    pub(in crate::sim::cluster) fn check_keys(&mut self, publish: &Publish) -> Option<KeyCheck> {
-        let id = publish.partition;
+    pub(in crate::sim::cluster) fn check_keys(
+        &mut self,
+        id: PartitionId,
+        sent: &[BatchIndex],
+    ) -> Option<KeyCheck> {
         self.consensus.image.topic(id.topic)?.key_routing()?;
         let cores = Vec::from_iter(self.brokers.iter().flat_map(|it| it.running_cores()));
         let topic = self.rng.pick(&cores).state.image().topic(id.topic)?;
-        let bytes = publish.batches.bytes().clone();
+        // The stored form of a batch with a payload is not a valid publish.
+        let bytes = self.concatenate(sent);
         let mut validator = BatchValidator::new(bytes, PublishRules::PERMISSIVE);
         let plan = &self.plan.messages;
         let client_default = (plan.other_hash_one_in == 0).then_some(plan.hash);
         validator.check_keys(topic.key_routing()?, id.partition.0, client_default);
-        while let Ok(Progress::More) = validator.step(1 << 20) {}
-        validator.key_check()
+        loop {
+            match validator.step(1 << 20) {
+                Ok(Progress::More) => {}
+                Ok(Progress::Done(_)) => return validator.key_check(),
+                Err(rejection) => unreachable!("valid batch failed validation: {rejection:?}"),
+            }
+        }
     }
 
     /// Whether every source has recorded its cutover offset.
