@@ -230,6 +230,12 @@ fn rejection_of(result: &RequestResult) -> Option<Rejection> {
 impl World {
     /// The group and the partition for which an id commits offsets. Two ids share the group that has members.
     fn input_of(&self, id: usize) -> (&'static str, PartitionId) {
+        self.find_input(id)
+            .unwrap_or_else(|| unreachable!("id {id} has no input"))
+    }
+
+    /// Returns `None` once the topic is deleted, at the end of a run.
+    fn find_input(&self, id: usize) -> Option<(&'static str, PartitionId)> {
         let group = [self.plan.groups[0], "pipeline"][id / INPUT_PARTITIONS];
         // The last of the initial partitions, so that members can commit to the first.
         let initial = self
@@ -239,23 +245,19 @@ impl World {
             .filter(|topic| topic.name != NEIGHBOR_TOPIC);
         let initial =
             initial.flat_map(|topic| (0..topic.partitions).map(|index| (topic.name, index)));
-        let input = initial.rev().nth(id % INPUT_PARTITIONS);
-        let input = input.and_then(|(topic, index)| self.partition_named(topic, index));
-        (
-            group,
-            input.unwrap_or_else(|| unreachable!("id {id} has no input")),
-        )
+        let (topic, index) = initial.rev().nth(id % INPUT_PARTITIONS)?;
+        Some((group, self.partition_named(topic, index)?))
     }
 
     /// Whether only transactions commit this group's offset for the partition.
     pub(super) fn is_transaction_input(&self, group: &str, partition: PartitionId) -> bool {
-        (0..self.plan.transactions.ids).any(|id| self.input_of(id) == (group, partition))
+        (0..self.plan.transactions.ids).any(|id| self.find_input(id) == Some((group, partition)))
     }
 
     /// The highest offset that a transaction may have committed, or zero.
     pub(super) fn highest_transactional_commit(&self, group: &str, partition: PartitionId) -> u64 {
         let latest = self.transactions.all.iter().rposition(|transaction| {
-            self.input_of(transaction.id) == (group, partition)
+            self.find_input(transaction.id) == Some((group, partition))
                 && transaction.offset_requests > 0
                 && transaction.commit_requests > 0
                 && !matches!(transaction.outcome, Some((Outcome::Abort, _)))
