@@ -117,9 +117,11 @@ pub(super) fn skip(
 ) -> Result<Offset, Rejection> {
     let hash = key_hash(key, cx);
     draining.prepare(state, cx);
-    // An unchecked key may have an earlier message in a source, which is the one to skip.
+    // A delayed message is skipped only if it has successors here, or may have some in an added partition. An unchecked
+    // key may have an earlier message in a source, which is the one to skip.
     let delayed = state.parked.first_of(hash).filter(|first| {
-        is_delayed_head(*first, state, cx.now.wall.0) && !draining.has_unchecked_keys()
+        let may_block = state.parked.has_failure(*first) || draining.has_moved(key, cx);
+        may_block && is_delayed_head(*first, state, cx.now.wall.0) && !draining.has_unchecked_keys()
     });
     let offset = failed_head(state, hash).or(delayed);
     let offset = offset.ok_or(Rejection::NotPaused)?;

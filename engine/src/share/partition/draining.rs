@@ -142,6 +142,17 @@ impl Draining {
         self.checked_through.is_some()
     }
 
+    /// Whether a cutover has moved `key` out of this partition, or may have moved any key if it is `None`.
+    pub fn has_moved(&self, key: Option<&[u8]>, cx: &ShareContext) -> bool {
+        let topic = cx.image.topic(cx.subscription.source);
+        let grown = topic.filter(|topic| topic.slot_map.is_some());
+        grown
+            .and_then(|topic| topic.key_routing())
+            .is_some_and(|routing| {
+                key.is_none_or(|key| routing.table.partition_of(key) != self.log.partition.get())
+            })
+    }
+
     /// Whether no source has an unfinished message that precedes this partition.
     pub fn is_drained(&self) -> bool {
         self.sources.as_ref().is_some_and(Vec::is_empty)
@@ -298,7 +309,8 @@ impl Draining {
                 if state.message_memory_bytes() > cx.memory_bytes_max {
                     return;
                 }
-                let held = held_key(None, offset, *position, cx);
+                // A tombstone that a reset has kept may follow messages that have yet to be read again.
+                let held = held_key(None, offset.min(state.progress.frontier), *position, cx);
                 state.write(Entry::Held(key, Some(held)));
                 state.end_transition(cx);
             }

@@ -361,7 +361,12 @@ impl SharePartition {
                 admin::reset(offset, state);
                 if cx.image.slot_map(self.source.topic).is_some() {
                     // The sources may be reset after this partition, so only the next fetch checks them.
-                    self.draining.reset();
+                    if state.parked.len() > 0 {
+                        // The keys of the kept tombstones are unchecked.
+                        self.draining.recheck(state);
+                    } else {
+                        self.draining.reset();
+                    }
                     self.demand_until = Monotonic(0);
                 }
                 self.rescan = Rescan::default();

@@ -75,3 +75,14 @@ fn delayed_messages_in_a_backlog_are_delivered_on_time() {
     }
     assert_eq!(world.status().unfinished, 0);
 }
+
+#[test]
+fn repeated_skip_keeps_a_delayed_message_that_blocks_nothing() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish_delayed([0, 5_000].map(|delay_ms| ("a".into(), delay_ms)));
+    assert_eq!(world.drain(reject()), [0]);
+    assert_eq!(world.skip("a"), Ok(ShareResponse::Skipped(Offset(0))));
+    assert_eq!(world.skip("a"), Err(Rejection::NotPaused));
+    world.sleep(5_000);
+    world.expect([1]);
+}

@@ -26,7 +26,7 @@ impl World {
     }
 
     /// Removes the record at `offset` from its batch.
-    fn compact(&mut self, offset: u64) {
+    pub(super) fn compact(&mut self, offset: u64) {
         let index = self.source.index_of(offset);
         let batch = &mut self.source.batches[index].1;
         let (mut header, body) = (BatchHeader::parse(batch).unwrap(), &batch[HEADER_BYTES..]);

@@ -283,6 +283,44 @@ fn reset_of_a_source_holds_released_keys_again() {
 }
 
 #[test]
+fn tombstone_that_a_reset_keeps_waits_for_the_replay_of_its_source() {
+    for is_compacted in [false, true] {
+        let mut topic = Topic::new(World::new(Contract::PauseKey));
+        topic.partitions[0].publish("a");
+        assert_eq!(topic.drain(0), [0]);
+        topic.grow();
+        // The retry log is written without a cutover, which would rule out compaction.
+        let mut earlier = World::new(Contract::PauseKey);
+        earlier.enable_compaction();
+        earlier.publish("a");
+        earlier.drain(reject());
+        let mut builder = corelog_batch::BatchBuilder::new(earlier.batch_options);
+        builder.append(1, Some(b"a"), None, &[]).unwrap();
+        earlier.source.append(&builder.build().unwrap());
+        earlier.expect([]);
+        if is_compacted {
+            (0..2).for_each(|offset| earlier.compact(offset));
+        }
+        let added = &mut topic.partitions[1];
+        (added.source, added.log) = (earlier.source, earlier.log);
+        added.fail_over();
+        // The replay of the source makes the added partition check its keys.
+        topic.partitions[0]
+            .handle(ShareAction::Reset(Offset(0)))
+            .unwrap();
+        let replayed = topic.partitions[0].expect([0]);
+        assert!(topic.drain(1).is_empty());
+
+        topic.partitions[1]
+            .handle(ShareAction::Reset(Offset(0)))
+            .unwrap();
+        assert!(topic.drain(1).is_empty());
+        topic.partitions[0].settle(&replayed, Outcome::Ack);
+        assert_eq!(topic.drain(1), [0, 1][usize::from(is_compacted)..]);
+    }
+}
+
+#[test]
 fn one_blocked_key_never_keeps_a_source_from_its_cutover_offset() {
     let limits: [fn(&mut World); 4] = [
         |world| world.settings.window_messages_max = 4,
