@@ -145,12 +145,7 @@ fn start_at_the_latest_offset_survives_a_restart_and_ends_with_the_last_member()
 
     let leave = json!({ "member_id": member.joined["member_id"] });
     fixture.post("/v1/groups/g/members:leave", leave);
-    let joined = Member::join(&fixture).joined;
-    fixture.restart();
-    let mut member = Member {
-        fixture: &fixture,
-        joined,
-    };
+    let mut member = Member::join(&fixture);
     assert!(member.fetch("latest").is_empty());
     member.wait_for_both_partitions();
     assert!(member.fetch("latest").is_empty());

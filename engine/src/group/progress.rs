@@ -164,7 +164,8 @@ pub(super) struct Progress {
     gaps: BTreeMap<PartitionId, Gap>,
     queued: VecDeque<(PartitionId, Question)>,
     in_flight: usize,
-    accounted_bytes: usize,
+    /// The part of the size of the group that covers this state.
+    pub accounted_bytes: usize,
 }
 
 /// The positions of a group.

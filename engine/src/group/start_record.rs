@@ -50,7 +50,11 @@ impl Group {
             return;
         }
         let has_starts = self.progress.starts_at_end().next().is_some();
-        let starts = self.progress.starts_at_end().take(STARTS_MAX);
+        // The starts of a topic's sources alone would release its added partitions from their beginning.
+        let excess = self.progress.starts_at_end().nth(STARTS_MAX);
+        let omitted_topic = excess.map(|(id, _)| id.topic);
+        let starts = self.progress.starts_at_end();
+        let starts = starts.take_while(|(id, _)| Some(id.topic) != omitted_topic);
         let value = has_starts.then(|| encode_starts(starts));
         if value != self.progress.record.value || self.progress.record.appends_in_flight > 0 {
             let key = Key::Starts(self.id.clone());

@@ -535,6 +535,7 @@ impl Group {
             + pending
             + self.incremental.as_ref().map_or(0, |it| it.bytes())
             + self.replacement_bytes
+            + self.progress.accounted_bytes
     }
 
     /// The current state as the value of a group record.

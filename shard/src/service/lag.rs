@@ -112,8 +112,9 @@ impl Service {
     pub async fn next_messages(&self, positions: &[ReadPosition], found_max: usize) -> NextRecords {
         let mut results = NextRecords::new();
         let search_all = async {
-            // The leaders first answer from memory, unless all partitions would be read anyway.
-            let unknown = if positions.len() > found_max {
+            // Leaders that keep results first answer from memory, unless all partitions would be read anyway.
+            let level = self.shard.image(|image| image.feature_level());
+            let unknown = if level >= FeatureLevel::KEY_ORDER && positions.len() > found_max {
                 self.search(positions, 0, &mut results).await
             } else {
                 positions.to_vec()

@@ -22,6 +22,9 @@ use crate::sim::violation::{CheckResult, Violation, ensure};
 /// The time within which a group must get all partitions, in microseconds.
 const RELEASE_TIMEOUT_US: u64 = 40_000_000;
 
+/// How long a member tries to reach a new coordinator, in microseconds.
+const FAILOVER_TIMEOUT_US: u64 = 10_000_000;
+
 /// The only member of a new group.
 struct Newcomer {
     /// The name of the group, and the member id.
@@ -124,22 +127,44 @@ impl World {
         if !brokers.all(|id| self.broker(id).is_up()) {
             return Ok(());
         }
-        self.run_for_ms(3_000)?;
+        // The starts of partitions that were never withheld may not be known yet.
+        let epochs = self.leader_epochs();
+        for _ in 0..25 {
+            self.advance_newcomer(member, &[], Self::start_at_end)?;
+            self.run_for_ms(200)?;
+        }
+        if self.leader_epochs() != epochs {
+            return Ok(());
+        }
         let image = &self.consensus.image;
         let coordinator = image.group_coordinator(member.name);
         let coordinator = coordinator.and_then(|id| image.partition(id));
         let broker = coordinator.ok_or(Interruption::FailedRequest)?.leader;
         self.must_be_available = false;
         self.kill(broker);
-        self.await_convergence()?;
+        let deadline_us = self.now_us + FAILOVER_TIMEOUT_US;
+        while self.now_us < deadline_us {
+            match self.compare_starts(member) {
+                Ok(()) => break,
+                Err(Interruption::FailedRequest) => self.run_for_ms(100)?,
+                Err(violation) => return Err(violation),
+            }
+        }
+        Ok(self.await_convergence()?)
+    }
+
+    /// Checks that the coordinator returns the positions at which the member has started.
+    fn compare_starts(&mut self, member: &mut Newcomer) -> Result<(), Interruption> {
+        let mut stored = BTreeMap::new();
+        for &id in member.positions.keys() {
+            stored.extend(self.newcomer_offset(member, id)?.map(|offset| (id, offset)));
+        }
         // The heartbeat fails if the session has expired, which also ends the starts.
         self.advance_newcomer(member, &[], Self::start_at_end)?;
-        for (&id, &position) in &member.positions {
-            let stored = self.newcomer_offset(member, id)?;
-            ensure(stored == Some(position), NO_HISTORY, || {
-                format!("the group started {id} at {position}, and now starts at {stored:?}")
-            })?;
-        }
+        let started = &member.positions;
+        ensure(stored == *started, NO_HISTORY, || {
+            format!("the group started at {started:?}, and now starts at {stored:?}")
+        })?;
         self.trace.cover("start at the end after a failover");
         Ok(())
     }
