@@ -18,7 +18,7 @@ const LOCAL_SETTINGS: [&str; 2] = [SOURCE_SETTING, "corelog.durability"];
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
 /// The most topics in one request that confirms their candidate partitioners.
-const CONFIRMED_TOPICS_MAX: usize = 16;
+const CONFIRMED_TOPICS_MAX: usize = 1_000;
 
 fn copied_settings<'a>(
     mirror: &Mirror,
@@ -113,12 +113,10 @@ async fn sync_partitions(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
     Ok(())
 }
 
-/// Whether the next key of the source can exclude a candidate partitioner.
+/// Whether the next key of the source can exclude a candidate partitioner. A single partition may have just been split.
 fn is_undecided(source: &Topic) -> bool {
     let partitioner = source.settings.get(PARTITIONER_SETTING);
-    partitioner.is_some_and(|(value, _)| value == "auto")
-        && source.key_placement.count_ones() > 1
-        && source.partitions.len() > 1
+    partitioner.is_some_and(|(value, _)| value == "auto") && source.key_placement.count_ones() > 1
 }
 
 /// The topics among `names` whose records must not be copied yet, because they may have excluded a candidate partitioner that
@@ -140,6 +138,7 @@ pub async fn unconfirmed<'a>(
     for names in names.chunks(CONFIRMED_TOPICS_MAX) {
         let request = DescribeMirrorRequest {
             topics: names.iter().map(|name| (*name).into()).collect(),
+            is_placement_only: true,
         };
         let Ok(response) = mirror.source.call(leader, &request).await else {
             break;

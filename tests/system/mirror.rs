@@ -759,6 +759,7 @@ fn switchover_is_canceled_by_a_new_topic_or_a_forced_promotion() {
 fn source_id(fixture: &Fixture) -> String {
     let request = DescribeMirrorRequest {
         topics: vec!["orders".into()],
+        ..DescribeMirrorRequest::default()
     };
     let response = fixture.broker().kafka().unwrap().request(&request, 0);
     response.unwrap().topics[0].topic_id.to_string()

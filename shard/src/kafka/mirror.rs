@@ -34,7 +34,7 @@ pub(super) async fn describe(
     let mut response = DescribeMirrorResponse::default();
     let mut sources = Vec::new();
     for name in BTreeSet::from_iter(request.topics.iter().map(|it| it.as_str())) {
-        let described = find(&service, name);
+        let described = find(&service, name, request.is_placement_only);
         let (error_code, error_message) = error_code_and_message(&described);
         let (topic, source) = described.unwrap_or_default();
         sources.push(source);
@@ -70,12 +70,26 @@ pub(super) async fn describe(
 fn find(
     service: &Service,
     name: &str,
+    is_placement_only: bool,
 ) -> Result<(DescribedMirrorTopic, Option<TopicId>), DetailedRejection> {
     service.topic(name, |_| ())?;
     service.require_mirrors()?;
     service.topic_for(TopicAccess::DescribeConfigs, name, |topic| {
-        (describe_topic(topic), topic.settings.mirror_source())
+        let described = if is_placement_only {
+            describe_placement(topic)
+        } else {
+            describe_topic(topic)
+        };
+        (described, topic.settings.mirror_source())
     })
+}
+
+fn describe_placement(topic: &Topic) -> DescribedMirrorTopic {
+    DescribedMirrorTopic {
+        topic_id: Uuid(topic.id.0),
+        key_placement: topic.settings.placement.map_or(0, KeyPlacement::code),
+        ..DescribedMirrorTopic::default()
+    }
 }
 
 fn describe_topic(topic: &Topic) -> DescribedMirrorTopic {
@@ -94,7 +108,6 @@ fn describe_topic(topic: &Topic) -> DescribedMirrorTopic {
         ..DescribedMirrorPartition::default()
     });
     DescribedMirrorTopic {
-        topic_id: Uuid(topic.id.0),
         settings: settings.collect(),
         slot_version: map.map_or(-1, |it| {
             (i64::from(it.epoch()) << 32) | i64::from(it.table().seed())
@@ -103,8 +116,7 @@ fn describe_topic(topic: &Topic) -> DescribedMirrorTopic {
             .map(|it| encoding::encode(it, 0).into())
             .unwrap_or_default(),
         partitions: partitions.collect(),
-        key_placement: topic.settings.placement.map_or(0, KeyPlacement::code),
-        ..DescribedMirrorTopic::default()
+        ..describe_placement(topic)
     }
 }
 

@@ -11,6 +11,8 @@ structures! {
     /// Requests the settings, slots and offsets of topics. Any broker serves it.
     DescribeMirrorRequest {
         topics: Vec<WireString> [0..];
+        /// Requests only the id and `key_placement` of each topic, which need no query to its leaders.
+        is_placement_only: bool [0..] tag [0];
     }
 
     /// One result for each distinct name.

@@ -36,6 +36,7 @@ impl Source {
             || ![
                 "slot_table",
                 "key_placement",
+                "is_placement_only",
                 "is_shadow",
                 "has_pending_dead_letters",
                 "has_deleted_messages",
