@@ -68,6 +68,7 @@ const AREAS: &[Area] = &[
             "partitioner other than murmur2",
             "group that commits its last record",
             "group that starts at the end",
+            "start at the end after a failover",
             "moved slot",
             "rejected moved key",
             "draining",

@@ -97,6 +97,8 @@ impl World {
             return Ok(());
         }
         let lost_response_one_in = std::mem::take(&mut self.plan.lost_response_one_in);
+        // This member sends no heartbeats while its coordinator restarts.
+        self.configure_group("latecomer", "consumer.session.timeout.ms", "45000".into());
         if self
             .run_newcomer("thorough", Self::commit_last_record)?
             .is_some()

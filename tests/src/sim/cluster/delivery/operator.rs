@@ -144,6 +144,10 @@ impl World {
         id: BrokerId,
         retry: TopicId,
     ) {
+        // The dead letters of a scripted group stay pending, because it has no history to check them against.
+        if !self.shares.logs.keys().any(|log| log.topic == retry) {
+            return;
+        }
         if self.can_reach_metadata_log(id) && (self.in_liveness_phase || !self.rng.one_in(4)) {
             let (image, defaults) = (&self.consensus.image, self.topic_defaults());
             let records = create_dead_letter_topic(image, retry, &defaults, &mut || self.rng.id());
@@ -151,7 +155,7 @@ impl World {
         }
     }
 
-    fn configure_group(&mut self, group: &str, name: &str, value: String) {
+    pub(super) fn configure_group(&mut self, group: &str, name: &str, value: String) {
         let change = GroupConfigChange {
             tenant: self.plan.tenant_id(),
             group: group.into(),
