@@ -64,15 +64,25 @@ impl World {
             let committed = self.groups.highest_commit(group, source);
             let committed = committed.max(self.highest_transactional_commit(group, source));
             let finished = committed.max(self.shares.log_start(source));
-            ensure(
-                offset.is_some_and(|offset| self.records_end(source, offset.get()) <= finished),
-                DRAINING,
-                || format!("{group} has {id}, and committed {committed} of {offset:?} in {source}"),
-            )?;
+            let is_drained = |offset: Offset| {
+                (finished..self.records_end(source, offset.get()))
+                    .all(|unfinished| self.may_be_compacted_away(source, unfinished))
+            };
+            ensure(offset.is_some_and(is_drained), DRAINING, || {
+                format!("{group} has {id}, and committed {committed} of {offset:?} in {source}")
+            })?;
             self.trace.cover("assignment of an added partition");
             self.check_assigned(group, source)?;
         }
         Ok(())
+    }
+
+    /// Whether a replica may lack this record because the topic was compacted before it grew.
+    fn may_be_compacted_away(&self, id: PartitionId, offset: u64) -> bool {
+        let mut brokers = self.brokers.iter();
+        self.ledger.is_compacted(id)
+            && (self.records_end(id, offset + 1) <= offset
+                || brokers.any(|broker| !self.has_stored_record(broker.id, id, offset)))
     }
 
     /// The end of the last batch below `offset` that is neither a marker nor aborted.

@@ -202,6 +202,13 @@ impl World {
                 self.shares.record_log_start(partition, log_start);
                 Ok(())
             }
+            (_, Ok(Response::RecordsFound(records))) => {
+                for next in records {
+                    let log_start = next.log_start_offset.get();
+                    self.shares.record_log_start(next.partition, log_start);
+                }
+                Ok(())
+            }
             (Request::Fetch(fetch), Ok(Response::Fetched(parts))) => {
                 let log_start = match &parts[0].result {
                     Ok(fetched) => {
