@@ -295,14 +295,25 @@ impl World {
         let (mut position, mut since_us) = (0, self.now_us);
         while position < self.invariants.committed_end(partition) || !is_intact {
             if let Some(route) = self.route(partition) {
+                let is_local = |world: &Self| {
+                    let replica = world.broker(route.broker).replica(partition);
+                    replica.is_some_and(|(_, replica, _)| replica.log().start().get() <= position)
+                };
+                let was_local = is_local(self);
                 let id = self.fetch(SCENARIO_CLIENT, partition, route, position, None, 0);
-                if let Some(Response::Fetched(parts)) = self.await_response(id)?
+                let response = self.await_response(id)?;
+                let has_left_disk = was_local && !is_local(self);
+                if let Some(Response::Fetched(parts)) = response
                     // The response is empty if the log start has passed the offset during the read.
                     && let start = parts[0].result.as_ref().map(|it| it.log_start_offset.get())
                     && let Some(next) = next_position(&parts[0]).or(start.ok())
                     && next > position
                 {
                     (position, since_us) = (next, self.now_us);
+                    continue;
+                }
+                // It is also empty if the segment was left to the remote tier. The next fetch reads it from there.
+                if has_left_disk {
                     continue;
                 }
             }
