@@ -236,6 +236,30 @@ fn running_group_reads_the_added_partitions_of_a_topic_that_gets_its_contract_la
 }
 
 #[test]
+fn offset_request_of_a_monitor_does_not_make_a_group_a_reader_of_the_topic() {
+    let fixture = Fixture::standalone();
+    ordered_topic(&fixture);
+    fixture.create_topic("other", 1, json!({}));
+    let joined = fixture.post("/v1/groups/g/members:join", json!({ "topics": ["other"] }));
+    let mut monitor = fixture.broker().kafka().unwrap();
+    assert_eq!(monitor.committed("g", "t", 0).unwrap(), -1);
+    let key = key_of(1, 2);
+    fixture.publish("t", &[(&key, "before growth")]);
+    grow(&fixture, 2);
+    fixture.publish("t", &[(&key, "history")]);
+
+    let rejoin = json!({ "topics": ["t"], "member_id": joined["member_id"] });
+    let mut member = Member {
+        fixture: &fixture,
+        joined: fixture.post("/v1/groups/g/members:join", rejoin),
+    };
+    assert!(member.fetch("latest").is_empty());
+    member.wait_for_both_partitions();
+    fixture.publish("t", &[(&key, "new")]);
+    assert_eq!(payloads(&member.fetch("latest")), ["new"]);
+}
+
+#[test]
 fn group_that_jumps_from_a_deleted_offset_to_the_end_gets_the_added_partition() {
     let fixture = Fixture::standalone();
     ordered_topic(&fixture);

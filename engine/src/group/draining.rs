@@ -80,6 +80,18 @@ impl Group {
         topics
     }
 
+    /// Like [`Self::assigned_topics`], but also has the topics that the members subscribe to during a rebalance.
+    pub(super) fn read_topics(&self, image: &Image) -> BTreeSet<TopicId> {
+        let mut topics = self.assigned_topics(image);
+        for member in self.members.values() {
+            let subscription = decode_subscription(&member.metadata(&self.protocol));
+            for name in subscription.unwrap_or_default().0 {
+                topics.extend(self.topic(&name, image).map(|topic| topic.id));
+            }
+        }
+        topics
+    }
+
     fn remove_undrained(&self, assignments: &mut [(String, Bytes)], image: &Image) -> Withheld {
         let (mut removed, mut by_topic) = (Withheld::new(), Withheld::new());
         for (_, assignment) in assignments {

@@ -412,7 +412,7 @@ impl Group {
         }
         let since = ctx.now.monotonic;
         let mut free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
-        let mut unfinished = None;
+        let (mut unfinished, mut read_topics) = (None, None);
         for &id in requested {
             let Some(topic) = image.topic(id.topic) else {
                 continue;
@@ -420,6 +420,15 @@ impl Group {
             let committed = self.positions().committed(id);
             // The topic may get its contract later.
             if committed.is_none() && !self.progress.initial_counts.contains_key(&id.topic) {
+                // Lag monitors ask every group about every topic.
+                let read_topics = read_topics.get_or_insert_with(|| {
+                    let counts = &mut self.progress.initial_counts;
+                    counts.retain(|id, _| image.topic(*id).is_some());
+                    self.read_topics(image)
+                });
+                if !read_topics.contains(&id.topic) {
+                    continue;
+                }
                 let Some(rest) = free_bytes.checked_sub(ENTRY_BYTES) else {
                     break;
                 };
@@ -434,6 +443,9 @@ impl Group {
                 continue;
             }
             if committed.is_some() {
+                if topic.slot_map.is_none() {
+                    continue;
+                }
                 let unfinished = unfinished.get_or_insert_with(|| self.unfinished_sources(image));
                 if !unfinished.contains_key(&id) {
                     continue;

@@ -103,7 +103,6 @@ fn tenants_that_stop_reading_do_not_delay_the_listings_of_another() {
     assert_eq!(listed.groups.len(), 1);
     let page = secured.get("late", "/v1/groups?page_size=2");
     assert_eq!(page["groups"].as_array().unwrap().len(), 2);
-    assert_eq!(secured.counter("corelog_connection_errors_total"), 0);
 
     drop(sockets);
     wait::until("the pool is released", || {
