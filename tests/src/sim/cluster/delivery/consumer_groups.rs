@@ -79,10 +79,8 @@ impl World {
 
     /// Whether a replica may lack this record because the topic was compacted before it grew.
     fn may_be_compacted_away(&self, id: PartitionId, offset: u64) -> bool {
-        let mut brokers = self.brokers.iter();
         self.ledger.is_compacted(id)
-            && (self.records_end(id, offset + 1) <= offset
-                || brokers.any(|broker| !self.has_stored_record(broker.id, id, offset)))
+            && (self.records_end(id, offset + 1) <= offset || self.is_removable(id, offset))
     }
 
     /// The end of the last batch below `offset` that is neither a marker nor aborted.

@@ -361,6 +361,20 @@ impl World {
         batches.collect()
     }
 
+    /// Whether compaction may remove the record at this offset, or the model cannot tell.
+    pub(in crate::sim::cluster) fn is_removable(
+        &self,
+        partition: PartitionId,
+        offset: u64,
+    ) -> bool {
+        let log = self.transactions.logs.get(&partition);
+        let log = log.filter(|log| log.end >= self.invariants.committed_end(partition));
+        log.is_none_or(|log| {
+            let record = log.records.get(&offset);
+            record.is_none_or(|(record, _)| record.value.is_none() || !log.is_latest(record))
+        })
+    }
+
     /// Whether the files of a replica have a record at this offset.
     pub(in crate::sim::cluster) fn has_stored_record(
         &self,
