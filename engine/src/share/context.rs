@@ -107,6 +107,8 @@ pub struct ShareContext<'a> {
     /// Whether the disk is full or many appends are uncommitted. Writes that can wait, such as copies
     /// of delayed messages and redrives, must then wait.
     pub is_congested: bool,
+    /// Whether this call may claim its worker for a suspect.
+    pub may_claim: bool,
     /// The requested actions, in order.
     pub effects: &'a mut Vec<ShareEffect>,
 }

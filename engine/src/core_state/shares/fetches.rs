@@ -28,6 +28,8 @@ struct Waiting {
     arrival: u64,
     read_deadline: Monotonic,
     deadline: Monotonic,
+    /// The log of its entry in [`ShareFetches::overdue`].
+    awaited: Option<PartitionId>,
 }
 
 /// The pending share fetches of one core.
@@ -35,7 +37,8 @@ struct Waiting {
 pub(super) struct ShareFetches {
     waiting: BTreeMap<RequestId, Waiting>,
     by_log: BTreeMap<(PartitionId, u64), RequestId>,
-    /// The fetches of `by_log` whose timeout has passed, and that only wait for a read.
+    /// The fetches of `by_log` whose timeout has passed, and that only wait for a read. Each is listed under one
+    /// log that is reading, because it cannot time out before that log has finished.
     overdue: BTreeSet<(PartitionId, RequestId)>,
     deadlines: BTreeSet<(Monotonic, RequestId)>,
     arrivals: u64,
@@ -87,6 +90,7 @@ impl ShareFetches {
                 arrival,
                 read_deadline,
                 deadline,
+                awaited: None,
             },
         );
         Ok(())
@@ -110,22 +114,30 @@ impl ShareFetches {
             .collect()
     }
 
-    /// Decides whether a fetch that found no messages continues to wait.
-    pub fn keeps_waiting(&mut self, id: RequestId, is_reading: bool, now: Monotonic) -> bool {
+    /// Decides whether a fetch that found no messages continues to wait. `reading` is one of its logs that is reading.
+    pub fn keeps_waiting(
+        &mut self,
+        id: RequestId,
+        reading: Option<PartitionId>,
+        now: Monotonic,
+    ) -> bool {
         let Some(fetch) = self.waiting.get_mut(&id) else {
             return false;
         };
         if now < fetch.request.wait_until {
             return true;
         }
-        let waits_for_read = is_reading && now < fetch.read_deadline;
+        let waits_for_read = reading.is_some() && now < fetch.read_deadline;
         if waits_for_read && fetch.deadline != fetch.read_deadline {
             self.deadlines.remove(&(fetch.deadline, id));
             fetch.deadline = fetch.read_deadline;
             self.deadlines.insert((fetch.deadline, id));
-            self.overdue
-                .extend(fetch.request.logs.iter().map(|log| (*log, id)));
         }
+        if let Some(log) = fetch.awaited {
+            self.overdue.remove(&(log, id));
+        }
+        fetch.awaited = reading;
+        self.overdue.extend(reading.map(|log| (log, id)));
         waits_for_read
     }
 

@@ -4,6 +4,8 @@
 //! 1. A retry log is loaded only on a leader whose high watermark is current, and is unloaded in the
 //!    step in which that leadership ends or an append fails.
 //! 2. A retry log that changed is polled and flushed before the step ends.
+//! 3. At most one log of a retry topic on this core claims a given worker. Only one claim can prevail, and each sends
+//!    requests to the other logs.
 
 mod content;
 mod fetches;
@@ -24,7 +26,7 @@ use super::calls::Calls;
 use crate::context::{Context, CoreSettings, Environment};
 use crate::effect::CallId;
 use crate::fairness::{Share, SharedLimit};
-use crate::ids::{Offset, PartitionId, TenantId};
+use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
@@ -55,6 +57,8 @@ struct Logs {
     loaded: BTreeMap<PartitionId, RetryLog>,
     /// The logs that must be polled in this step.
     changed: BTreeSet<PartitionId>,
+    /// The log of a retry topic that last claimed a worker. Claims that have ended are removed once a second.
+    claimants: BTreeMap<(TopicId, WorkerId), PartitionId>,
 }
 
 /// The result of one pass of a fetch over its logs.
@@ -67,7 +71,8 @@ struct Pass {
     reached: usize,
     /// Whether there are messages, or an error after which the caller must route the fetch again.
     is_final: bool,
-    is_reading: bool,
+    /// The last log that is reading.
+    reading: Option<PartitionId>,
 }
 
 impl Logs {
@@ -107,8 +112,41 @@ impl Logs {
         partitions: &mut Partitions,
         env: &Environment,
     ) -> Result<Availability, Rejection> {
-        self.writable(id, partitions, env)?
-            .availability(worker, env)
+        self.writable(id, partitions, env)?;
+        self.loaded_availability(id, worker, env)
+    }
+
+    /// Lets the log claim the worker, unless another log already does.
+    fn loaded_availability(
+        &mut self,
+        id: PartitionId,
+        worker: Option<WorkerId>,
+        env: &Environment,
+    ) -> Result<Availability, Rejection> {
+        let unclaimed = worker.filter(|worker| !self.is_claimed(id.topic, *worker));
+        let log = self.loaded.get_mut(&id).ok_or(Rejection::NotLeader)?;
+        let availability = log.availability(worker, unclaimed.is_some(), env);
+        if let Some(worker) = unclaimed
+            && log.claims(worker)
+        {
+            self.claimants.insert((id.topic, worker), id);
+            // The poll sends the reservations.
+            self.changed.insert(id);
+        }
+        availability
+    }
+
+    fn is_claimed(&self, topic: TopicId, worker: WorkerId) -> bool {
+        self.claimants
+            .get(&(topic, worker))
+            .and_then(|id| self.loaded.get(id))
+            .is_some_and(|log| log.claims(worker))
+    }
+
+    fn remove_ended_claims(&mut self) {
+        let loaded = &self.loaded;
+        self.claimants
+            .retain(|(_, worker), id| loaded.get(&*id).is_some_and(|log| log.claims(*worker)));
     }
 
     fn any_is_ready(
@@ -148,7 +186,7 @@ impl Logs {
             let result = match (state, &mut remaining) {
                 (Err(rejection), _) => Err(rejection),
                 (Ok(Availability::Reading), _) => {
-                    pass.is_reading = true;
+                    pass.reading = Some(log);
                     continue;
                 }
                 (Ok(Availability::Empty), _) => continue,
@@ -182,8 +220,9 @@ impl Logs {
                         continue;
                     };
                     let Some(leased) = state.lease(id, limits, recipient, env) else {
-                        pass.is_reading |=
-                            state.availability(worker, env) == Ok(Availability::Reading);
+                        if self.loaded_availability(log, worker, env) == Ok(Availability::Reading) {
+                            pass.reading = Some(log);
+                        }
                         continue;
                     };
                     self.changed.insert(log);
@@ -202,7 +241,7 @@ impl Logs {
                 }
             };
             match result {
-                Err(Rejection::CoordinatorLoading) => pass.is_reading = true,
+                Err(Rejection::CoordinatorLoading) => pass.reading = Some(log),
                 _ => pass.is_final = true,
             }
             pass.logs.push(ShareFetched { log, result });
@@ -293,7 +332,7 @@ impl Shares {
     }
 
     fn finish_pass(&mut self, id: RequestId, pass: Pass, cx: &mut Context) -> bool {
-        let is_complete = pass.is_final || !self.fetches.keeps_waiting(id, pass.is_reading, cx.now);
+        let is_complete = pass.is_final || !self.fetches.keeps_waiting(id, pass.reading, cx.now);
         if is_complete {
             self.fetches.complete(id, pass.logs, pass.leases, cx);
         }
@@ -363,12 +402,13 @@ impl Shares {
             let has_more = self.fetches.waiting_for(id).take(examined).any(|fetch| {
                 let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
                 matches!(
-                    log.availability(worker, cx.env),
+                    self.logs.loaded_availability(id, worker, cx.env),
                     Ok(Availability::Ready(_) | Availability::Suspects(_) | Availability::Isolated)
                 )
             });
+            let log = self.logs.loaded.get(&id);
             let wake = log
-                .next_wake()
+                .and_then(RetryLog::next_wake)
                 .into_iter()
                 .chain(has_more.then(|| cx.now.plus_ms(SERVE_AGAIN_MS)))
                 .min();
@@ -388,23 +428,12 @@ impl Shares {
     fn serve_waiting(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
         let log = self.logs.loaded.get(&id);
         if log.is_some_and(RetryLog::distinguishes_workers) {
-            // The oldest fetch may be that of a reserved worker, which must not delay the others.
-            for fetch in Vec::from_iter(self.fetches.waiting_for(id)) {
-                let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
-                // A retry examines all logs of the fetch, and every log of the group has the reservation.
-                match self.logs.availability(id, worker, partitions, cx.env) {
-                    Ok(Availability::Empty | Availability::Reading) => {}
-                    _ => _ = self.retry_fetch(fetch, partitions, cx),
-                }
-            }
-            for fetch in self.fetches.overdue_for(id) {
-                self.retry_fetch(fetch, partitions, cx);
-            }
-            return;
+            return self.serve_each_worker(id, partitions, cx);
         }
         let fetches_max = match self.logs.availability(id, None, partitions, cx.env) {
             Ok(Availability::Ready(messages)) => messages,
-            Ok(Availability::Suspects(_) | Availability::Isolated) => 1,
+            Ok(Availability::Suspects(_)) => 1,
+            Ok(Availability::Isolated) => return self.serve_each_worker(id, partitions, cx),
             Ok(Availability::Reading) | Err(Rejection::CoordinatorLoading) => return,
             Ok(Availability::Empty) => 0,
             Err(_) => u32::MAX,
@@ -417,6 +446,25 @@ impl Shares {
         }
         for fetch in self.fetches.overdue_for(id) {
             self.retry_fetch(fetch, partitions, cx);
+        }
+    }
+
+    /// Asks the log about each fetch, since the oldest may be that of a reserved worker, which must not delay the others.
+    fn serve_each_worker(
+        &mut self,
+        id: PartitionId,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
+        let overdue = self.fetches.overdue_for(id);
+        for fetch in Vec::from_iter(self.fetches.waiting_for(id)) {
+            let worker = self.fetches.request(fetch).and_then(|fetch| fetch.worker);
+            // A retry examines all logs of the fetch, and every log of the group has the reservation.
+            match self.logs.availability(id, worker, partitions, cx.env) {
+                Ok(Availability::Reading) => {}
+                Ok(Availability::Empty) if overdue.binary_search(&fetch).is_err() => {}
+                _ => _ = self.retry_fetch(fetch, partitions, cx),
+            }
         }
     }
 
@@ -457,6 +505,7 @@ impl Shares {
         for call in self.calls.overdue(cx) {
             self.on_response(call, Err(Rejection::RequestTimedOut), cx);
         }
+        self.logs.remove_ended_claims();
         let logs = self.logs.loaded.iter_mut();
         let failed: Vec<_> = logs
             .filter_map(|(id, log)| Some((*id, log.maintain(cx).err()?)))

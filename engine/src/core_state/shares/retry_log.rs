@@ -131,6 +131,7 @@ impl RetryLog {
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
             is_congested: env.disk_level == DiskLevel::Full || self.writer.is_congested(),
+            may_claim: false,
             effects: &mut self.effects,
         };
         let partition = self
@@ -171,6 +172,11 @@ impl RetryLog {
             .is_some_and(SharePartition::distinguishes_workers)
     }
 
+    pub fn claims(&self, worker: WorkerId) -> bool {
+        self.active()
+            .is_some_and(|partition| partition.claims(worker))
+    }
+
     pub fn charged_bytes(&self) -> usize {
         self.charged_bytes
     }
@@ -189,11 +195,15 @@ impl RetryLog {
     pub fn availability(
         &mut self,
         worker: Option<WorkerId>,
+        may_claim: bool,
         env: &Environment,
     ) -> Result<Availability, Rejection> {
         self.check_active()?;
-        self.run(env, |partition, cx| partition.availability(worker, cx))
-            .ok_or(Rejection::UnknownTopicOrPartition)
+        self.run(env, |partition, cx| {
+            cx.may_claim = may_claim;
+            partition.availability(worker, cx)
+        })
+        .ok_or(Rejection::UnknownTopicOrPartition)
     }
 
     /// Leases available messages for a fetch, which [`Self::flush`] returns once the lease is committed.

@@ -108,6 +108,7 @@ impl World {
             content_bytes_max: usize::MAX,
             is_over_quota: false,
             is_congested: self.is_congested,
+            may_claim: true,
             effects: &mut self.effects,
         })
     }

@@ -163,6 +163,12 @@ impl Isolation {
         self.claim.is_some() || !self.reservations.is_empty()
     }
 
+    pub fn claims(&self, worker: WorkerId) -> bool {
+        self.claim
+            .as_ref()
+            .is_some_and(|claim| claim.worker == worker)
+    }
+
     pub fn memory_bytes(&self) -> usize {
         let unsettled = self.claim.as_ref().map(|claim| claim.unsettled.capacity());
         self.round.as_ref().map_or(0, Round::memory_bytes)

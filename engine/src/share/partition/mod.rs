@@ -288,6 +288,11 @@ impl SharePartition {
         self.isolation.is_active()
     }
 
+    /// Whether this log claims `worker` for a suspect.
+    pub fn claims(&self, worker: WorkerId) -> bool {
+        self.isolation.claims(worker)
+    }
+
     /// The messages that a worker may lease, or why it may lease none. Claims the worker if a suspect is next.
     fn offer(&mut self, worker: Option<WorkerId>, cx: &ShareContext) -> Result<Offer, Standing> {
         let Some(worker) = worker else {
@@ -300,7 +305,8 @@ impl SharePartition {
         };
         match self.isolation.on_fetch(worker, now) {
             Standing::Unclaimed => {
-                if is_next(Offer::OnlyIsolated)
+                if cx.may_claim
+                    && is_next(Offer::OnlyIsolated)
                     && is_next(Offer::All)
                     && self.isolation.claim(worker, now)
                 {

@@ -322,3 +322,24 @@ fn returned_suspect_needs_no_new_reservations() {
     assert_eq!(world.expect([0])[0].attempt, 2);
     assert_eq!(respond_all(&mut world, idle), 0);
 }
+
+#[test]
+fn log_sends_no_reservations_until_it_may_claim_the_worker() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.add_retry_logs(200);
+    (world.recipient.worker, world.policy.attempts_max) = (Some(WORKER), 1);
+    world.publish("a");
+    world.expect([0]);
+    expire(&mut world);
+    for _ in 0..5 {
+        world.call(|partition, cx| {
+            cx.may_claim = false;
+            partition.availability(Some(WORKER), cx)
+        });
+        world.run();
+    }
+    assert_eq!(respond_all(&mut world, idle), 0);
+    world.expect([]);
+    assert_eq!(respond_all(&mut world, idle), 200);
+    world.expect([0]);
+}

@@ -216,6 +216,7 @@ impl World {
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
             is_congested: self.is_congested,
+            may_claim: true,
             effects,
         }
     }
