@@ -428,7 +428,10 @@ fn incomplete_large_requests_do_not_block_other_clients() {
 fn broker_exits_when_data_directory_is_removed() {
     let mut broker = start(1);
     publish(&mut connect_kafka(&broker), 0, batch(None, 0, b"kept"));
-    std::fs::remove_dir_all(broker.data_directory()).unwrap();
+    // The removal fails if the broker creates a file meanwhile.
+    wait::until("the directory is removed", || {
+        std::fs::remove_dir_all(broker.data_directory()).is_ok()
+    });
     let deadline = Instant::now() + wait::TIMEOUT;
     while TcpStream::connect(broker.kafka_address()).is_ok() {
         assert!(Instant::now() < deadline, "the broker is still running");
