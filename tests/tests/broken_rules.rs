@@ -190,6 +190,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::CopiedTombstoneKept => (delivery::TOMBSTONES, Scripted("tombstone-behind-retry")),
         Rule::PartialLossCounted => (delivery::LOSSES, Scripted("deletion-behind-retry")),
         Rule::LostNackReported => (delivery::NACKS, Scripted("nack-after-deletion")),
+        Rule::NackCopied => (delivery::NACKS, Scripted("nack-on-full-disk")),
         Rule::IdleExpiryCounted => (delivery::LOSSES, Scripted("deletion-without-workers")),
         Rule::DelayWithinRetention => (delivery::DELAYS, Scripted("delay-beyond-retention")),
         Rule::TombstoneDelivered => (delivery::TOMBSTONES, Scripted("tombstone-behind-retry")),

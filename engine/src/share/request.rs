@@ -407,6 +407,10 @@ pub enum Settled {
     /// The same holder had already reported this outcome.
     #[n(1)]
     Duplicate,
+    /// A nack has ended the lease, but the message exists only in the source, which can still remove it. Its copy waits
+    /// for space or for a read. Repeating the nack returns the current state. Requires feature level 10.
+    #[n(2)]
+    Pending,
 }
 
 /// The state of one partition of a subscription.

@@ -387,7 +387,7 @@ pub(super) struct DeadLetterResponse {
 /// Builds the response to `messages:dead-letter`.
 pub fn dead_letter_response(settled: Settled) -> HttpResponse {
     let status = match settled {
-        Settled::Applied => "stored",
+        Settled::Applied | Settled::Pending => "stored",
         Settled::Duplicate => "duplicate",
     };
     HttpResponse::json(200, &DeadLetterResponse { status })

@@ -231,6 +231,7 @@ pub(super) struct SettleResult {
 enum SettleStatus {
     Applied,
     Duplicate,
+    Pending,
     Rejected,
 }
 
@@ -241,6 +242,7 @@ pub fn settle_response(outcomes: &[Result<Settled, Rejection>]) -> HttpResponse 
             status: match outcome {
                 Ok(Settled::Applied) => SettleStatus::Applied,
                 Ok(Settled::Duplicate) => SettleStatus::Duplicate,
+                Ok(Settled::Pending) => SettleStatus::Pending,
                 Err(_) => SettleStatus::Rejected,
             },
             error: outcome

@@ -234,13 +234,13 @@ impl RetryLog {
             }
             Ok(()) => {}
         }
-        let failed = self.nacks.failed_offsets(&action);
+        let failed = Nacks::failed_offsets(&action);
         let response = self.run(cx.env, |it, cx| it.handle(action, cx));
         let response = response.unwrap_or(Err(Rejection::UnknownTopicOrPartition));
         if let Ok(ShareResponse::Settled(results)) = &response {
             for result in results {
                 match result {
-                    Ok(Settled::Applied) => {}
+                    Ok(Settled::Applied | Settled::Pending) => {}
                     Ok(Settled::Duplicate) => cx.counters.duplicate_settlements += 1,
                     Err(rejection) => cx.counters.record_rejection(*rejection),
                 }
@@ -267,7 +267,7 @@ impl RetryLog {
         let Some(partition) = &self.partition else {
             return;
         };
-        for response in self.nacks.take_final(partition, cx.now) {
+        for response in self.nacks.take_final(partition, cx.env) {
             for result in &response.results {
                 if *result == Err(Rejection::MessageLost) {
                     cx.counters.record_rejection(Rejection::MessageLost);

@@ -212,6 +212,8 @@ pub enum Rule {
     LeasedMessageCopied,
     /// A nack of a message that the source has removed fails, and counts as a loss. If broken, it succeeds.
     LostNackReported,
+    /// A nack is reported as applied only once its message has a copy. If broken, also while the copy waits for space.
+    NackCopied,
     /// Deleted messages are counted even if no worker fetches. If broken, only a fetch notices them.
     IdleExpiryCounted,
     /// A delay is at most the topic's retention. If broken, a longer one is accepted.
@@ -256,7 +258,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 110] = [
+    pub const ALL: [Self; 111] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -347,6 +349,7 @@ impl Rule {
         Self::FlushedBeforeRetired,
         Self::LeasedMessageCopied,
         Self::LostNackReported,
+        Self::NackCopied,
         Self::IdleExpiryCounted,
         Self::DelayWithinRetention,
         Self::TombstoneDelivered,

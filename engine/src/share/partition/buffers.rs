@@ -13,6 +13,7 @@ use super::reads::Reader;
 use super::source_cache::SourceCache;
 use super::source_loader::SourceLoader;
 use super::state::State;
+use super::window::Origin;
 use crate::ids::PartitionId;
 use crate::request::RequestResult;
 use crate::share::{CallToken, ShareContext};
@@ -167,9 +168,8 @@ impl Buffers {
         let (window, source) = (&state.window, &mut self.source);
         let read_bytes = read_bytes(capacity, cx);
         let failed = window
-            .failed()
+            .failed(Origin::Source)
             .next()
-            .filter(|it| !it.1.is_parked)
             .map(|it| it.0)
             .or(needs.leased);
         let omitted = next_omitted(state, &self.copies, cx).map(|omitted| omitted.offset);
@@ -228,7 +228,7 @@ impl Buffers {
             let bytes_max = capacity / 16;
             let failed = state
                 .window
-                .failed()
+                .failed(Origin::RetryLog)
                 .take(count)
                 .filter_map(|it| parked.get(it.0));
             let mut needed = Vec::from(needs.dead_letters);

@@ -15,6 +15,7 @@ use super::rescan::Rescan;
 use super::settlement::prefix;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use super::window::Origin;
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
@@ -30,8 +31,10 @@ const LISTED_ERROR_BYTES_MAX: usize = 128;
 /// The number of expiries after which a suspect of the largest response is isolated.
 const ISOLATION_EXPIRIES_MAX: u8 = 7;
 
-/// Copies failed messages into the retry log, up to the first one that is not cached or that the
-/// quota of stored bytes has no room for. The message at the offset `undecided` is left out.
+/// Copies failed messages into the retry log. The message at the offset `undecided` is left out.
+///
+/// First failures and repeated ones take turns, because only the former can wait for the quota of stored bytes, and
+/// only the latter can release it.
 pub(super) fn park_failed(
     state: &mut State,
     source: &SourceCache,
@@ -41,33 +44,50 @@ pub(super) fn park_failed(
     budget: &mut Budget,
     cx: &mut ShareContext,
 ) {
-    while !budget.is_spent() {
-        let next = state
-            .window
-            .failed()
-            .find(|(offset, ..)| Some(*offset) != undecided);
-        let Some((offset, run, delivery)) = next else {
-            return;
-        };
-        let message = match (state.parked.get(offset), source.lookup(offset)) {
-            (Some(parked), _) => copies.take(parked.copy),
-            (None, Lookup::Batch(batch)) if !state.exceeds_quota(cx) => {
-                batch.messages(offset).next()
-            }
-            _ => None,
-        };
-        let Some(message) = message.filter(|it| it.offset.0 == offset) else {
-            return;
-        };
-        let (key, delivery) = (run.key, delivery.clone());
-        if state.parked.get(offset).is_none() && !state.admits_copy(message.bytes(), cx) {
-            return;
+    let mut has_progress = true;
+    while has_progress && !budget.is_spent() {
+        has_progress = false;
+        for origin in [Origin::RetryLog, Origin::Source] {
+            let next = state
+                .window
+                .failed(origin)
+                .find(|(offset, ..)| Some(*offset) != undecided);
+            let Some((offset, run, delivery)) = next else {
+                continue;
+            };
+            let (key, delivery) = (run.key, delivery.clone());
+            let Some(message) = take_content(offset, origin, state, source, copies, cx) else {
+                continue;
+            };
+            budget.spend_row(message.bytes() + delivery.failure.error.len());
+            park(message, key, &delivery, state, cx);
+            rescan.evict(key, state, cx);
+            state.write(Entry::RunRemoved(offset, 1));
+            state.end_transition(cx);
+            has_progress = true;
         }
-        budget.spend_row(message.bytes() + delivery.failure.error.len());
-        park(message, key, &delivery, state, cx);
-        rescan.evict(key, state, cx);
-        state.write(Entry::RunRemoved(offset, 1));
-        state.end_transition(cx);
+    }
+}
+
+/// The failed message at `offset`, unless it is not cached or the quota of stored bytes has no room for it.
+fn take_content(
+    offset: u64,
+    origin: Origin,
+    state: &mut State,
+    source: &SourceCache,
+    copies: &mut Copies,
+    cx: &ShareContext,
+) -> Option<Message> {
+    let is_requested = |message: &Message| message.offset.0 == offset;
+    match (origin, source.lookup(offset)) {
+        (Origin::RetryLog, _) => copies
+            .take(state.parked.get(offset)?.copy)
+            .filter(is_requested),
+        (Origin::Source, Lookup::Batch(batch)) if !state.exceeds_quota(cx) => {
+            let message = batch.messages(offset).next().filter(is_requested)?;
+            state.admits_copy(message.bytes(), cx).then_some(message)
+        }
+        _ => None,
     }
 }
 

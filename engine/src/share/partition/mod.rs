@@ -551,9 +551,14 @@ impl SharePartition {
         }
     }
 
-    /// Whether a failed message at these offsets waits only for its content, which the source may have removed.
-    pub fn is_copying(&self, offsets: &Range<u64>) -> bool {
-        self.may_copy && self.state.window.has_failed_without_copy(offsets)
+    /// Whether the retry log had room for the copies of failed messages at the last poll.
+    pub fn may_copy(&self) -> bool {
+        self.may_copy
+    }
+
+    /// Whether a failed message at these offsets exists only in the source, which may have removed it.
+    pub fn lacks_copy(&self, offsets: &Range<u64>) -> bool {
+        self.state.window.has_failed_without_copy(offsets)
     }
 
     /// Whether a message at these offsets has recently failed after the source had removed it.

@@ -8,6 +8,7 @@ use super::entry::{Backlog, Entry, Phase, Run};
 use super::rescan::{Rescan, write_backlog};
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
+use super::window::Origin;
 use crate::metadata::FeatureLevel;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::share::{ShareContext, SubscriptionKind};
@@ -48,7 +49,11 @@ pub(super) fn expire(
 ) -> bool {
     let mut is_changed = false;
     while !budget.is_spent() {
-        let failed = state.window.failed().next().map(|it| (it.0, it.1));
+        let failed = state
+            .window
+            .failed(Origin::Source)
+            .next()
+            .map(|it| (it.0, it.1));
         let lost = [state.window.ready().next(), failed]
             .into_iter()
             .flatten()

@@ -14,6 +14,13 @@ use crate::time::Monotonic;
 /// The estimated memory of a run and its index entries.
 const RUN_BYTES: usize = 280;
 
+/// Where the content of a message is read from.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Origin {
+    Source,
+    RetryLog,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
     /// Each run, with its position in `ready` if it can be leased.
@@ -21,7 +28,8 @@ pub(super) struct Window {
     ready: BTreeSet<(u64, u64)>,
     last_position: u64,
     deadlines: BTreeSet<(Monotonic, u64)>,
-    failed: BTreeSet<u64>,
+    failed_parked: BTreeSet<u64>,
+    failed_unparked: BTreeSet<u64>,
     unparked: BTreeSet<u64>,
     /// The pending messages of each key.
     queues: BTreeSet<(KeyHash, u64)>,
@@ -109,8 +117,13 @@ impl Window {
         })
     }
 
-    pub fn failed(&self) -> impl Iterator<Item = (u64, &Run, &FailedDelivery)> {
-        let runs = self.failed.iter().filter_map(|it| self.find(*it));
+    /// The failed runs that have their content in `origin`, by offset.
+    pub fn failed(&self, origin: Origin) -> impl Iterator<Item = (u64, &Run, &FailedDelivery)> {
+        let offsets = match origin {
+            Origin::Source => &self.failed_unparked,
+            Origin::RetryLog => &self.failed_parked,
+        };
+        let runs = offsets.iter().filter_map(|it| self.find(*it));
         runs.filter_map(|(first, run)| match &run.phase {
             Phase::Failed(delivery) => Some((first, run, &**delivery)),
             _ => None,
@@ -125,8 +138,8 @@ impl Window {
         let start = self
             .find(offsets.start)
             .map_or(offsets.start, |(first, _)| first);
-        let mut failed = self.failed.range(start..offsets.end);
-        failed.any(|first| self.unparked.contains(first))
+        let mut failed = self.failed_unparked.range(start..offsets.end);
+        failed.next().is_some()
     }
 
     /// The offsets of the pending messages of `key`.
@@ -236,7 +249,12 @@ impl Window {
                 (&mut self.outstanding, lease.attempt)
             }
             Phase::Failed(delivery) => {
-                update(&mut self.failed, first, is_added);
+                let failed = if run.is_parked {
+                    &mut self.failed_parked
+                } else {
+                    &mut self.failed_unparked
+                };
+                update(failed, first, is_added);
                 add(&mut counts.failed, count);
                 let bytes = size_of::<FailedDelivery>() + delivery.failure.error.len();
                 add(&mut counts.failure_bytes, bytes as u64);

@@ -309,7 +309,7 @@ impl World {
         }
     }
 
-    fn report_disk_level(&mut self, id: BrokerId, level: DiskLevel) -> CheckResult {
+    pub(super) fn report_disk_level(&mut self, id: BrokerId, level: DiskLevel) -> CheckResult {
         let limit_bytes = match level {
             DiskLevel::Full => 0,
             _ => self.plan.core.preallocation.limit_bytes,

@@ -207,10 +207,10 @@ fn failure_without_content_is_reported_as_a_loss() {
     world.fail_over();
     world.source.start = 1;
     world.settle(&leased, release());
-    assert!(world.partition.as_ref().unwrap().is_copying(&(0..1)));
+    assert!(world.partition.as_ref().unwrap().lacks_copy(&(0..1)));
     world.run();
     let partition = world.partition.as_ref().unwrap();
-    assert!(!partition.is_copying(&(0..2)));
+    assert!(!partition.lacks_copy(&(0..2)));
     assert!(partition.has_lost(&(0..1)) && !partition.has_lost(&(1..2)));
     assert_eq!(
         (world.status().retrying, world.status().totals.expired),

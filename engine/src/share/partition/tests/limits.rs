@@ -113,6 +113,25 @@ fn failed_messages_wait_for_the_quota_before_they_are_copied() {
 }
 
 #[test]
+fn failed_message_that_waits_for_the_quota_does_not_delay_the_retries_of_others() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish_delayed((0..3).map(|_| ("k".repeat(600_000), 0)));
+    let leased: Vec<_> = (0..3).flat_map(|_| world.fetch(1)).collect();
+    world.is_over_quota = true;
+    for delivery in leased.iter().rev() {
+        world.settle([delivery], release());
+    }
+    for _ in 0..2 {
+        world.sleep(10_000);
+        let retried: Vec<_> = (0..3).flat_map(|_| world.fetch(1)).collect();
+        let mut retried_offsets = offsets(&retried);
+        retried_offsets.sort_unstable();
+        assert_eq!(retried_offsets, [1, 2]);
+        world.settle(&retried, release());
+    }
+}
+
+#[test]
 fn failed_message_that_expires_while_it_waits_for_the_quota_is_counted() {
     for fails_over in [false, true] {
         let mut world = World::new(Contract::DeadLetter);

@@ -301,6 +301,7 @@ impl World {
                     (Reply::Applied, "settlement under disk pressure")
                 }
                 Ok(Settled::Applied) => (Reply::Applied, "applied settlement"),
+                Ok(Settled::Pending) => (Reply::Unknown, "nack without a copy"),
                 Ok(Settled::Duplicate) => (Reply::Duplicate, "duplicate settlement"),
                 Err(Rejection::StaleReceipt) if range.len() == 1 => (Reply::Stale, "stale receipt"),
                 Err(Rejection::StaleReceipt) => (Reply::Rejected, "stale receipt"),

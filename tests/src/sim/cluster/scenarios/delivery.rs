@@ -33,6 +33,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: nack_after_deletion,
     },
     Scenario {
+        name: "nack-on-full-disk",
+        description: "a message fails while there is no space for its copy, and is then deleted or copied",
+        variants: 2,
+        plan: || standalone(1, &[]),
+        run: nack_on_full_disk,
+    },
+    Scenario {
         name: "delays-of-one-key",
         description: "one key has more delayed messages than a retry log can park",
         variants: 1,
@@ -366,6 +373,31 @@ fn nack_after_deletion(world: &mut World, variant: u64) -> CheckResult {
     let is_reported = result == Err(Rejection::MessageLost) && expired == 1;
     ensure(is_retried || is_reported && !has_content, NACKS, || {
         format!("{result:?}, then {delivered:?} are delivered and {expired} are lost")
+    })
+}
+
+fn nack_on_full_disk(world: &mut World, variant: u64) -> CheckResult {
+    let queue = set_up(world)?[0];
+    queue.publish(world, "alice", Some("paris"))?;
+    let receipt = queue.lease_one(world, None, LONG_LEASE_MS)?;
+    world.report_disk_level(BrokerId(1), DiskLevel::Full)?;
+    let first = queue.settle(world, receipt, nack(10))?;
+    let is_copied = variant == 0;
+    if is_copied {
+        world.report_disk_level(BrokerId(1), DiskLevel::Normal)?;
+        let repeated = queue.settle(world, receipt, nack(10))?;
+        ensure(repeated == Ok(Settled::Duplicate), NACKS, || {
+            format!("the repeated nack returns {repeated:?} although there is space")
+        })?;
+    }
+    queue.delete_records(world, 1)?;
+    restart(world)?;
+    world.report_disk_level(BrokerId(1), DiskLevel::Normal)?;
+    let (delivered, expired) = (queue.process(world)?.concat(), queue.expired(world)?);
+    let is_retried = delivered == [0] && expired == 0;
+    let is_reported = first == Ok(Settled::Pending) && delivered.is_empty() && expired == 1;
+    ensure(is_retried || is_reported && !is_copied, NACKS, || {
+        format!("{first:?}, then {delivered:?} are delivered and {expired} are lost")
     })
 }
 
