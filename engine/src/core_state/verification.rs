@@ -85,7 +85,9 @@ impl Verifications {
         };
         let key = (partition, producer.id);
         // The offsets partitions are shared, so a tenant could otherwise fill the queue of another one's producer.
+        // The owner depends on the id of the offsets topic. A core that does not know it yet is not the coordinator.
         if let Request::Group(group) = &request
+            && cx.env.image.offsets_topic().is_some()
             && !cx.env.image.owns_producer_id(group.tenant(), producer.id)
         {
             return Err((request.into(), Rejection::InvalidProducerIdMapping));
