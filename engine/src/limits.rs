@@ -96,6 +96,10 @@ pub const GROUP_MEMBERS_MAX: usize = 10_000;
 /// Largest metadata or assignment blob of one group member, in bytes.
 pub const MEMBER_BLOB_BYTES_MAX: usize = 1 << 20;
 
+/// Maximum number of topic entries in the subscriptions of a classic group's members, and in their assignments. It bounds
+/// the work of the requests that decode them.
+pub const GROUP_TOPIC_ENTRIES_MAX: usize = 100_000;
+
 /// Longest metadata string of one committed offset, in bytes (Kafka: 4096).
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 

@@ -8,11 +8,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::GroupEffect;
+use super::incremental::topic_entries;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::state::Group;
 use crate::ids::Generation;
-use crate::limits::MEMBER_BLOB_BYTES_MAX;
+use crate::limits::{GROUP_TOPIC_ENTRIES_MAX, MEMBER_BLOB_BYTES_MAX};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, LeavingMember, MemberFence, RequestId, Sync};
 
@@ -37,12 +38,16 @@ impl Group {
                 self.wait_for_assignment(id, &member_id, ctx);
                 if self.leader.as_ref() == Some(&member_id) && !self.assignment_in_flight {
                     self.assign(sync.assignments, ctx);
+                    if !self.assignment_in_flight {
+                        // The assignment was rejected, perhaps for the memory of these partitions.
+                        self.set_withheld(None);
+                    }
                 }
             }
         }
     }
 
-    fn validate_sync(&self, sync: &Sync) -> Result<(), Rejection> {
+    pub(super) fn validate_sync(&self, sync: &Sync) -> Result<(), Rejection> {
         self.check_fence(&sync.fence)?;
         let type_mismatch = sync
             .protocol_type
@@ -60,6 +65,13 @@ impl Group {
             .iter()
             .map(|(_, assignment)| assignment.len());
         if sizes.max().unwrap_or(0) > MEMBER_BLOB_BYTES_MAX {
+            return Err(Rejection::RecordListTooLarge);
+        }
+        let entries = sync
+            .assignments
+            .iter()
+            .map(|(_, assignment)| topic_entries(assignment));
+        if self.has_consumer_protocol() && entries.sum::<usize>() > GROUP_TOPIC_ENTRIES_MAX {
             return Err(Rejection::RecordListTooLarge);
         }
         Ok(())

@@ -4,7 +4,9 @@
 //! The coordinator removes these partitions from the assignment of a classic group's leader, and starts a rebalance when
 //! one of them is released. A consumer group omits them from its target assignment.
 //!
-//! Invariant: the decision depends only on the metadata and on the group's positions (`progress`).
+//! Invariants:
+//! 1. The decision depends only on the metadata and on the group's positions (`progress`).
+//! 2. The withheld partitions count toward the memory of the groups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -13,10 +15,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::GroupType;
-use super::incremental::{decode_assignment, decode_subscription, replace_partitions};
+use super::incremental::{decode_assignment, replace_partitions, subscribed_topics};
 use super::pending::Context;
 use super::rebalance::Phase;
-use super::state::Group;
+use super::state::{Group, Member};
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::{Image, Topic};
@@ -25,7 +27,24 @@ use crate::request::{CommittedOffset, GroupAction};
 /// Partition indexes by topic.
 pub(super) type Withheld = BTreeMap<TopicId, BTreeSet<u32>>;
 
+/// The estimated memory of a topic and of a partition in [`Withheld`], in bytes.
+const TOPIC_BYTES: usize = 128;
+const PARTITION_BYTES: usize = 16;
+
+pub(super) fn withheld_bytes(withheld: &Withheld) -> usize {
+    let topic_bytes = |indexes: &BTreeSet<u32>| TOPIC_BYTES + indexes.len() * PARTITION_BYTES;
+    withheld.values().map(topic_bytes).sum()
+}
+
 impl Group {
+    /// Replaces the withheld partitions, and returns the previous ones (invariant 2).
+    pub(super) fn set_withheld(&mut self, withheld: Option<Withheld>) -> Option<Withheld> {
+        self.bytes += withheld.as_ref().map_or(0, withheld_bytes);
+        let previous = core::mem::replace(&mut self.withheld, withheld);
+        self.bytes -= previous.as_ref().map_or(0, withheld_bytes);
+        previous
+    }
+
     /// Prepares a SyncGroup or Heartbeat request of a classic group.
     pub(super) fn enforce_draining(
         &mut self,
@@ -33,19 +52,22 @@ impl Group {
         image: &Image,
         ctx: &mut Context<'_>,
     ) {
-        if self.protocol_type != GroupType::Consumer.name() {
+        if !self.has_consumer_protocol() {
             return;
         }
         match (action, self.phase) {
             (GroupAction::Sync(sync), Phase::CompletingRebalance)
                 if self.leader.as_ref() == Some(&sync.fence.member_id)
-                    && !self.assignment_in_flight =>
+                    && !self.assignment_in_flight
+                    && self.validate_sync(sync).is_ok() =>
             {
-                self.withheld = Some(self.remove_undrained(&mut sync.assignments, image));
+                let removed = self.remove_undrained(&mut sync.assignments, image);
+                self.set_withheld(Some(removed));
             }
             (GroupAction::Sync(_) | GroupAction::Heartbeat(_), Phase::Stable) => {
-                let withheld = self.withheld.take();
-                let withheld = withheld.unwrap_or_else(|| self.find_unassigned(image));
+                let known = self.set_withheld(None);
+                let is_known = known.is_some();
+                let withheld = known.unwrap_or_else(|| self.find_unassigned(image));
                 let is_released = withheld.iter().any(|(id, indexes)| {
                     image.topic(*id).is_some_and(|topic| {
                         let undrained = self.positions().undrained(topic);
@@ -53,13 +75,27 @@ impl Group {
                         known.any(|it| !undrained.contains(it))
                     })
                 });
-                self.withheld = Some(withheld);
+                let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
+                if is_known || withheld_bytes(&withheld) <= free_bytes {
+                    self.set_withheld(Some(withheld));
+                }
                 if is_released {
                     self.members_changed("the sources of an added partition are drained", ctx);
                 }
             }
             _ => {}
         }
+    }
+
+    /// Whether the members' metadata and assignments are in Kafka's consumer protocol. Others are opaque.
+    pub(super) fn has_consumer_protocol(&self) -> bool {
+        self.protocol_type == GroupType::Consumer.name()
+    }
+
+    /// The members of a classic group, if they are consumers.
+    fn consumers(&self) -> impl Iterator<Item = &Member> {
+        let has_consumers = self.has_consumer_protocol();
+        self.members.values().filter(move |_| has_consumers)
     }
 
     fn topic<'a>(&self, name: &str, image: &'a Image) -> Option<&'a Topic> {
@@ -72,7 +108,7 @@ impl Group {
         if let Some(group) = self.incremental.as_ref().filter(|group| !group.is_share()) {
             topics.extend(group.topic_ids());
         }
-        for member in self.members.values() {
+        for member in self.consumers() {
             for (name, _) in decode_assignment(&member.assignment).unwrap_or_default().0 {
                 topics.extend(self.topic(&name, image).map(|topic| topic.id));
             }
@@ -83,10 +119,9 @@ impl Group {
     /// Like [`Self::assigned_topics`], but also has the topics that the members subscribe to during a rebalance.
     pub(super) fn read_topics(&self, image: &Image) -> BTreeSet<TopicId> {
         let mut topics = self.assigned_topics(image);
-        for member in self.members.values() {
-            let subscription = decode_subscription(&member.metadata(&self.protocol));
-            for name in subscription.unwrap_or_default().0 {
-                topics.extend(self.topic(&name, image).map(|topic| topic.id));
+        for member in self.consumers() {
+            for name in subscribed_topics(&member.metadata(&self.protocol)) {
+                topics.extend(self.topic(name, image).map(|topic| topic.id));
             }
         }
         topics
@@ -126,10 +161,9 @@ impl Group {
     /// The added partitions that a previous coordinator may have withheld.
     fn find_unassigned(&self, image: &Image) -> Withheld {
         let mut unassigned = Withheld::new();
-        for member in self.members.values() {
-            let subscription = decode_subscription(&member.metadata(&self.protocol));
-            for name in subscription.unwrap_or_default().0 {
-                if let Some(topic) = self.topic(&name, image)
+        for member in self.consumers() {
+            for name in subscribed_topics(&member.metadata(&self.protocol)) {
+                if let Some(topic) = self.topic(name, image)
                     && let Some(map) = &topic.slot_map
                 {
                     let added = (0..topic.partition_count()).filter(|it| map.epoch_of(*it) > 0);
@@ -139,7 +173,7 @@ impl Group {
                 }
             }
         }
-        for member in self.members.values() {
+        for member in self.consumers() {
             for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default().0 {
                 let topic = self.topic(&name, image);
                 if let Some(unassigned) = topic.and_then(|it| unassigned.get_mut(&it.id)) {

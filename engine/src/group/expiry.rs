@@ -67,6 +67,7 @@ impl Group {
             group.wake(ctx);
             self.settle(ctx);
         }
+        self.start_static_replacements(ctx);
         self.expire_members(ctx);
         self.expire_pending_members(ctx);
         self.end_join_phase_if_due(ctx);
@@ -204,6 +205,9 @@ impl Group {
             Phase::Empty => consider(now.plus_ms(self.next_expiry_ms(ctx))),
             Phase::PreparingRebalance { deadline, .. } => consider(deadline),
             Phase::CompletingRebalance | Phase::Stable => {}
+        }
+        if !self.queued_replacements.is_empty() && self.records_in_flight == 0 {
+            consider(self.rewrite_after);
         }
         if let Some(deadline) = self.sync_deadline {
             consider(deadline);

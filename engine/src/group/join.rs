@@ -4,13 +4,13 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::Settings;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{INCREMENTAL_HEADER, RecordedGroup};
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
-use super::state::{Group, Member};
-use crate::limits::MEMBER_BLOB_BYTES_MAX;
+use super::state::{Group, Member, subscription_entries};
+use super::{GroupType, Settings};
+use crate::limits::{GROUP_TOPIC_ENTRIES_MAX, MEMBER_BLOB_BYTES_MAX};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, Join, RequestId};
 
@@ -84,6 +84,9 @@ impl Group {
         if is_new && self.members.len() + self.pending_members.len() >= ctx.settings.members_max {
             return Err(Rejection::GroupFull);
         }
+        if !self.admits_subscription(join, replaced) {
+            return Err(Rejection::GroupFull);
+        }
         let added_bytes = Member::new(join.clone(), ctx.now.monotonic).bytes(&join.new_member_id);
         let previous_bytes = replaced.and_then(|id| Some(self.members.get(id)?.bytes(id)));
         let added_bytes = added_bytes.saturating_sub(previous_bytes.unwrap_or(0));
@@ -101,6 +104,17 @@ impl Group {
             return Err(Rejection::Overloaded);
         }
         Ok(())
+    }
+
+    /// Whether a consumer's subscription fits within the group's limit. A current one always does, also if an earlier
+    /// build has accepted it.
+    fn admits_subscription(&self, join: &Join, replaced: Option<&str>) -> bool {
+        let replaced = replaced.and_then(|id| self.members.get(id));
+        let previous = replaced.map_or(0, |member| subscription_entries(&member.protocols));
+        let requested = subscription_entries(&join.protocols);
+        join.protocol_type != GroupType::Consumer.name()
+            || (self.has_consumer_protocol() && requested <= previous)
+            || self.subscription_entries - previous + requested <= GROUP_TOPIC_ENTRIES_MAX
     }
 
     /// Whether at least one protocol of the request is supported by all other members.
@@ -236,10 +250,14 @@ impl Group {
     }
 
     /// Starts all queued static member replacements. Does nothing while another group record is in
-    /// flight, because the next record is derived from it.
+    /// flight, because the next record is derived from it. Large records are spaced out, because a small request
+    /// rewrites all of it.
     pub(super) fn start_static_replacements(&mut self, ctx: &mut Context<'_>) {
         if self.queued_replacements.is_empty() || self.records_in_flight > 0 {
             return;
+        }
+        if ctx.now.monotonic < self.rewrite_after {
+            return self.wake_by(self.rewrite_after);
         }
         let mut replacements = Vec::with_capacity(self.queued_replacements.len());
         for (id, join) in core::mem::take(&mut self.queued_replacements) {
@@ -262,6 +280,10 @@ impl Group {
         let value = group.encode();
         let record = self.record(value.clone());
         let ids: Vec<RequestId> = replacements.iter().map(|(id, _)| *id).collect();
+        let entries = replacements
+            .iter()
+            .map(|(_, join)| subscription_entries(&join.protocols));
+        let entries: usize = entries.sum();
         let change = Change::StaticReplacements(replacements);
         match self.append(vec![record], Some(value), change, ctx) {
             Ok(_) => self.replacement_in_flight = true,
@@ -269,6 +291,7 @@ impl Group {
                 // No other replacement is queued or in flight, so all of these bytes can be
                 // released.
                 self.bytes -= core::mem::take(&mut self.replacement_bytes);
+                self.subscription_entries -= entries;
                 ids.into_iter().for_each(|id| ctx.reject(id, rejection));
             }
         }

@@ -126,7 +126,12 @@ impl Group {
         let timeout_ms = self.rebalance_timeout_ms();
         let delay_ms = ctx.settings.initial_rebalance_delay_ms.min(timeout_ms);
         let is_initial = self.phase == Phase::Empty && delay_ms > 0;
-        let deadline = now.plus_ms(if is_initial { delay_ms } else { timeout_ms });
+        let deadline = if is_initial {
+            now.plus_ms(delay_ms)
+        } else {
+            // Static members that do not rejoin stay in the record, so small requests could rewrite a large one.
+            now.plus_ms(timeout_ms).max(self.rewrite_after)
+        };
         self.phase = Phase::PreparingRebalance {
             deadline,
             initial_delay: is_initial.then(|| InitialDelay {
@@ -413,6 +418,7 @@ impl Group {
         self.max_used_generation = self.generation;
         self.protocol = String::new();
         self.leader = None;
+        self.set_withheld(None);
         self.sync_deadline = None;
         self.empty_since_ms = Some(ctx.clock.timestamp_ms(ctx.now));
         self.empty_unrecorded = true;

@@ -45,7 +45,7 @@ pub const RECONCILING_INTERVAL_MS: u32 = 250;
 /// After a run, a group's assignor pauses for 1 ms per this number of partitions and subscriptions.
 pub const ASSIGNMENT_ITEMS_PER_MS: usize = 100;
 
-/// Limits the rate at which one consumer or share group writes its record.
+/// Limits the rate at which one group writes its record.
 pub const RECORD_BYTES_PER_MS: usize = 4_096;
 
 /// Marks the user data that an HTTP member adds to its assignment as the leader of a classic group.

@@ -17,10 +17,11 @@ use bytes::Bytes;
 
 use super::id::GroupId;
 use super::incremental::IncrementalGroup;
+use super::incremental::topic_entries;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
-use super::settings::NAME_BYTES_MAX;
+use super::settings::{NAME_BYTES_MAX, RECORD_BYTES_PER_MS};
 use super::transactions::PendingOffsets;
 use super::{AppendToken, GroupRecord};
 use crate::ids::{Generation, PartitionId};
@@ -94,7 +95,9 @@ pub(super) struct Group {
     pub records_in_flight: usize,
     /// The number of in-flight appends for this group.
     pub appends_in_flight: usize,
-    /// Joins of restarted static members, queued until `records_in_flight` is zero.
+    /// The time before which a classic group's record is rewritten only if all members have rejoined.
+    pub rewrite_after: Monotonic,
+    /// Joins of restarted static members, queued until `records_in_flight` is zero and `rewrite_after` has passed.
     pub queued_replacements: Vec<(RequestId, Join)>,
     /// Estimated memory of queued and in-flight replacements, in bytes.
     pub replacement_bytes: usize,
@@ -105,6 +108,8 @@ pub(super) struct Group {
     pub bytes: usize,
     /// The portion of `bytes` used by members.
     pub members_bytes: usize,
+    /// The sum of [`subscription_entries`] over the members and the pending replacements.
+    pub subscription_entries: usize,
     /// The total size of the metadata strings in `offsets`, in bytes.
     pub offset_metadata_bytes: usize,
     /// The number of members with a pending join.
@@ -208,6 +213,14 @@ pub(super) fn truncate_name(mut text: String) -> String {
     text
 }
 
+/// The most topics that a member with these protocols can subscribe to, if it is a consumer.
+pub(super) fn subscription_entries(protocols: &[(String, Bytes)]) -> usize {
+    let entries = protocols
+        .iter()
+        .map(|(_, metadata)| topic_entries(metadata));
+    entries.max().unwrap_or(0)
+}
+
 fn pending_member_bytes(id: &str) -> usize {
     OFFSET_BYTES + id.len()
 }
@@ -245,12 +258,14 @@ impl Group {
             replacement_in_flight: false,
             records_in_flight: 0,
             appends_in_flight: 0,
+            rewrite_after: Monotonic::default(),
             queued_replacements: Vec::new(),
             replacement_bytes: 0,
             deleting: false,
             sync_deadline: None,
             bytes,
             members_bytes: 0,
+            subscription_entries: 0,
             offset_metadata_bytes: 0,
             joining: 0,
             protocol_counts: BTreeMap::new(),
@@ -303,13 +318,17 @@ impl Group {
         change: Change,
         ctx: &mut Context<'_>,
     ) -> Result<AppendToken, Rejection> {
-        let with_record = recorded.is_some();
+        let record_bytes = recorded.as_ref().map(Bytes::len);
         let token = ctx.append(Some(&self.id), records, recorded, change)?;
         if let Some(changes) = ctx.outstanding.offset_changes(token) {
             self.begin_offset_changes(changes);
         }
         self.appends_in_flight += 1;
-        self.records_in_flight += usize::from(with_record);
+        if let Some(bytes) = record_bytes {
+            self.records_in_flight += 1;
+            let pause_ms = (bytes / RECORD_BYTES_PER_MS) as u64;
+            self.rewrite_after = ctx.now.monotonic.plus_ms(pause_ms);
+        }
         Ok(token)
     }
 
@@ -431,6 +450,7 @@ impl Group {
         let bytes = member.bytes(id);
         self.bytes += bytes;
         self.members_bytes += bytes;
+        self.subscription_entries += subscription_entries(&member.protocols);
         self.joining += usize::from(member.pending_join.is_some());
         for name in member.protocol_names() {
             match self.protocol_counts.get_mut(name) {
@@ -446,6 +466,7 @@ impl Group {
         let bytes = member.bytes(id);
         self.bytes -= bytes;
         self.members_bytes -= bytes;
+        self.subscription_entries -= subscription_entries(&member.protocols);
         self.joining -= usize::from(member.pending_join.is_some());
         for name in member.protocol_names() {
             if let Some(count) = self.protocol_counts.get_mut(name) {
@@ -475,10 +496,13 @@ impl Group {
             .iter()
             .map(|(name, blob)| name.len() + blob.len() + 64);
         let bytes = MEMBER_BYTES + join.new_member_id.len() + protocols.sum::<usize>();
+        let entries = subscription_entries(&join.protocols);
         if is_added {
+            self.subscription_entries += entries;
             self.replacement_bytes += bytes;
             self.bytes += bytes;
         } else {
+            self.subscription_entries -= entries;
             self.replacement_bytes -= bytes;
             self.bytes -= bytes;
         }
@@ -535,6 +559,10 @@ impl Group {
             + pending
             + self.incremental.as_ref().map_or(0, |it| it.bytes())
             + self.replacement_bytes
+            + self
+                .withheld
+                .as_ref()
+                .map_or(0, super::draining::withheld_bytes)
             + self.progress.accounted_bytes
     }
 

@@ -212,7 +212,7 @@ impl RequestContext {
         match self.expansion_reservation.get_mut() {
             Some(reservation) if !reservation.may_keep(bytes) => {
                 Err(Problem::rejected(Rejection::Overloaded).with_detail(format!(
-                    "no memory is available for a response of {bytes} bytes; retry later, or lower page_size"
+                    "no memory is available for a response of {bytes} bytes; retry later, or request a smaller page if the route has pages"
                 )))
             }
             _ => Ok(()),

@@ -10,13 +10,13 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::group::TopicAssignment;
 
+const VERSION_BYTES: usize = size_of::<i16>();
+
 /// Partition indexes by topic name.
 pub(in crate::group) type NamedPartitions = Vec<(String, Vec<u32>)>;
 
 /// Returns the subscribed topics and the owned partitions (KIP-429), or `None` for malformed input.
-pub(in crate::group) fn decode_subscription(
-    mut bytes: &[u8],
-) -> Option<(BTreeSet<String>, NamedPartitions)> {
+pub(super) fn decode_subscription(mut bytes: &[u8]) -> Option<(BTreeSet<String>, NamedPartitions)> {
     let input = &mut bytes;
     let version = input.try_get_i16().ok()?;
     let topics = list(input, string)?;
@@ -29,6 +29,19 @@ pub(in crate::group) fn decode_subscription(
         }
     }
     Some((topics.into_iter().collect(), owned))
+}
+
+/// Returns only the subscribed topics, as they are listed, or none for malformed input.
+pub(in crate::group) fn subscribed_topics(bytes: &[u8]) -> Vec<&str> {
+    let mut input = bytes.get(VERSION_BYTES..).unwrap_or_default();
+    list(&mut input, borrowed_string).unwrap_or_default()
+}
+
+/// An upper bound of the topic entries that decoding a subscription or an assignment yields, also if it is malformed.
+pub(in crate::group) fn topic_entries(bytes: &[u8]) -> usize {
+    let mut input = bytes.get(VERSION_BYTES..).unwrap_or_default();
+    let declared = usize::try_from(input.try_get_i32().unwrap_or(0)).unwrap_or(0);
+    declared.min(input.len() / size_of::<i16>())
 }
 
 /// Returns the partitions and the user data, or `None` for malformed input.
@@ -57,7 +70,7 @@ pub(in crate::group) fn encode_assignment(topics: &[TopicAssignment]) -> Bytes {
 
 /// Replaces the partitions of a well-formed assignment, and keeps its version and user data.
 pub(in crate::group) fn replace_partitions(assignment: &[u8], topics: &NamedPartitions) -> Bytes {
-    let (version, mut rest) = assignment.split_at(2);
+    let (version, mut rest) = assignment.split_at(VERSION_BYTES);
     partitions(&mut rest).expect("the assignment was decoded before");
     let mut out = version.to_vec();
     out.put_u32(topics.len() as u32);
@@ -85,19 +98,19 @@ fn put_string(out: &mut Vec<u8>, text: &str) {
     out.put_slice(text.as_bytes());
 }
 
-fn list<T>(input: &mut &[u8], item: impl Fn(&mut &[u8]) -> Option<T>) -> Option<Vec<T>> {
+fn list<'a, T>(input: &mut &'a [u8], item: impl Fn(&mut &'a [u8]) -> Option<T>) -> Option<Vec<T>> {
     (0..input.try_get_i32().ok()?)
         .map(|_| item(input))
         .collect()
 }
 
 fn string(input: &mut &[u8]) -> Option<String> {
+    borrowed_string(input).map(String::from)
+}
+
+fn borrowed_string<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
     let length = usize::try_from(input.try_get_i16().ok()?).ok()?;
-    Some(
-        core::str::from_utf8(input.split_off(..length)?)
-            .ok()?
-            .into(),
-    )
+    core::str::from_utf8(input.split_off(..length)?).ok()
 }
 
 fn user_data<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {

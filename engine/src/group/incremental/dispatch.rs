@@ -174,6 +174,7 @@ impl Group {
             self.take_member(&id);
         }
         self.protocol.clear();
+        self.set_withheld(None);
         (self.leader, self.sync_deadline) = (None, None);
         (self.empty_unrecorded, self.assignment_in_flight) = (false, false);
         self.incremental = Some(Box::new(group));

@@ -33,7 +33,9 @@ use minicbor::{Decode, Encode};
 
 #[cfg(test)]
 pub(super) use consumer_protocol::encode_assignment;
-pub(super) use consumer_protocol::{decode_assignment, decode_subscription, replace_partitions};
+pub(super) use consumer_protocol::{
+    decode_assignment, replace_partitions, subscribed_topics, topic_entries,
+};
 pub(super) use heartbeat::validate_heartbeat;
 pub use subscription::{GroupMetadata, Pattern};
 

@@ -1,7 +1,13 @@
 //! Tests that a request stores no more than a later request may read.
 
 use super::*;
-use crate::limits::{GROUP_OFFSET_METADATA_BYTES_MAX, OFFSET_METADATA_BYTES_MAX};
+use crate::group::incremental::encode_assignment;
+use crate::group::settings::RECORD_BYTES_PER_MS;
+use crate::limits::{
+    GROUP_OFFSET_METADATA_BYTES_MAX, GROUP_TOPIC_ENTRIES_MAX, OFFSET_METADATA_BYTES_MAX,
+    TOPIC_PARTITIONS_MAX,
+};
+use crate::metadata::tests::{create, image_with_broker, request};
 
 /// Commits offset 1 with `metadata_bytes` of metadata to each partition, and returns the results.
 fn commit_partitions(
@@ -59,4 +65,102 @@ fn offset_metadata_of_a_group_is_bounded() {
     assert_eq!(commit_one(0, LONGEST), Ok(()));
     assert_eq!(commit_one(0, 0), Ok(()));
     assert_eq!(commit_one(count, LONGEST), Ok(()));
+}
+
+/// A subscription or an assignment that declares `count` topics, and is long enough for them.
+fn with_topic_entries(count: usize) -> Bytes {
+    let mut bytes = vec![0; 10 + 6 * count];
+    bytes[2..6].copy_from_slice(&(count as u32).to_be_bytes());
+    bytes.into()
+}
+
+fn subscribing_to(count: usize, join: Join) -> Join {
+    Join {
+        protocols: vec![("range".to_string(), with_topic_entries(count))],
+        ..join
+    }
+}
+
+#[test]
+fn topics_in_the_subscriptions_of_a_classic_group_are_bounded() {
+    let mut harness = Harness::new();
+    let half = |name| subscribing_to(GROUP_TOPIC_ENTRIES_MAX / 2, join(name));
+    harness.stable_group_from("g", vec![half("a"), half("b")]);
+    harness.restart();
+    let excess = GroupAction::Join(subscribing_to(1, join("c")));
+    let id = harness.send("g", excess.clone());
+    assert_eq!(harness.rejection(id), Rejection::GroupFull);
+
+    harness.call("g", leave("b")).unwrap();
+    let id = harness.send("g", excess);
+    assert!(harness.is_waiting(id));
+}
+
+#[test]
+fn topics_in_the_assignments_of_a_classic_group_are_bounded() {
+    let mut harness = Harness::new();
+    let id = harness.send("g", GroupAction::Join(join("a")));
+    let leader = fence(&harness.joined(id), None);
+    let assign = |count| sync(&leader, vec![("a".into(), with_topic_entries(count))]);
+    let excess = harness.call("g", assign(GROUP_TOPIC_ENTRIES_MAX + 1));
+    assert_eq!(excess.err(), Some(Rejection::RecordListTooLarge));
+    harness.call("g", assign(GROUP_TOPIC_ENTRIES_MAX)).unwrap();
+}
+
+#[test]
+fn withheld_partitions_count_toward_the_memory_of_the_groups() {
+    let mut harness = Harness::with_settings(Settings {
+        initial_rebalance_delay_ms: 0,
+        bytes_max: 200_000,
+        ..Settings::default()
+    });
+    harness.image = image_with_broker(1);
+    let mut topic = request("t", 1);
+    topic.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    create(&mut harness.image, &topic, &mut || [1; 16]);
+    let unknown = encode_assignment(&[TopicAssignment {
+        topic: topic_id(1),
+        name: "t".into(),
+        partitions: (1..TOPIC_PARTITIONS_MAX).collect(),
+    }]);
+    let assign = |harness: &mut Harness, group| {
+        let id = harness.send(group, GroupAction::Join(join("a")));
+        let leader = fence(&harness.joined(id), None);
+        let action = sync(&leader, vec![("a".into(), unknown.clone())]);
+        harness.call(group, action).map(drop)
+    };
+    assert_eq!(assign(&mut harness, "first"), Ok(()));
+    let rejected = assign(&mut harness, "second");
+    assert_eq!(rejected, Err(Rejection::CoordinatorUnavailable));
+
+    harness.call("first", leave("a")).unwrap();
+    assert_eq!(assign(&mut harness, "third"), Ok(()));
+}
+
+#[test]
+fn small_requests_rewrite_a_large_group_at_a_limited_rate() {
+    const PAUSE_MS: u64 = 100;
+    let impatient = |name, instance| Join {
+        rebalance_timeout_ms: 1,
+        ..static_join(name, instance)
+    };
+    let metadata = Bytes::from(vec![0; PAUSE_MS as usize * RECORD_BYTES_PER_MS]);
+    let large = Join {
+        protocols: vec![("range".to_string(), metadata)],
+        ..impatient("b1", "b")
+    };
+    let restart = impatient("a2", "a");
+    let rebalance = Join {
+        member_id: "a1".into(),
+        ..impatient("a1", "a")
+    };
+    for small in [restart, rebalance] {
+        let mut harness = Harness::new();
+        harness.stable_group_from("g", vec![impatient("a1", "a"), large.clone()]);
+        let id = harness.send("g", GroupAction::Join(small));
+        harness.advance_ms(PAUSE_MS - 1);
+        assert!(harness.is_waiting(id));
+        harness.advance_ms(2);
+        harness.joined(id);
+    }
 }
