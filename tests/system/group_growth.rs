@@ -185,6 +185,8 @@ fn reader_without_a_position_passes_a_source_that_has_only_aborted_records() {
 #[test]
 fn start_at_the_latest_offset_is_stored_with_the_next_commit() {
     let fixture = Fixture::zones();
+    // The coordinator may change while the offsets topic of a new cluster gets its replicas, and would miss the start.
+    fixture.cluster.wait_fully_replicated().unwrap();
     let member = start_after_history(&fixture);
     fixture.publish("t", &[(&key_of(1, 2), "new")]);
     assert_eq!(payloads(&member.fetch("latest")), ["new"]);
