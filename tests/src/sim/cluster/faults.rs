@@ -133,10 +133,10 @@ impl World {
 
     /// Sends the request with which the controller balances cores, regardless of the replica's state.
     fn move_random_replica_to_core(&mut self) -> CheckResult {
-        let (partition, id) = (
-            self.random_partition_id(),
-            self.rng.pick(&self.broker_ids()),
-        );
+        let Some(partition) = self.random_partition_id() else {
+            return Ok(());
+        };
+        let id = self.rng.pick(&self.broker_ids());
         let to = CoreIndex(self.rng.below(self.broker(id).cores.into()) as u16);
         match self
             .consensus
@@ -256,7 +256,9 @@ impl World {
             Fault::MoveLeader => self.request_leader_move(id)?,
             Fault::MoveReplica => self.request_replica_move(id)?,
             Fault::AddReplica => {
-                let partition = self.random_partition_id();
+                let Some(partition) = self.random_partition_id() else {
+                    return Ok(());
+                };
                 self.submit_command(AdminCommand::AddReplica { partition, to: id })?;
             }
             Fault::Reassign => self.reassign_randomly(id)?,
@@ -355,14 +357,17 @@ impl World {
         self.report_disk_level(id, DiskLevel::Normal)
     }
 
-    fn random_partition_id(&mut self) -> PartitionId {
+    /// Returns `None` while all topics are deleted.
+    fn random_partition_id(&mut self) -> Option<PartitionId> {
         let partitions = self.consensus.image.partitions();
         let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
-        self.rng.pick(&partitions)
+        (!partitions.is_empty()).then(|| self.rng.pick(&partitions))
     }
 
     fn reassign_randomly(&mut self, first: BrokerId) -> CheckResult {
-        let partition = self.random_partition_id();
+        let Some(partition) = self.random_partition_id() else {
+            return Ok(());
+        };
         let mut replicas = vec![first];
         for id in self.broker_ids() {
             let is_free = replicas
@@ -379,14 +384,18 @@ impl World {
     }
 
     fn request_leader_move(&mut self, to: BrokerId) -> CheckResult {
-        let partition = self.random_partition_id();
+        let Some(partition) = self.random_partition_id() else {
+            return Ok(());
+        };
         self.submit_command(AdminCommand::MoveLeader { partition, to })
     }
 
     /// Requests that a random partition's replica on `from` move to another broker in the same
     /// zone.
     fn request_replica_move(&mut self, from: BrokerId) -> CheckResult {
-        let partition = self.random_partition_id();
+        let Some(partition) = self.random_partition_id() else {
+            return Ok(());
+        };
         let zone = self.broker(from).zone;
         let metadata = self.consensus.image.partition(partition);
         let is_free =

@@ -106,7 +106,9 @@ impl World {
         // Tombstones are kept while a replica is down.
         self.clear_faults()?;
         self.must_be_available = false;
-        self.plan.client_pause_us = 4_000_000;
+        // Tombstones also wait for share groups, whose leases would expire during a long pause.
+        let has_workers = !self.plan.delivery.groups.is_empty();
+        self.plan.client_pause_us = if has_workers { 400_000 } else { 4_000_000 };
         // A topic that is no longer compacted may keep its obsolete records.
         let ends = partitions.iter().map(|&partition| {
             let end = self.invariants.committed_end(partition);
