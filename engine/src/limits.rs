@@ -96,9 +96,13 @@ pub const GROUP_MEMBERS_MAX: usize = 10_000;
 /// Largest metadata or assignment blob of one group member, in bytes.
 pub const MEMBER_BLOB_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of topic entries in the subscriptions of a classic group's members, and in their assignments. It bounds
-/// the work of the requests that decode them.
-pub const GROUP_TOPIC_ENTRIES_MAX: usize = 100_000;
+/// Maximum number of topic entries in the assignments of a classic group's members. It bounds the work of the requests that
+/// decode them.
+pub const GROUP_TOPIC_ENTRIES_MAX: usize = 1 << 18;
+
+/// The least that a topic in the subscription of a classic member counts toward the size of its group, in bytes. It bounds the
+/// work of the requests that decode the subscriptions.
+pub const SUBSCRIBED_TOPIC_BYTES_MIN: usize = 16;
 
 /// Longest metadata string of one committed offset, in bytes (Kafka: 4096).
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4096;

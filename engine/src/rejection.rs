@@ -15,8 +15,8 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use crate::metadata::placement::PartitionerConflict;
 
 pub use values::{
-    CommitBound, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap, StaleEpoch,
-    StaleGeneration,
+    CommitBound, GroupLimit, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap,
+    StaleEpoch, StaleGeneration,
 };
 
 /// Whether, and when, the same request may succeed.
@@ -225,8 +225,8 @@ rejections! {
     OffsetNotAvailable, 78, 503, "offset_not_available", Later, "the offset is not committed yet; try again shortly";
     /// A new member must rejoin with its assigned member id (KIP-394).
     MemberIdRequired, 79, 409, "member_id_required", Never, "rejoin the group with the assigned member id";
-    /// The group has reached its limit on member count or member metadata size.
-    GroupFull, 81, 409, "group_max_size_reached", Never, "the group has reached its maximum size; remove members or use another group";
+    /// The group has reached its limit on members, their metadata or their partitions.
+    GroupFull(GroupLimit), 81, 409, "group_max_size_reached", Never, "the group has reached its maximum size; remove members or use another group";
     /// Another member has taken over this group instance id.
     FencedInstanceId, 82, 409, "fenced_instance_id", Never, "another member has taken over this group instance id";
     /// The offsets cannot be deleted because the group is subscribed to the topic.

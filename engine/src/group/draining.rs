@@ -119,12 +119,30 @@ impl Group {
     /// Like [`Self::assigned_topics`], but also has the topics that the members subscribe to during a rebalance.
     pub(super) fn read_topics(&self, image: &Image) -> BTreeSet<TopicId> {
         let mut topics = self.assigned_topics(image);
-        for member in self.consumers() {
-            for name in subscribed_topics(&member.metadata(&self.protocol)) {
-                topics.extend(self.topic(name, image).map(|topic| topic.id));
+        self.for_each_subscribed_topic(image, |topic| _ = topics.insert(topic.id));
+        topics
+    }
+
+    /// Visits the existing topics in the members' subscriptions, some of them repeatedly.
+    fn for_each_subscribed_topic(&self, image: &Image, mut visit: impl FnMut(&Topic)) {
+        let Some(tenant) = image.registry().tenant(self.id.tenant) else {
+            return;
+        };
+        let metadata = self
+            .consumers()
+            .map(|member| member.metadata(&self.protocol));
+        let metadata = Vec::from_iter(metadata);
+        let mut previous = Vec::new();
+        for names in metadata.iter().map(|metadata| subscribed_topics(metadata)) {
+            // The members of a large group usually have the same subscription.
+            if names != previous {
+                let topics = names
+                    .iter()
+                    .filter_map(|name| image.topic_named(&tenant.name, name));
+                topics.for_each(&mut visit);
+                previous = names;
             }
         }
-        topics
     }
 
     fn remove_undrained(&self, assignments: &mut [(String, Bytes)], image: &Image) -> Withheld {
@@ -161,18 +179,14 @@ impl Group {
     /// The added partitions that a previous coordinator may have withheld.
     fn find_unassigned(&self, image: &Image) -> Withheld {
         let mut unassigned = Withheld::new();
-        for member in self.consumers() {
-            for name in subscribed_topics(&member.metadata(&self.protocol)) {
-                if let Some(topic) = self.topic(name, image)
-                    && let Some(map) = &topic.slot_map
-                {
-                    let added = (0..topic.partition_count()).filter(|it| map.epoch_of(*it) > 0);
-                    unassigned
-                        .entry(topic.id)
-                        .or_insert_with(|| added.collect());
-                }
+        self.for_each_subscribed_topic(image, |topic| {
+            if let Some(map) = &topic.slot_map {
+                let added = (0..topic.partition_count()).filter(|it| map.epoch_of(*it) > 0);
+                unassigned
+                    .entry(topic.id)
+                    .or_insert_with(|| added.collect());
             }
-        }
+        });
         for member in self.consumers() {
             for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default().0 {
                 let topic = self.topic(&name, image);

@@ -4,14 +4,14 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::Settings;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{INCREMENTAL_HEADER, RecordedGroup};
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
-use super::state::{Group, Member, subscription_entries};
-use super::{GroupType, Settings};
-use crate::limits::{GROUP_TOPIC_ENTRIES_MAX, MEMBER_BLOB_BYTES_MAX};
-use crate::rejection::Rejection;
+use super::state::{Group, Member};
+use crate::limits::MEMBER_BLOB_BYTES_MAX;
+use crate::rejection::{GroupLimit, Rejection};
 use crate::request::{GroupResponse, Join, RequestId};
 
 /// Validates the fields of a join request, independently of the group's state.
@@ -82,10 +82,7 @@ impl Group {
         }
         let is_new = replaced.is_none() && !is_pending;
         if is_new && self.members.len() + self.pending_members.len() >= ctx.settings.members_max {
-            return Err(Rejection::GroupFull);
-        }
-        if !self.admits_subscription(join, replaced) {
-            return Err(Rejection::GroupFull);
+            return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
         }
         let added_bytes = Member::new(join.clone(), ctx.now.monotonic).bytes(&join.new_member_id);
         let previous_bytes = replaced.and_then(|id| Some(self.members.get(id)?.bytes(id)));
@@ -98,23 +95,12 @@ impl Group {
         if self.members_bytes + self.replacement_bytes + added_bytes
             > ctx.settings.group_members_bytes_max
         {
-            return Err(Rejection::GroupFull);
+            return Err(GroupLimit::MemberBytes(ctx.settings.group_members_bytes_max).exceeded());
         }
         if ctx.other_bytes + self.bytes + added_bytes > ctx.settings.bytes_max {
             return Err(Rejection::Overloaded);
         }
         Ok(())
-    }
-
-    /// Whether a consumer's subscription fits within the group's limit. A current one always does, also if an earlier
-    /// build has accepted it.
-    fn admits_subscription(&self, join: &Join, replaced: Option<&str>) -> bool {
-        let replaced = replaced.and_then(|id| self.members.get(id));
-        let previous = replaced.map_or(0, |member| subscription_entries(&member.protocols));
-        let requested = subscription_entries(&join.protocols);
-        join.protocol_type != GroupType::Consumer.name()
-            || (self.has_consumer_protocol() && requested <= previous)
-            || self.subscription_entries - previous + requested <= GROUP_TOPIC_ENTRIES_MAX
     }
 
     /// Whether at least one protocol of the request is supported by all other members.
@@ -280,10 +266,6 @@ impl Group {
         let value = group.encode();
         let record = self.record(value.clone());
         let ids: Vec<RequestId> = replacements.iter().map(|(id, _)| *id).collect();
-        let entries = replacements
-            .iter()
-            .map(|(_, join)| subscription_entries(&join.protocols));
-        let entries: usize = entries.sum();
         let change = Change::StaticReplacements(replacements);
         match self.append(vec![record], Some(value), change, ctx) {
             Ok(_) => self.replacement_in_flight = true,
@@ -291,7 +273,6 @@ impl Group {
                 // No other replacement is queued or in flight, so all of these bytes can be
                 // released.
                 self.bytes -= core::mem::take(&mut self.replacement_bytes);
-                self.subscription_entries -= entries;
                 ids.into_iter().for_each(|id| ctx.reject(id, rejection));
             }
         }

@@ -16,8 +16,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::id::GroupId;
-use super::incremental::IncrementalGroup;
-use super::incremental::topic_entries;
+use super::incremental::{IncrementalGroup, metadata_bytes};
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
@@ -108,8 +107,6 @@ pub(super) struct Group {
     pub bytes: usize,
     /// The portion of `bytes` used by members.
     pub members_bytes: usize,
-    /// The sum of [`subscription_entries`] over the members and the pending replacements.
-    pub subscription_entries: usize,
     /// The total size of the metadata strings in `offsets`, in bytes.
     pub offset_metadata_bytes: usize,
     /// The number of members with a pending join.
@@ -185,11 +182,6 @@ impl Member {
     }
 
     pub(super) fn bytes(&self, id: &str) -> usize {
-        let protocols: usize = self
-            .protocols
-            .iter()
-            .map(|(name, metadata)| name.len() + metadata.len() + 64)
-            .sum();
         MEMBER_BYTES
             + id.len()
             + self
@@ -199,7 +191,7 @@ impl Member {
             + self.client_id.len()
             + self.client_host.len()
             + self.assignment.len()
-            + protocols
+            + protocols_bytes(&self.protocols)
     }
 }
 
@@ -213,12 +205,11 @@ pub(super) fn truncate_name(mut text: String) -> String {
     text
 }
 
-/// The most topics that a member with these protocols can subscribe to, if it is a consumer.
-pub(super) fn subscription_entries(protocols: &[(String, Bytes)]) -> usize {
-    let entries = protocols
+fn protocols_bytes(protocols: &[(String, Bytes)]) -> usize {
+    let sizes = protocols
         .iter()
-        .map(|(_, metadata)| topic_entries(metadata));
-    entries.max().unwrap_or(0)
+        .map(|(name, metadata)| name.len() + metadata_bytes(metadata) + 64);
+    sizes.sum()
 }
 
 fn pending_member_bytes(id: &str) -> usize {
@@ -265,7 +256,6 @@ impl Group {
             sync_deadline: None,
             bytes,
             members_bytes: 0,
-            subscription_entries: 0,
             offset_metadata_bytes: 0,
             joining: 0,
             protocol_counts: BTreeMap::new(),
@@ -450,7 +440,6 @@ impl Group {
         let bytes = member.bytes(id);
         self.bytes += bytes;
         self.members_bytes += bytes;
-        self.subscription_entries += subscription_entries(&member.protocols);
         self.joining += usize::from(member.pending_join.is_some());
         for name in member.protocol_names() {
             match self.protocol_counts.get_mut(name) {
@@ -466,7 +455,6 @@ impl Group {
         let bytes = member.bytes(id);
         self.bytes -= bytes;
         self.members_bytes -= bytes;
-        self.subscription_entries -= subscription_entries(&member.protocols);
         self.joining -= usize::from(member.pending_join.is_some());
         for name in member.protocol_names() {
             if let Some(count) = self.protocol_counts.get_mut(name) {
@@ -491,18 +479,11 @@ impl Group {
 
     /// Adds or subtracts the memory of a pending static member replacement.
     pub(super) fn account_replacement(&mut self, join: &Join, is_added: bool) {
-        let protocols = join
-            .protocols
-            .iter()
-            .map(|(name, blob)| name.len() + blob.len() + 64);
-        let bytes = MEMBER_BYTES + join.new_member_id.len() + protocols.sum::<usize>();
-        let entries = subscription_entries(&join.protocols);
+        let bytes = MEMBER_BYTES + join.new_member_id.len() + protocols_bytes(&join.protocols);
         if is_added {
-            self.subscription_entries += entries;
             self.replacement_bytes += bytes;
             self.bytes += bytes;
         } else {
-            self.subscription_entries -= entries;
             self.replacement_bytes -= bytes;
             self.bytes -= bytes;
         }

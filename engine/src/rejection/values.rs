@@ -92,6 +92,48 @@ impl fmt::Display for CommitBound {
     }
 }
 
+/// The limit that a member would make its group exceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum GroupLimit {
+    /// The number of members.
+    #[n(0)]
+    Members(#[n(0)] usize),
+    /// The size of all members' ids, subscriptions and metadata, in bytes.
+    #[n(1)]
+    MemberBytes(#[n(0)] usize),
+    /// The number of partitions in the subscribed topics.
+    #[n(2)]
+    Partitions(#[n(0)] usize),
+}
+
+impl GroupLimit {
+    pub(crate) fn exceeded(self) -> Rejection {
+        Rejection::GroupFull(Some(self))
+    }
+}
+
+impl fmt::Display for GroupLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (limit, unit, remedy) = match self {
+            Self::Members(limit) => (
+                limit,
+                "members",
+                "remove members or raise members_per_group_max",
+            ),
+            Self::MemberBytes(limit) => (
+                limit,
+                "bytes of member ids, subscriptions and metadata",
+                "remove members or subscribe to fewer topics",
+            ),
+            Self::Partitions(limit) => (limit, "partitions", "subscribe to fewer topics"),
+        };
+        write!(
+            f,
+            "the group would exceed the limit of {limit} {unit}; {remedy}"
+        )
+    }
+}
+
 /// Too few in-sync replicas for a publish. Both counts include the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaCount {

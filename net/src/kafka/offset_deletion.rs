@@ -13,7 +13,7 @@ use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, GroupState};
 use corelog_engine::tenant::TopicAccess;
-use corelog_wire::consumer_protocol::decode_subscription;
+use corelog_wire::consumer_protocol::subscription_topics;
 use corelog_wire::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic, WireString,
@@ -72,7 +72,8 @@ impl OffsetDeletePlan {
             | GroupState::Stable
             | GroupState::Assigning
             | GroupState::Reconciling => {
-                let subscribed = subscribed_topics(group)?;
+                let requested = self.topics.iter().map(|(name, _)| name.as_str());
+                let subscribed = subscribed_topics(group, &requested.collect())?;
                 for (name, entries) in &mut self.topics {
                     if subscribed.contains(name.as_str()) {
                         for (_, resolved) in entries {
@@ -121,15 +122,22 @@ pub fn error_response(rejection: Rejection) -> OffsetDeleteResponse {
     }
 }
 
-/// The topics that a group's members have subscribed to.
-fn subscribed_topics(group: &GroupDescription) -> Result<BTreeSet<String>, Rejection> {
+/// The topics among `requested` that a group's members have subscribed to.
+fn subscribed_topics(
+    group: &GroupDescription,
+    requested: &BTreeSet<&str>,
+) -> Result<BTreeSet<String>, Rejection> {
     if group.protocol_type != CONSUMER_PROTOCOL_TYPE {
         return Err(Rejection::NonEmptyGroup);
     }
     let mut subscribed = BTreeSet::new();
     for member in &group.members {
-        let names = decode_subscription(&member.metadata).map_err(|_| Rejection::NonEmptyGroup)?;
-        subscribed.extend(names);
+        for name in subscription_topics(&member.metadata).map_err(|_| Rejection::NonEmptyGroup)? {
+            let name = name.map_err(|_| Rejection::NonEmptyGroup)?;
+            if requested.contains(name.as_str()) {
+                subscribed.insert(name);
+            }
+        }
     }
     Ok(subscribed)
 }

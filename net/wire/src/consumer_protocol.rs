@@ -48,9 +48,19 @@ pub fn encode_subscription<'t>(
 /// # Errors
 /// Fails if the input is malformed.
 pub fn decode_subscription(bytes: &Bytes) -> Result<BTreeSet<String>, DecodeError> {
+    subscription_topics(bytes)?.collect()
+}
+
+/// Like [`decode_subscription`], but decodes one topic at a time, in the order of the input.
+///
+/// # Errors
+/// Fails if the version or the count is malformed. An item fails if its name is.
+pub fn subscription_topics(
+    bytes: &Bytes,
+) -> Result<impl Iterator<Item = Result<String, DecodeError>>, DecodeError> {
     let mut reader = versioned_reader(bytes)?;
     let count = read_count(&mut reader, 2)?;
-    (0..count).map(|_| read_topic(&mut reader)).collect()
+    Ok((0..count).map(move |_| read_topic(&mut reader)))
 }
 
 /// Encodes the assignment of one member for SyncGroup.

@@ -16,11 +16,8 @@ use corelog_tests::broker::{Broker, Options};
 use corelog_tests::http::{Connection, Response};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
+use corelog_wire::ListGroupsRequest;
 use corelog_wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
-use corelog_wire::{
-    JoinGroupRequest, JoinGroupRequestProtocol, ListGroupsRequest, SyncGroupRequest,
-    SyncGroupRequestAssignment,
-};
 use serde_json::{Value, json};
 
 use super::http_bodies::{Field, Names, Plan, Schemas, has_type};
@@ -589,30 +586,9 @@ fn entries_that_exceed_the_memory_budget_are_rejected() {
 
 /// Makes a Kafka client the only member of `group`, with `assignment`. Returns the body of its fetch.
 fn store_assignment(fixture: &Fixture, group: &str, assignment: &Assignment) -> String {
-    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
-    let join = JoinGroupRequest {
-        group_id: group.into(),
-        session_timeout_ms: 600_000,
-        rebalance_timeout_ms: 10_000,
-        protocol_type: "consumer".into(),
-        protocols: vec![JoinGroupRequestProtocol {
-            name: "custom".into(),
-            metadata: encode_subscription([TOPIC].into_iter()).unwrap(),
-        }],
-        ..JoinGroupRequest::default()
-    };
-    let joined = kafka.request(&join, 3).unwrap();
-    let sync = SyncGroupRequest {
-        group_id: group.into(),
-        generation_id: joined.generation_id,
-        member_id: joined.member_id.clone(),
-        assignments: vec![SyncGroupRequestAssignment {
-            member_id: joined.member_id.clone(),
-            assignment: encode_assignment(assignment, None).unwrap(),
-        }],
-        ..SyncGroupRequest::default()
-    };
-    assert!(kafka.request(&sync, 2).unwrap().error_code.is_none());
+    let subscription = encode_subscription([TOPIC].into_iter()).unwrap();
+    let assignment = encode_assignment(assignment, None).unwrap();
+    let joined = fixture.form_group(group, subscription, assignment);
     json!({ "member_id": joined.member_id.as_str(), "generation": joined.generation_id })
         .to_string()
 }

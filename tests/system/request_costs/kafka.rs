@@ -609,6 +609,54 @@ fn offset_commit_does_not_store_its_group_id_for_each_partition() {
     }
 }
 
+#[test]
+fn small_requests_do_not_expand_the_stored_subscriptions() {
+    const GROUP: &str = "subscriber";
+    let fixture = Fixture::start();
+    // Nearly the most distinct names that fit in a member's metadata.
+    let names = Vec::from_iter((0..149_000).map(|number| format!("{number:05x}")));
+    let subscription = consumer_protocol::encode_subscription(names.iter().map(String::as_str));
+    fixture.form_group(GROUP, subscription.unwrap(), Bytes::new());
+    let mut kafka = fixture.secured.kafka(0, &fixture.admin());
+
+    let topic = message!(OffsetFetchRequestTopic {
+        name: TOPIC,
+        partition_indexes: [0]
+    });
+    let fetch = message!(OffsetFetchRequest {
+        group_id: GROUP,
+        topics: vec![topic]
+    });
+    let (response, cost) = fixture.measure(|| kafka.request(&fetch, 7).unwrap());
+    assert_eq!(first_error(&response, ErrorCode::NONE), None);
+    cost.check(0).unwrap();
+
+    let topic = message!(OffsetDeleteRequestTopic {
+        name: TOPIC,
+        partitions: [OffsetDeleteRequestPartition::default()]
+    });
+    let deletion = message!(OffsetDeleteRequest {
+        group_id: GROUP,
+        topics: [topic]
+    });
+    let (response, cost) = fixture.measure(|| kafka.request(&deletion, 0).unwrap());
+    assert_eq!(first_error(&response, ErrorCode::NONE), None);
+    cost.check(0).unwrap();
+
+    let heartbeat = message!(ConsumerGroupHeartbeatRequest {
+        group_id: GROUP,
+        member_id: "newcomer",
+        rebalance_timeout_ms: 9_000,
+        subscribed_topic_names: vec![WireString::from(TOPIC)],
+        topic_partitions: Vec::<TopicIdPartitions>::new()
+    });
+    let (response, cost) = fixture.measure(|| kafka.request(&heartbeat, 1).unwrap());
+    assert_eq!(response.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+    let message = response.error_message.unwrap();
+    assert!(message.contains("the limit of 4194304 bytes"), "{message}");
+    cost.check(0).unwrap();
+}
+
 /// A request of version 8 with the longest group id. Each partition of `wide` gets its index as its offset.
 fn wide_commit(partitions: i32) -> OffsetCommitRequest {
     let partitions = (0..partitions).map(|index| {

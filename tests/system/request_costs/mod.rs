@@ -15,8 +15,13 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
+use bytes::Bytes;
 use corelog_tests::access::Access;
 use corelog_tests::scratch::Scratch;
+use corelog_wire::{
+    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, SyncGroupRequest,
+    SyncGroupRequestAssignment,
+};
 use serde_json::json;
 
 use crate::security::{Secured, Setup};
@@ -229,6 +234,40 @@ impl Fixture {
 
     pub fn nobody(&self) -> Access {
         self.secured.user(NOBODY)
+    }
+
+    /// Forms a stable classic group with one member.
+    pub fn form_group(
+        &self,
+        group: &str,
+        subscription: Bytes,
+        assignment: Bytes,
+    ) -> JoinGroupResponse {
+        let mut kafka = self.secured.kafka(0, &self.admin());
+        let join = JoinGroupRequest {
+            group_id: group.into(),
+            session_timeout_ms: 600_000,
+            rebalance_timeout_ms: 10_000,
+            protocol_type: "consumer".into(),
+            protocols: vec![JoinGroupRequestProtocol {
+                name: "custom".into(),
+                metadata: subscription,
+            }],
+            ..JoinGroupRequest::default()
+        };
+        let joined = kafka.request(&join, 3).unwrap();
+        let sync = SyncGroupRequest {
+            group_id: group.into(),
+            generation_id: joined.generation_id,
+            member_id: joined.member_id.clone(),
+            assignments: vec![SyncGroupRequestAssignment {
+                member_id: joined.member_id.clone(),
+                assignment,
+            }],
+            ..SyncGroupRequest::default()
+        };
+        assert!(kafka.request(&sync, 2).unwrap().error_code.is_none());
+        joined
     }
 
     /// Runs `send`, which must wait for its responses, and returns the most that a broker used meanwhile.

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::group::TopicAssignment;
+use crate::limits::SUBSCRIBED_TOPIC_BYTES_MIN;
 
 const VERSION_BYTES: usize = size_of::<i16>();
 
@@ -37,11 +38,16 @@ pub(in crate::group) fn subscribed_topics(bytes: &[u8]) -> Vec<&str> {
     list(&mut input, borrowed_string).unwrap_or_default()
 }
 
-/// An upper bound of the topic entries that decoding a subscription or an assignment yields, also if it is malformed.
+/// An upper bound of the entries that decoding the first list of a subscription or an assignment yields, also if it is malformed.
 pub(in crate::group) fn topic_entries(bytes: &[u8]) -> usize {
     let mut input = bytes.get(VERSION_BYTES..).unwrap_or_default();
-    let declared = usize::try_from(input.try_get_i32().unwrap_or(0)).unwrap_or(0);
-    declared.min(input.len() / size_of::<i16>())
+    list_length(&mut input).unwrap_or(0)
+}
+
+/// The size at which a member's metadata for one protocol counts toward the limits, in bytes.
+pub(in crate::group) fn metadata_bytes(metadata: &[u8]) -> usize {
+    let entry_bytes = topic_entries(metadata) * SUBSCRIBED_TOPIC_BYTES_MIN;
+    metadata.len().max(entry_bytes)
 }
 
 /// Returns the partitions and the user data, or `None` for malformed input.
@@ -99,9 +105,13 @@ fn put_string(out: &mut Vec<u8>, text: &str) {
 }
 
 fn list<'a, T>(input: &mut &'a [u8], item: impl Fn(&mut &'a [u8]) -> Option<T>) -> Option<Vec<T>> {
-    (0..input.try_get_i32().ok()?)
-        .map(|_| item(input))
-        .collect()
+    (0..list_length(input)?).map(|_| item(input)).collect()
+}
+
+/// Returns `None` if the input is too short for the declared length, as that of other protocol types usually is.
+fn list_length(input: &mut &[u8]) -> Option<usize> {
+    let declared = usize::try_from(input.try_get_i32().ok()?).unwrap_or(0);
+    (declared <= input.len() / size_of::<i16>()).then_some(declared)
 }
 
 fn string(input: &mut &[u8]) -> Option<String> {

@@ -9,7 +9,7 @@ use crate::group::pending::Context;
 use crate::group::progress::Positions;
 use crate::group::state::Group;
 use crate::group::{GroupType, MemberHeartbeat};
-use crate::rejection::Rejection;
+use crate::rejection::{GroupLimit, Rejection};
 use crate::request::{GroupAction, GroupResponse, Join, RequestId};
 
 impl Group {
@@ -119,7 +119,7 @@ impl Group {
             group.handle(id, action, &scope, ctx)?;
         } else {
             match (
-                IncrementalGroup::from_classic(self, group_type, &scope, ctx.now.monotonic),
+                IncrementalGroup::from_classic(self, group_type, &scope, ctx),
                 action,
             ) {
                 (
@@ -156,7 +156,7 @@ impl Group {
         }
         self.remove_pending_member(&join.new_member_id);
         if members + self.pending_members.len() >= ctx.settings.members_max {
-            return Err(Rejection::GroupFull);
+            return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
         }
         if ctx.other_bytes + self.bytes >= ctx.settings.bytes_max {
             return Err(Rejection::Overloaded);

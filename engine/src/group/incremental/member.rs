@@ -17,7 +17,7 @@ use crate::time::Monotonic;
 
 /// Estimated fixed memory of a member, and of each of its topics and protocols, in bytes.
 const MEMBER_BYTES: usize = 512;
-const ENTRY_BYTES: usize = 48;
+pub(super) const ENTRY_BYTES: usize = 48;
 
 /// The requests with which a member takes part in the group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -87,7 +87,7 @@ impl Profile {
         let protocols = self
             .classic_protocols
             .iter()
-            .map(|(name, blob)| name.len() + blob.len());
+            .map(|(name, blob)| name.len() + super::metadata_bytes(blob));
         let entries = topics.chain(protocols).map(|bytes| bytes + ENTRY_BYTES);
         MEMBER_BYTES + id.len() + strings.chain(entries).sum::<usize>()
     }

@@ -8,16 +8,16 @@ use alloc::string::String;
 
 use super::IncrementalGroup;
 use super::classic::PROTOCOL_TYPE;
-use super::consumer_protocol::{decode_assignment, encode_assignment};
-use super::member::{Member, PendingJoin, Profile, Protocol};
+use super::consumer_protocol::{decode_assignment, encode_assignment, topic_entries};
+use super::member::{ENTRY_BYTES, Member, PendingJoin, Profile, Protocol};
 use super::subscription::Scope;
 use crate::group::GroupType;
+use crate::group::pending::Context;
 use crate::group::record::{RecordedGroup, RecordedMember};
 use crate::group::settings::{GROUP_PARTITIONS_MAX, HTTP_USER_DATA_PREFIX};
 use crate::group::state::Group;
-use crate::rejection::Rejection;
+use crate::rejection::{GroupLimit, Rejection};
 use crate::request::GroupState;
-use crate::time::Monotonic;
 
 impl IncrementalGroup {
     /// Builds the equivalent of a classic group, which is not modified.
@@ -25,8 +25,9 @@ impl IncrementalGroup {
         classic: &Group,
         group_type: GroupType,
         scope: &Scope<'_>,
-        now: Monotonic,
+        ctx: &Context<'_>,
     ) -> Result<Self, Rejection> {
+        let now = ctx.now.monotonic;
         let inconsistent = Rejection::InconsistentGroupProtocol;
         if group_type == GroupType::Share && !classic.is_removable() {
             return Err(Rejection::WrongGroupType);
@@ -36,6 +37,14 @@ impl IncrementalGroup {
         }
         if classic.replacement_in_flight || !classic.queued_replacements.is_empty() {
             return Err(Rejection::CoordinatorLoading);
+        }
+        // A small request can repeat a rejected conversion, so a group that would be too large is not decoded.
+        let members = classic.members.values();
+        let subscriptions = members.filter_map(|member| member.protocols.first());
+        let entries = subscriptions.map(|(_, metadata)| topic_entries(metadata));
+        let bytes_max = ctx.settings.group_members_bytes_max;
+        if entries.sum::<usize>() * ENTRY_BYTES > bytes_max {
+            return Err(GroupLimit::MemberBytes(bytes_max).exceeded());
         }
         let epoch = classic.generation.max(classic.max_used_generation);
         let mut group = Self {
@@ -77,7 +86,7 @@ impl IncrementalGroup {
             member.target = &member.assigned | &member.revoking;
         }
         if group.held.len() > GROUP_PARTITIONS_MAX {
-            return Err(Rejection::GroupFull);
+            return Err(GroupLimit::Partitions(GROUP_PARTITIONS_MAX).exceeded());
         }
         if !group.members.is_empty() {
             group.advance_epoch("the classic group became a consumer group");

@@ -34,7 +34,7 @@ use minicbor::{Decode, Encode};
 #[cfg(test)]
 pub(super) use consumer_protocol::encode_assignment;
 pub(super) use consumer_protocol::{
-    decode_assignment, replace_partitions, subscribed_topics, topic_entries,
+    decode_assignment, metadata_bytes, replace_partitions, subscribed_topics, topic_entries,
 };
 pub(super) use heartbeat::validate_heartbeat;
 pub use subscription::{GroupMetadata, Pattern};
@@ -47,7 +47,7 @@ use super::pending::Context;
 use super::settings::{ASSIGNMENT_ITEMS_PER_MS, GROUP_PARTITIONS_MAX};
 use super::{GroupEffect, GroupType};
 use crate::ids::{Generation, PartitionId};
-use crate::rejection::Rejection;
+use crate::rejection::{GroupLimit, Rejection};
 use crate::request::{GroupState, MemberFence, RequestId};
 use crate::time::Monotonic;
 
@@ -225,10 +225,11 @@ impl IncrementalGroup {
                 .map(|(id, it)| it.profile.bytes(id))
                 .sum::<usize>();
         let grows = previous.is_none_or(|it| it.bytes(previous_id) < profile.bytes(id));
-        if previous.is_none() && self.members.len() >= ctx.settings.members_max
-            || grows && members_bytes > ctx.settings.group_members_bytes_max
-        {
-            return Err(Rejection::GroupFull);
+        if previous.is_none() && self.members.len() >= ctx.settings.members_max {
+            return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
+        }
+        if grows && members_bytes > ctx.settings.group_members_bytes_max {
+            return Err(GroupLimit::MemberBytes(ctx.settings.group_members_bytes_max).exceeded());
         }
         let topics = scope.resolve(others.map(|(_, it)| &it.profile).chain([&profile]))?;
         if members_bytes + self.topics_bytes(&topics) > scope.bytes_max.max(self.accounted_bytes) {
@@ -433,8 +434,8 @@ fn partition_count(topics: &Topics) -> usize {
 }
 
 fn check_partition_count(topics: &Topics) -> Result<(), Rejection> {
-    match partition_count(topics) <= GROUP_PARTITIONS_MAX {
-        true => Ok(()),
-        false => Err(Rejection::GroupFull),
+    if partition_count(topics) > GROUP_PARTITIONS_MAX {
+        return Err(GroupLimit::Partitions(GROUP_PARTITIONS_MAX).exceeded());
     }
+    Ok(())
 }

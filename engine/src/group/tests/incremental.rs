@@ -346,7 +346,8 @@ fn rejected_heartbeats_change_nothing() {
     assert_eq!((harness.coordinator.size(), harness.log.len()), ((0, 0), 0));
     harness.coordinator.settings.members_max = 1;
     harness.beat(worker("a", 0)).unwrap();
-    assert_eq!(harness.beat(worker("b", 0)), Err(Rejection::GroupFull));
+    let excess = harness.beat(worker("b", 0));
+    assert!(matches!(excess, Err(Rejection::GroupFull(Some(_)))));
 }
 
 #[test]

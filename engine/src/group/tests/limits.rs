@@ -5,9 +5,10 @@ use crate::group::incremental::encode_assignment;
 use crate::group::settings::RECORD_BYTES_PER_MS;
 use crate::limits::{
     GROUP_OFFSET_METADATA_BYTES_MAX, GROUP_TOPIC_ENTRIES_MAX, OFFSET_METADATA_BYTES_MAX,
-    TOPIC_PARTITIONS_MAX,
+    SUBSCRIBED_TOPIC_BYTES_MIN, TOPIC_PARTITIONS_MAX,
 };
 use crate::metadata::tests::{create, image_with_broker, request};
+use crate::rejection::GroupLimit;
 
 /// Commits offset 1 with `metadata_bytes` of metadata to each partition, and returns the results.
 fn commit_partitions(
@@ -84,12 +85,17 @@ fn subscribing_to(count: usize, join: Join) -> Join {
 #[test]
 fn topics_in_the_subscriptions_of_a_classic_group_are_bounded() {
     let mut harness = Harness::new();
-    let half = |name| subscribing_to(GROUP_TOPIC_ENTRIES_MAX / 2, join(name));
+    let bytes_max = Settings::default().group_members_bytes_max;
+    let topics_max = bytes_max / SUBSCRIBED_TOPIC_BYTES_MIN;
+    let half = |name| subscribing_to(topics_max / 2 - 500, join(name));
     harness.stable_group_from("g", vec![half("a"), half("b")]);
     harness.restart();
-    let excess = GroupAction::Join(subscribing_to(1, join("c")));
+    let excess = GroupAction::Join(subscribing_to(1_000, join("c")));
     let id = harness.send("g", excess.clone());
-    assert_eq!(harness.rejection(id), Rejection::GroupFull);
+    assert_eq!(
+        harness.rejection(id),
+        GroupLimit::MemberBytes(bytes_max).exceeded()
+    );
 
     harness.call("g", leave("b")).unwrap();
     let id = harness.send("g", excess);
@@ -97,11 +103,22 @@ fn topics_in_the_subscriptions_of_a_classic_group_are_bounded() {
 }
 
 #[test]
+fn hundred_members_can_subscribe_to_two_thousand_topics() {
+    let names = Vec::from_iter((0..100).map(|index| format!("member-{index:03}")));
+    let joins = names.iter().map(|name| subscribing_to(2_000, join(name)));
+    Harness::new().stable_group_from("g", joins.collect());
+}
+
+#[test]
 fn topics_in_the_assignments_of_a_classic_group_are_bounded() {
     let mut harness = Harness::new();
     let id = harness.send("g", GroupAction::Join(join("a")));
     let leader = fence(&harness.joined(id), None);
-    let assign = |count| sync(&leader, vec![("a".into(), with_topic_entries(count))]);
+    let assign = |count: usize| {
+        let halves = [("a", count / 2), ("b", count.div_ceil(2))];
+        let halves = halves.map(|(name, count)| (name.into(), with_topic_entries(count)));
+        sync(&leader, halves.into())
+    };
     let excess = harness.call("g", assign(GROUP_TOPIC_ENTRIES_MAX + 1));
     assert_eq!(excess.err(), Some(Rejection::RecordListTooLarge));
     harness.call("g", assign(GROUP_TOPIC_ENTRIES_MAX)).unwrap();

@@ -370,7 +370,8 @@ fn joins_that_exceed_limits_are_rejected() {
     );
     assert_eq!(harness.coordinator.size().0, 0);
     harness.stable_group("g", &["a", "b"]);
-    assert_eq!(rejected(&mut harness, "g", join("c")), Rejection::GroupFull);
+    let excess = rejected(&mut harness, "g", join("c")).detail().unwrap();
+    assert!(excess.contains("the limit of 2 members"), "{excess}");
     harness.commit("h", None, 1).unwrap();
     assert_eq!(
         rejected(&mut harness, "i", join("c")),
