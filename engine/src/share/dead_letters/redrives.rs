@@ -546,10 +546,12 @@ fn sharing_partitions(redrive: &Redrive, log: PartitionId, cx: &ShareContext) ->
     }
 }
 
-/// Whether the dead letters of one source partition can be in any partition of their topic.
+/// Whether the dead letters of one source partition can be in any partition of their topic. A deleted topic may have had any
+/// routing.
 fn is_placed_by_key(redrive: &Redrive, cx: &ShareContext) -> bool {
-    let routing = cx.image.dead_letter_routing(redrive.dead_letter_topic);
-    routing.is_some()
+    let topic = redrive.dead_letter_topic;
+    let is_deleted = cx.image.topic(topic).is_none();
+    cx.image.dead_letter_routing(topic).is_some() || (is_deleted && cx.image.places_dead_letters())
 }
 
 fn is_scope_deleted(redrive: &Redrive, cx: &ShareContext) -> bool {

@@ -615,6 +615,22 @@ fn redrive_reports_records_lost_to_retention_or_deletion() {
 }
 
 #[test]
+fn redrive_reports_all_partitions_of_a_deleted_topic_that_checked_keys() {
+    let mut world = World::new();
+    let mut ordered = request("dlq", 8);
+    ordered.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    create(&mut world.image, &ordered, &mut *world.ids);
+    let topic = world.image.topic_named(&ordered.tenant, "dlq").unwrap().id;
+    world.topics.entry(topic).or_default();
+    world.start_redrive(topic, 100, None);
+    world.subscription.redrives[0].ranges = vec![(Offset(0), Offset(1)); 8];
+    world.delete_topic(topic);
+    let redrives = &mut Redrives::new(world.log);
+    world.redrive(redrives, 200);
+    assert_eq!(redrives.not_redriven().expired, 8);
+}
+
+#[test]
 fn full_record_of_redriven_failures_defers_instead_of_forgetting() {
     let count = 2 * RANGES_MAX as u64 + 20;
     let (mut world, topic, _) = World::with_dead_letters(&failed(0..count));

@@ -244,7 +244,7 @@ pub(super) struct Backlog {
     /// The timestamp of the message at or shortly before the cursor.
     #[n(4)]
     pub timestamp_ms: u64,
-    /// Set if a compacted source has deleted a part of the range. Missing messages then count as lost.
+    /// Set if the source has deleted a part of the range. Missing messages then count as lost, also in a compacted source.
     #[n(5)]
     pub is_truncated: Option<bool>,
     /// The offset of a message that was the oldest of the backlog. It is obsolete once the cursor has passed it.

@@ -75,8 +75,8 @@ pub(super) fn expire(
             && backlog.cursor < source.log_start
         {
             rescan.exclude(key);
-            let is_marked =
-                cx.is_source_compacted() && cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
+            // Compaction may be enabled before the backlog ends.
+            let is_marked = cx.image.feature_level() >= FeatureLevel::KEY_ORDER;
             let lost = deleted_at_least(&backlog, source.log_start);
             let message_bytes = backlog.bytes / backlog.count.max(1);
             let backlog = Backlog {

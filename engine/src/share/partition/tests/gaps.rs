@@ -139,6 +139,22 @@ fn backlog_of_a_key_ends_when_compaction_has_removed_it() {
 }
 
 #[test]
+fn deleted_backlog_counts_as_lost_if_compaction_is_enabled_later() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.key_queue_max = 2;
+    world.publish("aaaaaaaabbbbbbbba");
+    let [first, other] = world.expect([0, 8]);
+    world.source.start = 8;
+    world.fail_over();
+    world.sleep(2_000);
+    world.enable_compaction();
+    world.settle([&first, &other], Outcome::Ack);
+    world.drain(Outcome::Ack);
+    let totals = world.status().totals;
+    assert_eq!((totals.skipped, totals.expired), (0, 7));
+}
+
+#[test]
 fn leased_messages_are_copied_when_the_source_may_remove_them() {
     for contract in [Contract::DeadLetter, Contract::PauseKey] {
         for is_compacted in [false, true] {
