@@ -25,6 +25,8 @@ pub struct Counters {
     pub duplicate_publishes: u64,
     /// Settlements that repeated an earlier one.
     pub duplicate_settlements: u64,
+    /// Nacks that were answered before their messages were copied into the retry log.
+    pub pending_nacks: u64,
     /// Publishes from producers that were not in the producer table.
     pub unknown_producers: u64,
     /// Idle producers evicted or expired from producer tables.
@@ -95,6 +97,7 @@ impl Default for Counters {
             disk_reads: 0,
             duplicate_publishes: 0,
             duplicate_settlements: 0,
+            pending_nacks: 0,
             unknown_producers: 0,
             producers_evicted: 0,
             publish_timeouts: 0,

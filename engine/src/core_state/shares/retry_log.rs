@@ -269,8 +269,10 @@ impl RetryLog {
         };
         for response in self.nacks.take_final(partition, cx.env) {
             for result in &response.results {
-                if *result == Err(Rejection::MessageLost) {
-                    cx.counters.record_rejection(Rejection::MessageLost);
+                match result {
+                    Ok(Settled::Pending) => cx.counters.pending_nacks += 1,
+                    Err(lost @ Rejection::MessageLost) => cx.counters.record_rejection(*lost),
+                    _ => {}
                 }
             }
             self.respond(response.id, Ok(ShareResponse::Settled(response.results)));

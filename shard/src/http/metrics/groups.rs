@@ -149,6 +149,11 @@ impl Snapshot {
             self.by_core(|core| core.counters.duplicate_settlements),
         )?;
         out.counters(
+            "corelog_share_pending_nacks",
+            "Nacks that were answered before their messages were copied into the retry log",
+            self.by_core(|core| core.counters.pending_nacks),
+        )?;
+        out.counters(
             "corelog_share_returned_leases",
             "Leases with messages that could not be sent to the worker",
             self.counter_samples(|counter| (counter == Counter::LeaseReturned).then(Vec::new)),
