@@ -135,7 +135,14 @@ impl History {
             it.message.attempt > 1 && self.resets_since(it.span.start_us).next().is_none()
         };
         let is_removed = offset < self.log_start_offset || self.gaps.contains(&offset);
-        if is_removed && !deliveries.clone().any(is_parked) {
+        // A replica that has not removed the message yet can deliver it for the first time after a reset.
+        let may_reappear = self.resets.iter().any(|reset| {
+            let mut earlier = deliveries.clone();
+            reset.span.start_us > since_us
+                && reset.offset <= offset
+                && !earlier.any(|delivery| delivery.span.end_us < reset.span.start_us)
+        });
+        if is_removed && (may_reappear || !deliveries.clone().any(is_parked)) {
             return Some(0);
         }
         let resets = self.resets_since(since_us).filter(|it| it.offset > offset);

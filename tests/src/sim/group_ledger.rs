@@ -2,8 +2,8 @@
 //!
 //! Invariants of a group whose coordinator partition is not corrupted:
 //! 1. A generation identifies one membership, and never falls below a generation whose assignments
-//!    were delivered. Only a broker restart may roll back a generation without delivered
-//!    assignments.
+//!    were delivered. Only a coordinator that loads its log again may roll back a generation without
+//!    delivered assignments.
 //! 2. Once a newer generation is issued, members of older generations cannot commit.
 //! 3. A member whose session has expired cannot commit.
 //! 4. A member whose static ID was taken over by another member cannot commit.
@@ -115,8 +115,15 @@ impl GroupLedger {
 
     /// Records a broker restart.
     pub fn restart(&mut self) {
-        for group in self.groups.values_mut() {
-            group.joined_generation = 0;
+        self.reload(|_| true);
+    }
+
+    /// Records that the groups for which `is_affected` holds are loaded from their log again.
+    pub fn reload(&mut self, is_affected: impl Fn(&str) -> bool) {
+        for (name, group) in &mut self.groups {
+            if is_affected(name) {
+                group.joined_generation = 0;
+            }
         }
     }
 

@@ -41,6 +41,8 @@ pub struct Consumer {
     epoch: LeaderEpoch,
     /// The highest latest offset received.
     latest: u64,
+    /// The highest log start offset received.
+    log_start: u64,
     in_flight: Option<RequestId>,
 }
 
@@ -54,6 +56,7 @@ impl Consumer {
             position: 0,
             epoch: LeaderEpoch::ZERO,
             latest: 0,
+            log_start: 0,
             in_flight: None,
         }
     }
@@ -325,20 +328,27 @@ impl World {
                 consumer.latest = consumer.latest.max(latest);
                 let mut invariant =
                     "the latest offset never decreases for a client that sends its leader epoch";
+                let mut may_decrease = !self.ledger.is_intact(pending.partition);
                 if consumer.isolation == Isolation::ReadCommitted {
                     invariant = STABLE_OFFSET;
+                    let known_start = consumer.log_start;
                     let start = self
                         .describe(pending)
                         .map_or(latest, |it| it.log_start_offset.get());
                     self.check_stable_offset(pending.partition, start, latest)?;
+                    // A DeleteRecords request raises the offset at once, and a new leader may lack an unacknowledged one.
+                    may_decrease |= start < previous && previous <= known_start;
                 }
-                ensure(
-                    latest >= previous || !self.ledger.is_intact(pending.partition),
-                    invariant,
-                    || format!("{pending:?}: {latest} after {previous}"),
-                )
+                ensure(latest >= previous || may_decrease, invariant, || {
+                    format!("{pending:?}: {latest} after {previous}")
+                })
             }
             Ok(Response::Fetched(parts)) => {
+                let log_start = parts.first().and_then(|part| match &part.result {
+                    Ok(fetched) => Some(fetched.log_start_offset),
+                    Err(error) => error.log_start_offset,
+                });
+                consumer.log_start = consumer.log_start.max(log_start.map_or(0, Offset::get));
                 if pending.epoch.is_some()
                     && let Some(next) = parts.first().and_then(next_position)
                 {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::broker::DeletionStep;
-use corelog_engine::disk::OperationId;
+use corelog_engine::disk::{DiskRequest, OperationId};
 use corelog_engine::effect::{Effect, Effects, Event, Report};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId, TopicId};
 use corelog_engine::metadata::MetadataRecord;
@@ -511,6 +511,11 @@ impl World {
                     "a core accesses only its own partitions",
                     || trace_format::request(operation, &request),
                 )?;
+                if matches!(request, DiskRequest::List { .. }) {
+                    let image = &self.consensus.image;
+                    self.groups
+                        .reload(|group| image.group_coordinator(group) == Some(partition));
+                }
                 broker.disks[core].submit(operation, request, &mut self.rng);
                 let slowdown = broker.disk_slowdown * if background { 4 } else { 1 };
                 let delay_us = self.rng.skewed(self.plan.disk_latency_us * slowdown);

@@ -113,11 +113,15 @@ impl World {
         {
             self.trace.cover("group that commits its last record");
         }
+        // A transaction that times out still appends its markers.
+        let sources = self.source_partitions().into_iter();
+        let ends = BTreeMap::from_iter(sources.map(|id| (id, self.invariants.committed_end(id))));
         if let Some(mut member) = self.run_newcomer("latecomer", Self::start_at_end)? {
             self.trace.cover("group that starts at the end");
             for (&id, &position) in &member.positions {
                 let end = self.invariants.committed_end(id);
-                ensure(position == end, NO_HISTORY, || {
+                let earlier_end = ends.get(&id).copied().unwrap_or(0);
+                ensure((earlier_end..=end).contains(&position), NO_HISTORY, || {
                     format!("the group starts {id} at {position}, which ends at {end}")
                 })?;
             }
