@@ -1,4 +1,4 @@
-//! Parses sizes, durations and timestamps in arguments and settings.
+//! Parses sizes, durations, timestamps and ids in arguments and settings.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -102,6 +102,15 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
         .map_err(|_| "expected a duration such as 900s, 50ms, 15min, 24h or 7d".to_owned())
+}
+
+/// Checks a group id or a transactional id. Several Kafka responses cannot say why they reject one.
+pub fn parse_id(text: &str) -> Result<String, String> {
+    let (bytes, bytes_max) = (text.len(), corelog_client::wire::NAME_BYTES_MAX);
+    if !(1..=bytes_max).contains(&bytes) {
+        return Err(format!("expected 1 to {bytes_max} bytes, found {bytes}"));
+    }
+    Ok(text.to_owned())
 }
 
 /// Like [`parse_duration`], in milliseconds.

@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use corelog_bench::StopRequest;
 use corelog_client::core::{
     ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, Isolation, StartAt,
@@ -53,7 +53,7 @@ pub struct ConsumeArguments {
     #[arg(short, long = "topic", value_name = "TOPIC")]
     topic_flag: Option<String>,
     /// Join this consumer group and commit offsets.
-    #[arg(short, long, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(short, long, value_parser = crate::units::parse_id)]
     group: Option<String>,
     /// Start position: earliest, latest (the default), an offset, -N for the last N records of each
     /// partition, an age such as 1h, or a time such as 2026-01-31T12:00:00Z. With --group, applies

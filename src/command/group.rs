@@ -51,6 +51,7 @@ pub struct ListArguments {
 #[derive(Args, Debug)]
 pub struct ResetArguments {
     /// Group id.
+    #[arg(value_parser = crate::units::parse_id)]
     group: String,
     /// Topic whose offsets are reset.
     #[arg(short, long)]
@@ -74,6 +75,7 @@ pub struct ResetArguments {
 #[derive(Args, Debug)]
 pub struct GroupArguments {
     /// Group id.
+    #[arg(value_parser = crate::units::parse_id)]
     group: String,
     #[command(flatten)]
     bootstrap: Bootstrap,

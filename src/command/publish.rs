@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use clap::builder::NonEmptyStringValueParser;
 use corelog_bench::StopRequest;
 use corelog_client::batch::payload::PAYLOAD_BYTES_MAX;
 use corelog_client::batch::{Codec, HeaderRef};
@@ -80,7 +79,7 @@ pub struct PublishArguments {
     tombstone: bool,
     /// Publish all input in one transaction, which commits at the end of the input. This fences any
     /// other producer with the same id.
-    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ID", value_parser = crate::units::parse_id)]
     transactional_id: Option<String>,
     /// The time after which the broker aborts the transaction. At most 1h.
     #[arg(long, value_name = "DURATION", requires = "transactional_id")]

@@ -257,9 +257,9 @@ impl<R: Runtime> Client<R> {
             ..FindCoordinatorRequest::default()
         };
         let found = self.call_with_failover(&request).await?;
-        ClientError::check(
+        ClientError::check_outcome(
             || format!("finding the coordinator of {kind} {name}"),
-            found.error_code,
+            Some((found.error_code, &found.error_message)),
         )?;
         self.connect_address(&coordinator_address(&found)).await
     }
