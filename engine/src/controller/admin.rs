@@ -585,6 +585,7 @@ impl<'a> UnsafeRecovery<'a, '_> {
             records.push(MetadataRecord::LogMarkedLost {
                 partition: id,
                 log_id: lost.log_id,
+                keeps_last_voter: None,
             });
         }
         records.push(MetadataRecord::ReplicaAdded {

@@ -15,8 +15,8 @@ use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataR
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FeatureRange, Image, Partition, Replica,
-    STRING_BYTES_MAX, Topic,
+    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FeatureLevel, FeatureRange, Image,
+    Partition, Replica, STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::Rejection;
 
@@ -101,16 +101,23 @@ pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord
             .replica_on(broker)
             .filter(|replica| replica.initialized)?;
         let has_other_voter = partition.has_voter_besides(broker);
-        has_other_voter.then_some(MetadataRecord::LogMarkedLost {
-            partition: id,
-            log_id: replica.log_id,
-        })
+        has_other_voter.then(|| mark_lost(image, id, replica.log_id))
     };
     image
         .topics()
         .flat_map(Topic::iter)
         .filter_map(mark)
         .collect()
+}
+
+/// Marks a log as lost, unless it has become the last voter by the time that the record is applied.
+pub(super) fn mark_lost(image: &Image, partition: PartitionId, log_id: LogId) -> MetadataRecord {
+    let is_supported = image.feature_level() >= FeatureLevel::KEY_ORDER;
+    MetadataRecord::LogMarkedLost {
+        partition,
+        log_id,
+        keeps_last_voter: is_supported.then_some(true),
+    }
 }
 
 /// The initialized logs on `broker` that no other broker could replace.

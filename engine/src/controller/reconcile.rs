@@ -180,10 +180,7 @@ impl PartitionReconciler {
             return Requeue::At(self.next_proposal_at);
         }
         if let Some(log_id) = self.log_to_mark_lost(partition) {
-            let record = MetadataRecord::LogMarkedLost {
-                partition: id,
-                log_id,
-            };
+            let record = super::brokers::mark_lost(view.image, id, log_id);
             return self.propose(vec![record], view, out);
         }
         match view.leader(partition) {

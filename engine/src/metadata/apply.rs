@@ -191,9 +191,11 @@ impl Image {
                 order,
                 retiring,
             } => self.reassign(*partition, order, retiring),
-            MetadataRecord::LogMarkedLost { partition, log_id } => {
-                self.mark_log_lost(*partition, *log_id)
-            }
+            MetadataRecord::LogMarkedLost {
+                partition,
+                log_id,
+                keeps_last_voter,
+            } => self.mark_log_lost(*partition, *log_id, *keeps_last_voter == Some(true)),
             MetadataRecord::LossAccepted(loss) => self.accept_loss(loss),
             MetadataRecord::BrokerCordoned {
                 broker,

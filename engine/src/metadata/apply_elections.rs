@@ -309,9 +309,18 @@ impl Image {
         &mut self,
         id: PartitionId,
         log_id: LogId,
+        keeps_last_voter: bool,
     ) -> Result<Applied, ApplyError> {
         let partition = self.partition_mut(id);
         let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
+        let is_last_voter = partition.replica_of(log_id).is_some_and(|replica| {
+            replica.votes.any()
+                && !replica.marked_lost
+                && !partition.has_voter_besides(replica.broker)
+        });
+        if keeps_last_voter && is_last_voter {
+            return Err(ApplyError::LastVoter(id, log_id));
+        }
         let mut replicas = partition.replicas.iter_mut();
         let replica = replicas.find(|replica| replica.log_id == log_id);
         let replica = replica.ok_or(ApplyError::UnknownLog(id, log_id))?;

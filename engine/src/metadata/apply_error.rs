@@ -36,6 +36,8 @@ pub enum ApplyError {
     UnknownLog(PartitionId, LogId),
     /// A voter cannot be removed.
     ReplicaIsVoter(PartitionId, LogId),
+    /// The only remaining voter cannot be marked as lost.
+    LastVoter(PartitionId, LogId),
     /// A new topic has no key slots.
     NoSlots(TopicId),
     /// The topic would have no partitions, or too many.
@@ -125,6 +127,10 @@ impl fmt::Display for ApplyError {
             Self::ReplicaIsVoter(partition, log) => write!(
                 f,
                 "cannot remove log {log} of partition {partition}: it is a voter"
+            ),
+            Self::LastVoter(partition, log) => write!(
+                f,
+                "cannot mark log {log} of partition {partition} as lost: it is the last voter"
             ),
             Self::NoSlots(topic) => write!(f, "topic {topic} has no key slots"),
             Self::InvalidPartitionCount(topic, count) => write!(

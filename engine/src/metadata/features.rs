@@ -103,6 +103,10 @@ impl MetadataRecord {
     pub fn min_feature_level(&self) -> FeatureLevel {
         match self {
             Self::Unsupported { level } => *level,
+            Self::LogMarkedLost {
+                keeps_last_voter: Some(_),
+                ..
+            } => FeatureLevel::KEY_ORDER,
             Self::CoreMoved(_) => FeatureLevel::CORE_MOVES,
             Self::SlotsMirrored(_) => FeatureLevel::MIRRORS,
             Self::CutoverRecorded { .. } => FeatureLevel::SCALE,

@@ -198,6 +198,10 @@ pub enum MetadataRecord {
         /// The log.
         #[n(1)]
         log_id: LogId,
+        /// If set, the record does not apply to the last voter. Brokers mark their logs concurrently, so each of them may
+        /// have seen another voter.
+        #[n(2)]
+        keeps_last_voter: Option<bool>,
     },
     /// Forces a partition to continue without a quorum.
     #[n(18)]

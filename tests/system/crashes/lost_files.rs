@@ -753,6 +753,41 @@ fn loss_on_all_replicas_keeps_the_rest_of_the_log() {
 }
 
 #[test]
+fn brokers_that_start_together_without_their_journals_keep_one_replica() {
+    let store = Scratch::new("lost-files").unwrap();
+    let mut fixture = start_zones(&store);
+    append_events(&fixture, END_OFFSET, VALUE_BYTES);
+    fixture.cluster.wait_converged("events").unwrap();
+    // Afterwards, no journal has records of `events`.
+    for broker in 0..ZONES.len() {
+        restart_cleanly(&mut fixture, broker, || {});
+        fixture.cluster.wait_fully_replicated().unwrap();
+    }
+    for broker in 0..ZONES.len() {
+        append_to_journal(&fixture, broker);
+    }
+    let brokers = &mut fixture.cluster.brokers;
+    for broker in brokers.iter_mut() {
+        broker.kill9().unwrap();
+        fs::remove_dir_all(broker.data_directory().join("journal")).unwrap();
+    }
+    for broker in brokers.iter_mut() {
+        broker.spawn().unwrap();
+    }
+    let last = wait::for_value("a broker refuses to start", || {
+        let mut logs = brokers.iter().map(Broker::log_tail);
+        logs.position(|log| log.contains(REMEDY))
+    });
+    brokers[last].kill9().unwrap();
+    accept_loss(&brokers[last].data_directory());
+    fixture.cluster.start_stopped().unwrap();
+    for broker in 0..ZONES.len() {
+        let offsets = stored_offsets(&fixture, broker, 0, END_OFFSET);
+        assert_eq!(offsets, Vec::from_iter(0..END_OFFSET));
+    }
+}
+
+#[test]
 fn naming_an_intact_replica_keeps_the_records_of_the_others() {
     let store = Scratch::new("lost-files").unwrap();
     let mut fixture = start_zones(&store);

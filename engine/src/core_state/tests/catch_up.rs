@@ -258,6 +258,7 @@ fn replacement_log_does_not_reuse_stale_directory() {
     cluster.commit(MetadataRecord::LogMarkedLost {
         partition: orders(),
         log_id: third,
+        keeps_last_voter: None,
     });
     add_replica(&mut cluster, 3, LogId([99; 16]));
     cluster.start(3);

@@ -170,7 +170,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             }
         ),
         2 => log().prop_map(|(partition, log_id)| MetadataRecord::ReplicaRemoved { partition, log_id }),
-        1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogMarkedLost { partition, log_id }),
+        1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogMarkedLost { partition, log_id, keeps_last_voter: None }),
         2 => (log(), broker()).prop_map(|((partition, log_id), first)| {
             MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into() }
         }),

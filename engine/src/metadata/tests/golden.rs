@@ -131,6 +131,7 @@ fn initial_records() -> Vec<MetadataRecord> {
         Record::LogMarkedLost {
             partition,
             log_id: learner,
+            keeps_last_voter: None,
         },
         Record::BrokerCordoned {
             broker,
