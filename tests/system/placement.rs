@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use corelog_batch::KeyHash;
+use corelog_batch::{BatchBuilder, BatchOptions, KeyHash};
 use corelog_client::core::{ProducerRecord, ProducerSettings};
 use corelog_client::tokio::Producer;
 use corelog_tests::clients::{self, Load};
 use corelog_tests::wait;
+use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
@@ -105,6 +106,33 @@ fn all_clients_follow_the_first(mut fixture: Fixture, hash: KeyHash) {
         corelog(&fixture, &format!("publish t value -k {key}"));
         assert_eq!(high_watermarks(&fixture)[owner as usize], before + 3);
     }
+}
+
+#[test]
+fn kafka_client_with_old_metadata_is_made_to_refresh_it() {
+    let fixture = Fixture::standalone();
+    create_ordered(&fixture, 1);
+    grow_completely(&fixture, 4);
+    let mut keys = disputed_keys(4);
+    let moved = keys.find(|key| {
+        KeyHash::ALL
+            .iter()
+            .all(|hash| partition(*hash, key, 4) != 0)
+    });
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder
+        .append(1, Some(moved.unwrap().as_bytes()), Some(b"value"), &[])
+        .unwrap();
+    let batch = builder.build().unwrap().freeze();
+
+    let mut kafka = fixture.broker().kafka().unwrap();
+    let before = high_watermarks(&fixture);
+    let mut produce = || kafka.produce("t", 0, batch.clone()).unwrap().error_code;
+    assert_eq!(produce(), ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    wait::until("the retry gets the real error", || {
+        produce() == ErrorCode::INVALID_PARTITIONS
+    });
+    assert_eq!(high_watermarks(&fixture), before);
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub(super) struct Connection {
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
     /// The default partitioner of the client library, if the client has identified itself.
     pub default_hash: Cell<Option<corelog_batch::KeyHash>>,
+    /// Tells a producer about added partitions.
+    pub metadata_refresh: Rc<super::produce::MetadataRefresh>,
     /// Delays the requests that exceed the tenant's quotas.
     pub throttle: ConnectionThrottle,
     response_memory: Rc<ResponseMemory>,
@@ -91,6 +93,7 @@ pub(super) async fn serve(
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
         default_hash: Cell::new(None),
+        metadata_refresh: Rc::default(),
         response_memory: Rc::default(),
         throttle,
         addressing,

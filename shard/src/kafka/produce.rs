@@ -1,10 +1,13 @@
 //! Produce.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use bytes::Bytes;
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::time::Now;
+use corelog_engine::time::{Monotonic, Now};
 use corelog_net::kafka::produce::{
     PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
 };
@@ -22,6 +25,28 @@ const LEADER_TAGS_FROM: i16 = 10;
 
 /// The version that reports a partition outside the transaction as TRANSACTION_ABORTABLE. Later ones add it (KIP-890).
 const ABORTABLE_VERSION: i16 = 11;
+
+/// The shortest time between two metadata refreshes that a connection is made to perform, in milliseconds.
+const REFRESH_INTERVAL_MS: u64 = 5_000;
+
+/// Makes a producer that has missed a cutover refresh its metadata. Kafka clients do that after NOT_LEADER_OR_FOLLOWER, but
+/// not after INVALID_PARTITIONS, and would send moved keys to their former partitions for minutes. They repeat the rejected
+/// batch unchanged, so its retry must get the real error.
+#[derive(Debug, Default)]
+pub(super) struct MetadataRefresh {
+    next: Cell<Monotonic>,
+}
+
+impl MetadataRefresh {
+    /// Whether to request a refresh now.
+    fn begin(&self, now: Monotonic) -> bool {
+        let is_due = self.next.get() <= now;
+        if is_due {
+            self.next.set(now.plus_ms(REFRESH_INTERVAL_MS));
+        }
+        is_due
+    }
+}
 
 struct PendingPartition {
     topic: usize,
@@ -84,8 +109,9 @@ pub(super) async fn produce(
             outcome,
         });
     }
+    let refresh = Rc::clone(&connection.metadata_refresh);
     Ok(Pending::deferred(async move {
-        let action = build_response(&call, acks, topics, submitted).await;
+        let action = build_response(&call, acks, topics, submitted, &refresh).await;
         // Releases the memory of recompressed batches.
         drop((admitted, frame));
         action
@@ -117,6 +143,7 @@ async fn build_response(
     acks: i16,
     topics: Vec<TopicKey>,
     submitted: Vec<PendingPartition>,
+    refresh: &MetadataRefresh,
 ) -> ResponseAction {
     let mut partition_responses = Vec::with_capacity(submitted.len());
     let mut error = None;
@@ -132,6 +159,9 @@ async fn build_response(
             Ok(pending) => pending.response().await,
             Err(error) => Err(error),
         };
+        let has_moved_key = outcome
+            .as_ref()
+            .is_err_and(|error| error.rejection == Rejection::WrongPartition);
         let outcome = outcome.map_err(|error| match error.rejection {
             Rejection::SlotPaused if may_reorder => Rejection::WrongPartition.into(),
             _ => error,
@@ -151,6 +181,10 @@ async fn build_response(
         if response.error_code == ErrorCode::INVALID_TXN_STATE && call.version == ABORTABLE_VERSION
         {
             response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
+        }
+        // Without a leader hint, which would spare the client the refresh.
+        if has_moved_key && refresh.begin(call.shard.now().monotonic) {
+            response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
         }
         if !response.error_code.is_none() {
             let counter = Counter::ProduceError(response.error_code.name());
