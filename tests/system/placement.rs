@@ -9,7 +9,7 @@ use corelog_client::core::{ProducerRecord, ProducerSettings};
 use corelog_client::tokio::Producer;
 use corelog_tests::clients::{self, Load};
 use corelog_tests::wait;
-use corelog_wire::ErrorCode;
+use corelog_wire::{ApiVersionsRequest, ErrorCode};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
@@ -127,6 +127,15 @@ fn kafka_client_with_old_metadata_is_made_to_refresh_it() {
 
     let mut kafka = fixture.broker().kafka().unwrap();
     let before = high_watermarks(&fixture);
+    // An unknown client may partition the records again before it retries.
+    let unidentified = kafka.produce("t", 0, batch.clone()).unwrap();
+    assert_eq!(unidentified.error_code, ErrorCode::INVALID_PARTITIONS);
+
+    let versions = ApiVersionsRequest {
+        client_software_name: "librdkafka".into(),
+        client_software_version: "2.6.0".into(),
+    };
+    kafka.request(&versions, 3).unwrap();
     let mut produce = || kafka.produce("t", 0, batch.clone()).unwrap().error_code;
     assert_eq!(produce(), ErrorCode::NOT_LEADER_OR_FOLLOWER);
     wait::until("the retry gets the real error", || {

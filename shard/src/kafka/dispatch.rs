@@ -108,6 +108,9 @@ pub(super) async fn handle_request(
             connection
                 .default_hash
                 .set(KeyHash::default_of(&request.client_software_name));
+            connection
+                .metadata_refresh
+                .identify_client(&request.client_software_name);
             call.ready(&cluster::api_versions(&call.shard, &request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,

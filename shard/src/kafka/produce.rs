@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use corelog_batch::KeyHash;
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
@@ -30,19 +31,28 @@ const ABORTABLE_VERSION: i16 = 11;
 const REFRESH_INTERVAL_MS: u64 = 5_000;
 
 /// Makes a producer that has missed a cutover refresh its metadata. Kafka clients do that after NOT_LEADER_OR_FOLLOWER, but
-/// not after INVALID_PARTITIONS, and would send moved keys to their former partitions for minutes. They repeat the rejected
-/// batch unchanged, so its retry must get the real error.
+/// not after INVALID_PARTITIONS, and would send moved keys to their former partitions for minutes. The retry of the rejected
+/// batch must get the real error.
 #[derive(Debug, Default)]
 pub(super) struct MetadataRefresh {
-    next: Cell<Monotonic>,
+    /// The earliest time for the next refresh. `None` unless the client is known to repeat a batch unchanged.
+    next: Cell<Option<Monotonic>>,
 }
 
 impl MetadataRefresh {
+    /// Enables refreshes for the libraries that keep the partition of a batch. kafkajs partitions its records again after a
+    /// retriable error, and then drops, repeats and reorders some of them without an error.
+    pub fn identify_client(&self, software_name: &str) {
+        let keeps_partition =
+            software_name == "apache-kafka-java" || KeyHash::default_of(software_name).is_some();
+        self.next.set(keeps_partition.then(Monotonic::default));
+    }
+
     /// Whether to request a refresh now.
     fn begin(&self, now: Monotonic) -> bool {
-        let is_due = self.next.get() <= now;
+        let is_due = self.next.get().is_some_and(|next| next <= now);
         if is_due {
-            self.next.set(now.plus_ms(REFRESH_INTERVAL_MS));
+            self.next.set(Some(now.plus_ms(REFRESH_INTERVAL_MS)));
         }
         is_due
     }

@@ -123,7 +123,10 @@ impl Group {
                 action,
             ) {
                 (
-                    Err(Rejection::InconsistentGroupProtocol),
+                    Err(
+                        Rejection::InconsistentGroupProtocol
+                        | Rejection::GroupFull(Some(GroupLimit::MemberBytes(_))),
+                    ),
                     action @ GroupAction::JoinIncrementally(_),
                 ) => return Ok(Some(action)),
                 (Err(rejection), _) => return Err(rejection),

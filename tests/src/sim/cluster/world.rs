@@ -511,7 +511,7 @@ impl World {
                     "a core accesses only its own partitions",
                     || trace_format::request(operation, &request),
                 )?;
-                if matches!(request, DiskRequest::List { .. }) {
+                if self.plan.is_standalone() && matches!(request, DiskRequest::List { .. }) {
                     let image = &self.consensus.image;
                     self.groups
                         .reload(|group| image.group_coordinator(group) == Some(partition));
