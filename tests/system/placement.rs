@@ -135,6 +135,8 @@ fn kafka_client_with_old_metadata_is_made_to_refresh_it() {
         client_software_name: "librdkafka".into(),
         client_software_version: "2.6.0".into(),
     };
+    // Clients identify themselves in their first request, before they authenticate.
+    let mut kafka = fixture.broker().kafka().unwrap();
     kafka.request(&versions, 3).unwrap();
     let mut produce = || kafka.produce("t", 0, batch.clone()).unwrap().error_code;
     assert_eq!(produce(), ErrorCode::NOT_LEADER_OR_FOLLOWER);

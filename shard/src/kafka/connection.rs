@@ -12,6 +12,7 @@ use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported
 use corelog_wire::{ApiKey, DecodeLimits};
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
+use super::client_library::ClientLibrary;
 
 use super::fetch_sessions::FetchSessions;
 use super::frame_reader::FrameReader;
@@ -46,10 +47,7 @@ pub(super) struct Connection {
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
-    /// The default partitioner of the client library, if the client has identified itself.
-    pub default_hash: Cell<Option<corelog_batch::KeyHash>>,
-    /// Tells a producer about added partitions.
-    pub metadata_refresh: Rc<super::produce::MetadataRefresh>,
+    pub library: Rc<ClientLibrary>,
     /// Delays the requests that exceed the tenant's quotas.
     pub throttle: ConnectionThrottle,
     response_memory: Rc<ResponseMemory>,
@@ -78,7 +76,8 @@ pub(super) async fn serve(
     let mut reader = FrameReader::new(stream.clone());
     let throttle = ConnectionThrottle::default();
     let exchange = Exchange::new(shard, session, &throttle, &stream, &mut reader, routing);
-    let service = match exchange.identify().await {
+    let library = Rc::new(ClientLibrary::default());
+    let service = match exchange.identify(&library).await {
         Ok(service) => service,
         Err(reason) => return reason,
     };
@@ -92,8 +91,7 @@ pub(super) async fn serve(
         share_sessions: Rc::default(),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
-        default_hash: Cell::new(None),
-        metadata_refresh: Rc::default(),
+        library,
         response_memory: Rc::default(),
         throttle,
         addressing,

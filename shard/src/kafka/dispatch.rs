@@ -5,7 +5,6 @@
 //! [`Pending`] response themselves.
 
 use bytes::Bytes;
-use corelog_batch::KeyHash;
 use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
     ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, Reader, Request,
@@ -68,12 +67,7 @@ pub(super) async fn handle_request(
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {
-            // Older versions of sarama do not send their software name.
-            if connection.default_hash.get().is_none() {
-                connection
-                    .default_hash
-                    .set(client_id.as_deref().and_then(KeyHash::default_of));
-            }
+            connection.library.observe_client_id(client_id.as_deref());
             // Only the records may keep a reference to the frame's buffer.
             drop(client_id);
             return produce::produce(connection, call, body).await;
@@ -105,12 +99,7 @@ pub(super) async fn handle_request(
         ApiKey::DeleteGroups => deferred(call, body, groups::delete)?,
         ApiKey::ApiVersions => {
             let request: ApiVersionsRequest = decode(body, version)?;
-            connection
-                .default_hash
-                .set(KeyHash::default_of(&request.client_software_name));
-            connection
-                .metadata_refresh
-                .identify_client(&request.client_software_name);
+            connection.library.identify(&request.client_software_name);
             call.ready(&cluster::api_versions(&call.shard, &request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::create)?,

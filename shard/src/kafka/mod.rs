@@ -14,6 +14,7 @@
 //! engine requests.
 
 mod call;
+mod client_library;
 mod cluster;
 mod configs;
 mod connection;

@@ -1,14 +1,12 @@
 //! Produce.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use corelog_batch::KeyHash;
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::time::{Monotonic, Now};
+use corelog_engine::time::Now;
 use corelog_net::kafka::produce::{
     PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
 };
@@ -17,6 +15,7 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_wire::ErrorCode;
 
 use super::call::{Call, Disconnect, Pending, ResponseAction};
+use super::client_library::ClientLibrary;
 use super::connection::Connection;
 use crate::counters::Counter;
 use crate::service::{PendingPublish, Produce};
@@ -26,37 +25,6 @@ const LEADER_TAGS_FROM: i16 = 10;
 
 /// The version that reports a partition outside the transaction as TRANSACTION_ABORTABLE. Later ones add it (KIP-890).
 const ABORTABLE_VERSION: i16 = 11;
-
-/// The shortest time between two metadata refreshes that a connection is made to perform, in milliseconds.
-const REFRESH_INTERVAL_MS: u64 = 5_000;
-
-/// Makes a producer that has missed a cutover refresh its metadata. Kafka clients do that after NOT_LEADER_OR_FOLLOWER, but
-/// not after INVALID_PARTITIONS, and would send moved keys to their former partitions for minutes. The retry of the rejected
-/// batch must get the real error.
-#[derive(Debug, Default)]
-pub(super) struct MetadataRefresh {
-    /// The earliest time for the next refresh. `None` unless the client is known to repeat a batch unchanged.
-    next: Cell<Option<Monotonic>>,
-}
-
-impl MetadataRefresh {
-    /// Enables refreshes for the libraries that keep the partition of a batch. kafkajs partitions its records again after a
-    /// retriable error, and then drops, repeats and reorders some of them without an error.
-    pub fn identify_client(&self, software_name: &str) {
-        let keeps_partition =
-            software_name == "apache-kafka-java" || KeyHash::default_of(software_name).is_some();
-        self.next.set(keeps_partition.then(Monotonic::default));
-    }
-
-    /// Whether to request a refresh now.
-    fn begin(&self, now: Monotonic) -> bool {
-        let is_due = self.next.get().is_some_and(|next| next <= now);
-        if is_due {
-            self.next.set(Some(now.plus_ms(REFRESH_INTERVAL_MS)));
-        }
-        is_due
-    }
-}
 
 struct PendingPartition {
     topic: usize,
@@ -102,7 +70,7 @@ pub(super) async fn produce(
         let outcome = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
             let target = produce.target(key, index)?;
-            let target = target.with_client_default(connection.default_hash.get());
+            let target = target.with_client_default(connection.library.default_hash());
             may_reorder = target.is_ordered() && !submission.is_idempotent();
             check_records(&planned.records, call.version)?;
             produce
@@ -119,9 +87,9 @@ pub(super) async fn produce(
             outcome,
         });
     }
-    let refresh = Rc::clone(&connection.metadata_refresh);
+    let library = Rc::clone(&connection.library);
     Ok(Pending::deferred(async move {
-        let action = build_response(&call, acks, topics, submitted, &refresh).await;
+        let action = build_response(&call, acks, topics, submitted, &library).await;
         // Releases the memory of recompressed batches.
         drop((admitted, frame));
         action
@@ -153,7 +121,7 @@ async fn build_response(
     acks: i16,
     topics: Vec<TopicKey>,
     submitted: Vec<PendingPartition>,
-    refresh: &MetadataRefresh,
+    library: &ClientLibrary,
 ) -> ResponseAction {
     let mut partition_responses = Vec::with_capacity(submitted.len());
     let mut error = None;
@@ -193,7 +161,7 @@ async fn build_response(
             response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
         }
         // Without a leader hint, which would spare the client the refresh.
-        if has_moved_key && refresh.begin(call.shard.now().monotonic) {
+        if has_moved_key && library.begin_refresh(call.shard.now().monotonic) {
             response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
         }
         if !response.error_code.is_none() {

@@ -25,6 +25,7 @@ use corelog_wire::{
 };
 
 use super::call::{Call, Disconnect};
+use super::client_library::ClientLibrary;
 use super::dispatch::decode;
 use super::frame_reader::FrameReader;
 use super::throttle::ConnectionThrottle;
@@ -91,7 +92,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// Serves a new connection until its identity is known.
-    pub async fn identify(mut self) -> Result<Service, Disconnect> {
+    pub async fn identify(mut self, library: &ClientLibrary) -> Result<Service, Disconnect> {
         for served in 0.. {
             let next = self.reader.next_length(|| true);
             let length = match self.session.has_certificate() {
@@ -106,7 +107,7 @@ impl<'a> Exchange<'a> {
                 Some(ApiKey::ApiVersions)
                     if served < API_VERSIONS_MAX && length <= self.remaining_bytes =>
                 {
-                    let sent = timeout(LOGIN_TIMEOUT, self.api_versions(length)).await;
+                    let sent = timeout(LOGIN_TIMEOUT, self.api_versions(length, library)).await;
                     sent.ok_or(Disconnect::SlowSender)??;
                 }
                 _ => {
@@ -174,9 +175,14 @@ impl<'a> Exchange<'a> {
         Ok(service)
     }
 
-    async fn api_versions(&mut self, length: usize) -> Result<(), Disconnect> {
+    async fn api_versions(
+        &mut self,
+        length: usize,
+        library: &ClientLibrary,
+    ) -> Result<(), Disconnect> {
         match self.read_request::<ApiVersionsRequest>(length).await {
             Ok(request) => {
+                library.identify(&request.client_software_name);
                 self.respond(&super::cluster::api_versions(self.shard, &request))
                     .await
             }
