@@ -61,17 +61,16 @@ pub struct Cost {
     pub allocated_bytes: u64,
     /// The most work units in one uninterrupted poll.
     pub poll_work_max: u64,
-    /// The growth of the data directory.
+    /// The growth of the data directory, without the fixed space of each log.
     pub stored_bytes: u64,
 }
 
 impl Cost {
-    /// Deducts the fixed cost of `count` logs that the request may use for the first time.
+    /// Deducts the fixed memory of `count` logs that the request may use for the first time.
     pub fn without_logs(self, count: usize) -> Self {
         let count = count as u64;
         Self {
             peak_bytes: self.peak_bytes.saturating_sub(count * LOG_BYTES),
-            stored_bytes: self.stored_bytes.saturating_sub(count * LOG_STORED_BYTES),
             ..self
         }
     }
@@ -307,13 +306,24 @@ impl Fixture {
 }
 
 /// The bytes allocated to the files below `path`. Files that vanish meanwhile count as empty.
+///
+/// The fixed space of each log is left out, because an earlier request's logs may allocate it in the background.
 fn disk_usage(path: &Path) -> u64 {
-    match fs::read_dir(path) {
-        Ok(entries) => entries
-            .flatten()
-            .map(|entry| disk_usage(&entry.path()))
-            .sum(),
-        Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512),
+    let Ok(entries) = fs::read_dir(path) else {
+        return fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512);
+    };
+    let bytes: u64 = entries
+        .flatten()
+        .map(|entry| disk_usage(&entry.path()))
+        .sum();
+    let is_log = path
+        .ancestors()
+        .nth(2)
+        .is_some_and(|directory| directory.ends_with("topics"));
+    if is_log {
+        bytes.saturating_sub(LOG_STORED_BYTES)
+    } else {
+        bytes
     }
 }
 
