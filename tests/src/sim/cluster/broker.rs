@@ -71,7 +71,7 @@ pub struct Core {
     pub listener: Listener,
     /// Number of consecutive ticks that produced no effects.
     pub idle_ticks: u32,
-    /// Simulation time at which the core first became ready.
+    /// Simulation time at which the core last became ready, after its start or after reopening a log.
     pub ready_at_us: Option<u64>,
     /// Publishes and peer messages that wait for a common step.
     pub held: Vec<Event>,

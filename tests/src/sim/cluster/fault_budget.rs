@@ -182,6 +182,9 @@ impl World {
             .partitions()
             .map(|(id, _)| id)
             .collect();
+        if partitions.is_empty() {
+            return false;
+        }
         let partition = self.rng.pick(&partitions);
         let brokers = self.broker_ids();
         let id = self.rng.pick(&brokers);

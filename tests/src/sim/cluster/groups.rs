@@ -401,7 +401,7 @@ impl World {
             return RejectReason::NotRequired;
         };
         let is_own = member.fence.member_id == fence.member_id;
-        // After a broker restart, every member gets a full session timeout once the log is loaded.
+        // After a restart or a failure of the log, every member gets a full session timeout once the log is loaded.
         let session_us = u64::from(member.session_ms) * 1_000;
         let expiry_us = ready_us.map(|ready_us| ready_us.max(member.last_contact_us) + session_us);
         if self.groups.generation(member.group) > fence.generation.0

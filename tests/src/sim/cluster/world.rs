@@ -438,7 +438,9 @@ impl World {
             "a core stays within its memory budget",
             || format!("broker {id}.{core}: {budget:?}, {cached} bytes in the tail cache"),
         )?;
-        if current.ready_at_us.is_none() && current.state.is_ready() {
+        if !current.state.has_reopened() {
+            current.ready_at_us = None;
+        } else if current.ready_at_us.is_none() && current.state.is_ready() {
             current.ready_at_us = Some(self.now_us);
         }
         self.trace.count_step();
