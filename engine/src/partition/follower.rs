@@ -27,6 +27,8 @@ pub struct FollowerState {
     match_offset: Offset,
     /// The highest high watermark received from the leader.
     leader_high_watermark: Offset,
+    /// The highest log start offset received from the leader. The log follows it once it is committed up to there.
+    leader_log_start: Offset,
     /// Unfinished appends. The first may be partially applied.
     queue: VecDeque<LeaderMessage>,
     /// The leader's log ID and the timestamp of its newest applied message.
@@ -62,6 +64,7 @@ impl FollowerState {
         if !holds(Rule::MatchedHighWatermark) {
             self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
         }
+        self.leader_log_start = self.leader_log_start.max(message.log_start_offset.offset);
         if self.queue.len() >= APPENDS_WAITING_MAX {
             return false;
         }
@@ -82,6 +85,10 @@ impl FollowerState {
     pub(super) fn leader_match(&self) -> Option<(LogId, Offset)> {
         self.last_message
             .map(|(leader, _)| (leader, self.match_offset))
+    }
+
+    pub(super) fn leader_log_start(&self) -> Offset {
+        self.leader_log_start
     }
 
     pub(super) fn has_leader_contact_since(&self, earliest: Monotonic) -> bool {

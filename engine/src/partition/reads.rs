@@ -5,6 +5,7 @@
 //!    consumer waits on an isolated follower for at most one fetch.
 //! 2. A consumer is only redirected to a replica that has the requested offset and keeps up with
 //!    the leader.
+//! 3. A follower serves no record that it knows the leader has deleted.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -173,6 +174,15 @@ impl Replica {
         self.store.check_readable()
     }
 
+    /// The offset below which this replica serves no records. A follower that is catching up may still have earlier ones.
+    pub fn readable_start(&self) -> Offset {
+        let leader_start = self
+            .role
+            .follower()
+            .map(|follower| follower.leader_log_start());
+        self.store.log_start().max(leader_start.unwrap_or_default())
+    }
+
     /// Admits a fetch. Returns a response without records if the client must truncate its log or
     /// fetch from another replica, and `None` if the read can proceed.
     pub(crate) fn admit_fetch(
@@ -188,7 +198,10 @@ impl Replica {
             // Only the leader reads the remote tier.
             let is_remote =
                 self.store.tiering.is_some() && requested.offset < self.store.log.start();
-            if !is_local || !has_contact || is_remote || self.election_epoch.is_some() {
+            let is_deleted =
+                (self.store.log_start()..self.readable_start()).contains(&requested.offset);
+            if !is_local || !has_contact || is_remote || is_deleted || self.election_epoch.is_some()
+            {
                 return Err(Rejection::NotLeader);
             }
         } else {

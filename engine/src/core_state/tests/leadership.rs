@@ -147,6 +147,19 @@ fn follower_fetch_requires_same_zone_and_leader_contact() {
 }
 
 #[test]
+fn follower_serves_no_record_that_the_leader_has_deleted() {
+    let mut cluster = Cluster::new();
+    cluster.publish(1, 0).unwrap();
+    cluster.publish(1, 1).unwrap();
+    cluster.advance_ms(100);
+    cluster.stall(3, true);
+    cluster.send(1, Request::DeleteRecords(orders(), Some(Offset(1))));
+    cluster.advance_ms(600);
+    let deleted = cluster.fetch_from_zone(3, 3, 0).unwrap_err();
+    assert_eq!(deleted.rejection, Rejection::NotLeader);
+}
+
+#[test]
 fn expired_control_lease_blocks_publishes_but_not_fetches() {
     let mut cluster = Cluster::with(3, &[(ORDERS, "orders")], |settings| {
         settings.replication.control_lease_ms = 1_000;

@@ -337,7 +337,7 @@ impl World {
             // A broker that lags behind the metadata by more than the grace period has lost its lease.
             let recorded = image.remote_log(partition).unwrap_or_default().start;
             let range = replica.describe();
-            let mut retained = offsets.range(range.log_start_offset.max(recorded).get()..);
+            let mut retained = offsets.range(replica.readable_start().max(recorded).get()..);
             let first = retained.find(|offset| {
                 !self.ledger.is_compacted(partition)
                     || self.has_stored_record(id, partition, **offset)
