@@ -131,6 +131,10 @@ impl World {
     fn restart_random_leader(&mut self) -> CheckResult {
         let partitions = self.consensus.image.partitions();
         let leaders: Vec<BrokerId> = partitions.map(|(_, partition)| partition.leader).collect();
+        // The administrator may have deleted the only topic.
+        if leaders.is_empty() {
+            return Ok(());
+        }
         let id = self.rng.pick(&leaders);
         self.must_be_available = false;
         if self.plan.is_standalone() && self.rng.one_in(2) {
