@@ -347,10 +347,11 @@ impl PublishRules {
     /// The rules for publishing one batch to a topic at the time `now`.
     pub fn for_topic(settings: &TopicSettings, now: Wall) -> Self {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
-        // A delayed message is only in the topic until a worker of its group fetches.
+        // A delayed message is only in the topic until a worker of its group fetches, and the messages behind it are never
+        // copied. The last tenth of the retention is left for workers to process them.
         let retention_ms = settings.retention().ms;
         let retention_ms = retention_ms.filter(|_| holds(Rule::DelayWithinRetention));
-        let delay_ms_max = retention_ms.unwrap_or(u64::MAX).min(DELAY_MS_MAX);
+        let delay_ms_max = retention_ms.map_or(DELAY_MS_MAX, |ms| DELAY_MS_MAX.min(ms - ms / 10));
         Self {
             batch_bytes_max: settings.max_message_bytes as usize,
             decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
@@ -655,7 +656,18 @@ impl BatchValidator {
         let is_too_large = |bytes| bytes + size_of::<Message>() > COPY_BYTES_MAX;
         let cannot_be_parked =
             scan.deliver_at_ms_max > 0 && corelog_batch::record_lengths(body).any(is_too_large);
-        if scan.deliver_at_ms_max > self.rules.deliver_at_ms_max || cannot_be_parked {
+        let is_too_late = scan.deliver_at_ms_max > self.rules.deliver_at_ms_max;
+        let is_malformed = scan.deliver_at_ms_max == u64::MAX;
+        if is_too_late && !is_malformed {
+            return Err(PublishRejection {
+                rejection: Rejection::InvalidDelay,
+                error: Some(BatchError::DeliveryTime {
+                    deliver_at_ms: scan.deliver_at_ms_max,
+                    deliver_at_ms_max: self.rules.deliver_at_ms_max,
+                }),
+            });
+        }
+        if is_too_late || cannot_be_parked {
             return Err(Rejection::InvalidDelay.into());
         }
         if self.rules.mirror_source.is_some() {

@@ -294,7 +294,7 @@ rejections! {
     /// The broker did not issue the receipt to this group.
     InvalidReceipt, 42, 400, "invalid_receipt", Never, "the receipt was not issued to this group; send it exactly as it was fetched";
     /// A delay is malformed or too long.
-    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days and at most the topic's retention.ms, a delayed record smaller than 31 MiB, and corelog.deliver-at must be a Unix time in decimal milliseconds; shorten the delay, or raise retention.ms";
+    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days and at most 90% of the topic's retention.ms, a delayed record smaller than 31 MiB, and corelog.deliver-at must be a Unix time in decimal milliseconds; shorten the delay, or raise retention.ms";
     /// A lease duration is outside the limits.
     InvalidLease, 42, 400, "invalid_lease", Never, "lease_ms must be between 100 ms and 1 h";
     /// The lease cannot be extended any further.

@@ -176,11 +176,26 @@ struct ReplicaDescription {
 
 /// The fields of `GET /v1/topics/TOPIC` that supplement the Kafka protocol.
 #[derive(Default, Deserialize)]
-struct HttpTopic {
+pub(super) struct HttpTopic {
     id: String,
     partition_states: Vec<HttpPartition>,
     slots: Option<HttpSlots>,
     placement: Option<PlacementDescription>,
+}
+
+impl HttpTopic {
+    /// Whether the topic has records and does not check their keys against a partitioner.
+    pub fn has_unchecked_records(&self) -> bool {
+        let mut partitions = self.partition_states.iter();
+        self.placement.is_none()
+            && partitions.any(|partition| partition.high_watermark > partition.log_start_offset)
+    }
+
+    /// Whether the next keys choose among several partitioners.
+    pub fn is_partitioner_undecided(&self) -> bool {
+        let placement = self.placement.as_ref();
+        placement.is_some_and(|placement| placement.partitioners.len() > 1)
+    }
 }
 
 /// The partitioners that agree with every stored key.

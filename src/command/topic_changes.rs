@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::http_client::{HttpAddress, encode_path_segment};
+use super::topic::HttpTopic;
 use super::{Bootstrap, check_partition};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -112,7 +113,16 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
     }
     let brokers = arguments.address.discover(&arguments.bootstrap).await?;
     let path = format!("/v1/topics/{}", encode_path_segment(topic));
+    // Only a warning depends on the description, so a principal that may not read it can still alter the topic.
+    let describe = || brokers.get::<HttpTopic>(&path).unwrap_or_default();
+    let had_unchecked_records = !settings.is_empty() && describe().has_unchecked_records();
     let changed: Value = brokers.patch_json(&path, &body)?;
+    if had_unchecked_records && describe().is_partitioner_undecided() {
+        output.note(&format!(
+            "the existing records of {topic} were not checked, so the next keys choose its partitioner; name that of its producers \
+             with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
+        ));
+    }
     let status = if dry_run {
         "would be altered"
     } else {

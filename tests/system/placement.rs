@@ -130,6 +130,10 @@ fn kafka_client_with_old_metadata_is_made_to_refresh_it() {
     // An unknown client may partition the records again before it retries.
     let unidentified = kafka.produce("t", 0, batch.clone()).unwrap();
     assert_eq!(unidentified.error_code, ErrorCode::INVALID_PARTITIONS);
+    wait::until("the rejection is logged", || {
+        let log = fixture.broker().log_tail();
+        log.contains("the producer must refresh its metadata")
+    });
 
     let versions = ApiVersionsRequest {
         client_software_name: "librdkafka".into(),
@@ -226,11 +230,11 @@ fn checks_start_with_the_contract() {
         |hash| publish_to(&fixture, &key, partition(hash, &key, 6)).ends_with("status 0\n");
     assert_eq!(KeyHash::ALL.map(publish), [true; 3]);
     assert_eq!(fixture.get(TOPIC).get("placement"), None);
-    fixture.call(
-        "PATCH",
-        TOPIC,
-        &json!({ "settings": { "corelog.on_failure": "pause-key" } }),
-    );
+    let warning = "were not checked";
+    let altered = corelog(&fixture, "topic alter t -c corelog.on_failure=pause-key");
+    assert!(altered.contains(warning), "{altered}");
+    let altered = corelog(&fixture, "topic alter t -c retention.ms=2d");
+    assert!(!altered.contains(warning), "{altered}");
     assert!(publish(KeyHash::Fnv1a));
     assert_eq!(KeyHash::ALL.map(publish), [false, false, true]);
 
@@ -440,5 +444,54 @@ fn http_follows_each_kafka_client_before_and_after_growth() {
         {
             assert_eq!(publish_over_http(&fixture, &key), owner, "{}", client.name);
         }
+    }
+}
+
+#[test]
+#[ignore = "requires the full client matrix"]
+fn running_producers_recover_from_growth_without_losing_a_record() {
+    const KEYS: usize = 20;
+    let mut libraries = clients::installed();
+    libraries.retain(|client| matches!(client.name, "java" | "confluent-kafka" | "sarama"));
+    for client in libraries {
+        let fixture = Fixture::zones();
+        let bootstrap = fixture.cluster.addresses().join(",");
+        create_ordered(&fixture, 3);
+        let mut producer = client.admin(&bootstrap);
+        let mut acknowledged = BTreeMap::<String, Vec<String>>::new();
+        let mut round = 0;
+        // The periodic refresh of these clients comes later than the end of this wait.
+        let mut send_until_all_succeed = || {
+            wait::until("a record of every key is acknowledged", || {
+                round += 1;
+                let keys = producer.call(&format!("send t {KEYS} {round}")).unwrap();
+                let keys: Vec<String> = serde_json::from_value(keys).unwrap();
+                for key in &keys {
+                    let values = acknowledged.entry(key.clone()).or_default();
+                    values.push(round.to_string());
+                }
+                keys.len() == KEYS
+            });
+        };
+        send_until_all_succeed();
+        for total in [6, 12] {
+            grow(&fixture, total);
+            send_until_all_succeed();
+            send_until_all_succeed();
+        }
+        producer.close();
+
+        let count: usize = acknowledged.values().map(Vec::len).sum();
+        let mut consumer = client.consume(&bootstrap, "t", Some("readers"));
+        consumer.wait("the acknowledged records", |consumer| {
+            consumer.records().len() >= count
+        });
+        let mut consumed = BTreeMap::<String, Vec<String>>::new();
+        for record in consumer.close() {
+            consumed.entry(record.key).or_default().extend(record.value);
+        }
+        assert_eq!(consumed, acknowledged, "{}", client.name);
+        let stored: u64 = high_watermarks(&fixture).iter().sum();
+        assert_eq!(stored, count as u64, "{}", client.name);
     }
 }

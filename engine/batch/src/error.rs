@@ -130,6 +130,13 @@ pub enum BatchError {
         /// The earliest and the latest valid timestamp.
         valid_ms: (i64, i64),
     },
+    /// A record is delayed for longer than the topic permits.
+    DeliveryTime {
+        /// The delivery time, in milliseconds since the Unix epoch.
+        deliver_at_ms: u64,
+        /// The latest valid delivery time.
+        deliver_at_ms_max: u64,
+    },
     /// A publish to one partition has no batch, or too many.
     BatchCount {
         /// The limit.
@@ -233,6 +240,7 @@ impl BatchError {
             | Self::TimestampRange { .. } => BatchErrorKind::InvalidTimestamp,
             Self::BytesAfterBatch { .. }
             | Self::BatchCount { .. }
+            | Self::DeliveryTime { .. }
             | Self::Magic { .. }
             | Self::Count { .. }
             | Self::CountExceedsBody { .. }
@@ -357,6 +365,15 @@ impl fmt::Display for BatchError {
                 "timestamp {timestamp_ms} is outside the accepted range of {} to {latest}; check \
                  the producer's clock and the topic's message.timestamp settings",
                 earliest.max(&0)
+            ),
+            Self::DeliveryTime {
+                deliver_at_ms,
+                deliver_at_ms_max,
+            } => write!(
+                f,
+                "the delivery time {deliver_at_ms} is {} ms after the latest permitted one, {deliver_at_ms_max}; a delay must be \
+                 at most 30 days and at most 90% of the topic's retention.ms, so shorten it or raise retention.ms",
+                deliver_at_ms.saturating_sub(*deliver_at_ms_max)
             ),
             Self::BatchCount { batches_max } => write!(
                 f,

@@ -381,7 +381,7 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
             Rejection::InvalidDelay,
             format!(
                 "the delay of {} ms exceeds the limit of {} ms, which is the lower of 30 days and \
-                 the topic's retention.ms",
+                 90% of the topic's retention.ms; shorten the delay, or raise retention.ms",
                 record.delay_ms, context.delay_ms_max
             ),
         );

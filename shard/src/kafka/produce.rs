@@ -160,6 +160,9 @@ async fn build_response(
         {
             response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
         }
+        if has_moved_key && let Some(key) = topics.get(topic) {
+            log_moved_key(call, key);
+        }
         // Without a leader hint, which would spare the client the refresh.
         if has_moved_key && library.begin_refresh(call.shard.now().monotonic) {
             response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
@@ -179,6 +182,20 @@ async fn build_response(
         (0, Some(rejection)) => ResponseAction::Close(Disconnect::Acks0Rejected(rejection)),
         _ => call.respond(&response(&topics, partition_responses)),
     }
+}
+
+/// Most clients drop the message of a produce error, so the log is the only place that explains it.
+fn log_moved_key(call: &Call, key: &TopicKey) {
+    let name = call.service.catalog(|catalog| {
+        let topic = catalog.topic(key).ok()?;
+        Some(topic.name.to_string())
+    });
+    tracing::info!(
+        topic = name,
+        client = %call.peer,
+        "rejected a publish with a key of another partition, as happens after partitions are added; the producer must refresh its \
+         metadata and send the records again (docs/partitions.md)"
+    );
 }
 
 /// Returns the partition's leader node and leader epoch.

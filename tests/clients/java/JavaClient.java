@@ -47,6 +47,9 @@ public final class JavaClient {
     private static final ObjectMapper JSON = new ObjectMapper();
     private static final BufferedReader INSTRUCTIONS = new BufferedReader(new InputStreamReader(System.in));
 
+    /** The producer of all {@code send} calls. */
+    private static KafkaProducer<String, String> runningProducer;
+
     private JavaClient() {}
 
     /** An admin command. */
@@ -339,6 +342,27 @@ public final class JavaClient {
         }
     }
 
+    private static List<String> send(Properties properties, String topic, int keys, String value) throws InterruptedException {
+        if (runningProducer == null) {
+            runningProducer = new KafkaProducer<>(properties, new StringSerializer(), new StringSerializer());
+        }
+        Map<String, Future<RecordMetadata>> sent = new LinkedHashMap<>();
+        for (int number = 0; number < keys; number++) {
+            String key = "k" + number;
+            sent.put(key, runningProducer.send(new ProducerRecord<>(topic, key, value)));
+        }
+        List<String> acknowledged = new ArrayList<>();
+        for (var record : sent.entrySet()) {
+            try {
+                record.getValue().get();
+                acknowledged.add(record.getKey());
+            } catch (ExecutionException error) {
+                System.err.println(record.getKey() + ": " + error.getCause());
+            }
+        }
+        return acknowledged;
+    }
+
     private static Map<String, Call> calls(Properties properties, Admin admin) {
         Map<String, Call> calls = new LinkedHashMap<>();
         calls.put("create", words -> {
@@ -370,6 +394,7 @@ public final class JavaClient {
             return admin.incrementalAlterConfigs(Map.of(resource, changes)).all().get();
         });
         calls.put("publish", words -> publish(properties, words[1], Integer.parseInt(words[2])));
+        calls.put("send", words -> send(properties, words[1], Integer.parseInt(words[2]), words[3]));
         calls.put("config", words -> {
             var resource = new ConfigResource(ConfigResource.Type.TOPIC, words[1]);
             return admin.describeConfigs(List.of(resource)).all().get().get(resource).get(words[2]).value();

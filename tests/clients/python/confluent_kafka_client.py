@@ -1,5 +1,6 @@
 """Test driver for confluent-kafka, which wraps librdkafka."""
 
+import functools
 import os
 import time
 
@@ -214,11 +215,27 @@ def admin(brokers):
         if outcomes[0] is not None:
             raise KafkaException(outcomes[0])
 
+    @functools.cache
+    def running_producer():
+        return Producer(connection(brokers))
+
+    def send(topic, keys, value):
+        acknowledged = []
+
+        def delivered(error, message):
+            if error is None:
+                acknowledged.append(message.key().decode())
+
+        for number in range(int(keys)):
+            running_producer().produce(topic, key=f"k{number}", value=value, on_delivery=delivered)
+        assert running_producer().flush(line.TIMEOUT_S) == 0
+        return acknowledged
+
     calls = {
         "create": create, "delete": delete, "groups": groups, "describe-group": describe_group,
         "delete-group": delete_group, "offsets": offsets, "delete-records": delete_records,
         "add-partitions": add_partitions, "configure": configure, "config": config_of,
-        "publish": publish,
+        "publish": publish, "send": send,
     }
 
     for call, *words in line.read_commands():

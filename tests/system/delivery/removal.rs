@@ -94,12 +94,12 @@ fn message_that_is_leased_before_a_restart_survives_a_later_deletion() {
 }
 
 #[test]
-fn delay_beyond_the_retention_is_rejected() {
+fn delay_that_leaves_too_little_retention_is_rejected() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, json!({ "retention.ms": "60000" }));
     let delayed = |delay_ms| json!([{ "payload": "x", "delay_ms": delay_ms }]);
-    fixture.publish_json("t", delayed(60_000));
-    let body = json!({ "messages": delayed(60_001) });
+    fixture.publish_json("t", delayed(54_000));
+    let body = json!({ "messages": delayed(54_001) });
     let (status, problem) = fixture.request("POST", "/v1/topics/t/messages:publish", &body);
     assert_eq!(status, 400, "{problem}");
     assert!(problem.to_string().contains("retention.ms"), "{problem}");
@@ -107,6 +107,7 @@ fn delay_beyond_the_retention_is_rejected() {
     let script = "corelog publish t x --delay 1h 2>&1 || true";
     let printed = crate::readme::run(script, &fixture.cluster.addresses().join(","));
     assert!(printed.contains("retention.ms"), "{printed}");
+    assert!(printed.contains("ms after the latest"), "{printed}");
     assert!(!fixture.has_record(1));
 }
 

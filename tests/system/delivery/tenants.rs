@@ -87,6 +87,31 @@ fn quotas_restrict_fetches_but_not_settlements() {
 }
 
 #[test]
+fn nack_above_the_storage_quota_is_pending_and_retried_later() {
+    let secured = start(Setup::standalone());
+    assert_eq!(publish(&secured, 1), 200);
+    let (_, leased) = lease(&secured, "owner", 1, 20_000);
+    secured.set_quotas("shop", &json!({ "stored_bytes": 1 }));
+    wait::until("publishes are rejected", || publish(&secured, 1) != 200);
+
+    let body = json!({ "receipts": receipts(&leased), "delay_ms": 0 });
+    let (_, response) = post(&secured, "owner", "nack", &body);
+    assert_eq!(response["results"][0]["status"], "pending", "{response}");
+    wait::until("the nack is counted", || {
+        let metrics = secured.metrics(0);
+        let mut samples = metrics.lines();
+        samples.any(|line| line.starts_with("corelog_share_pending_nacks") && line.ends_with(" 1"))
+    });
+
+    secured.set_quotas("shop", &json!({ "stored_bytes": 1 << 30 }));
+    wait::until("the message is retried", || {
+        let (_, messages) = lease(&secured, "owner", 100, 100);
+        let is_retry = |message: &Value| message["offset"] == 0 && message["attempt"] == 2;
+        messages.iter().any(is_retry)
+    });
+}
+
+#[test]
 fn revocation_ends_a_waiting_fetch_without_losing_an_attempt() {
     let secured = start(Setup::zones());
     secured.create_user("shop", "worker", "user");

@@ -4,6 +4,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sort"
 	"sync"
 	"time"
@@ -208,6 +209,25 @@ func code(err error) int {
 	return 0
 }
 
+// send returns the keys whose records were acknowledged.
+func send(producer sarama.AsyncProducer, topic string, keys int64, value string) []sarama.Encoder {
+	go func() {
+		for number := range keys {
+			key := sarama.StringEncoder(fmt.Sprintf("k%d", number))
+			producer.Input() <- &sarama.ProducerMessage{Topic: topic, Key: key, Value: sarama.StringEncoder(value)}
+		}
+	}()
+	acknowledged := []sarama.Encoder{}
+	for range keys {
+		select {
+		case message := <-producer.Successes():
+			acknowledged = append(acknowledged, message.Key)
+		case <-producer.Errors():
+		}
+	}
+	return acknowledged
+}
+
 func (client) Admin(brokers []string) (map[string]line.Call, func(error) int, error) {
 	config := sarama.NewConfig()
 	connected, err := sarama.NewClient(brokers, config)
@@ -218,7 +238,19 @@ func (client) Admin(brokers []string) (map[string]line.Call, func(error) int, er
 	if err != nil {
 		return nil, nil, err
 	}
+	runningProducer := sync.OnceValues(func() (sarama.AsyncProducer, error) {
+		config := sarama.NewConfig()
+		config.Producer.Return.Successes = true
+		return sarama.NewAsyncProducer(brokers, config)
+	})
 	return map[string]line.Call{
+		"send": func(words []string) (any, error) {
+			producer, err := runningProducer()
+			if err != nil {
+				return nil, err
+			}
+			return send(producer, words[0], line.Number(words[1]), words[2]), nil
+		},
 		"create": func(words []string) (any, error) {
 			detail := sarama.TopicDetail{
 				NumPartitions:     int32(line.Number(words[1])),
