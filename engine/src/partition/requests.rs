@@ -43,6 +43,7 @@ impl Replica {
     ) -> Result<(), Rejection> {
         self.check_leader()?;
         self.store.check_epoch(publish.leader_epoch)?;
+        self.check_appendable()?;
         self.role.check_control_lease(env)?;
         self.check_remote_tier(env)?;
         if publish.ignores_min_insync {
@@ -50,6 +51,20 @@ impl Replica {
         }
         self.publishes
             .check_min_insync(&self.store, &self.role, env)
+    }
+
+    /// Checks that the log accepts appends. Until it does, the producer table may be incomplete, and an error
+    /// derived from it would tell a producer that a stored batch is missing.
+    pub(super) fn check_appendable(&self) -> Result<(), Rejection> {
+        let (log, epoch) = (&self.store.log, self.store.epoch);
+        // A leader may only append while its epoch is its newest promised epoch.
+        let has_newer_promise = log.promised() > epoch && holds(Rule::FencedLeader);
+        match log.phase() {
+            LogPhase::Ready if !has_newer_promise && log.epoch() <= Some(epoch) => Ok(()),
+            LogPhase::Failed | LogPhase::Corrupt => Err(Rejection::StorageError),
+            LogPhase::Removed => Err(Rejection::UnknownTopicOrPartition),
+            _ => Err(Rejection::NotLeader),
+        }
     }
 
     /// Checks that the leader's own appends would be as durable as a publish with `acks=all`.
@@ -73,15 +88,7 @@ impl Replica {
         deadline: Monotonic,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
-        let (log, epoch) = (&self.store.log, self.store.epoch);
-        // A leader may only append while its epoch is its newest promised epoch.
-        let has_newer_promise = log.promised() > epoch && holds(Rule::FencedLeader);
-        match log.phase() {
-            LogPhase::Ready if !has_newer_promise && log.epoch() <= Some(epoch) => {}
-            LogPhase::Failed | LogPhase::Corrupt => return Err(Rejection::StorageError),
-            LogPhase::Removed => return Err(Rejection::UnknownTopicOrPartition),
-            _ => return Err(Rejection::NotLeader),
-        }
+        self.check_appendable()?;
         self.check_leader()?;
         self.publishes.check_durability(&self.role)?;
         let leader = self.role.leader();

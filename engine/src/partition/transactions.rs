@@ -134,6 +134,7 @@ impl Replica {
         may_grow: bool,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
+        self.check_appendable()?;
         let (producer, high_watermark) = (marker.producer, self.high_watermark());
         self.store
             .producers_mut()

@@ -124,6 +124,7 @@ impl Broker {
             broker.image.apply(&record).unwrap();
         }
         broker.start();
+        broker.run();
         broker
     }
 
@@ -159,12 +160,17 @@ impl Broker {
         let (settings, image) = (self.settings.clone(), self.image.clone());
         self.core = CoreState::new(settings, image, self.now(), &mut effects);
         self.apply_effects(effects);
-        self.run();
     }
 
     /// Kills and restarts the broker, dropping pending disk requests. `while_down` can modify the
     /// disks.
     pub fn restart(&mut self, while_down: impl FnOnce(&mut Self)) {
+        self.begin_restart(while_down);
+        self.run();
+    }
+
+    /// Like [`Broker::restart`], but returns while the logs are still recovering.
+    pub fn begin_restart(&mut self, while_down: impl FnOnce(&mut Self)) {
         self.operations.clear();
         self.events.clear();
         self.calls.clear();

@@ -113,6 +113,23 @@ fn batch_does_not_overtake_rejected_predecessor() {
 }
 
 #[test]
+fn recovering_log_does_not_report_a_stored_batch_as_out_of_order() {
+    let orders = partition(ORDERS, 0);
+    let mut broker = Broker::new();
+    for sequence in 0..2 {
+        broker.publish(orders, sequence).unwrap();
+    }
+    broker.begin_restart(|_| {});
+    for sequence in 0..2 {
+        let retry = send(&mut broker, orders, 7, sequence);
+        let response = broker.take_response(retry).unwrap();
+        assert_eq!(response.unwrap_err(), Rejection::NotLeader);
+    }
+    broker.run();
+    assert!(broker.publish(orders, 1).unwrap().is_duplicate);
+}
+
+#[test]
 fn expired_producer_is_accepted_and_counted() {
     let orders = partition(ORDERS, 0);
     let mut broker = Broker::with(|settings| {
