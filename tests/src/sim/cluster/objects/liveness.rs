@@ -45,6 +45,18 @@ impl World {
             self.trace.cover("listing with several pages");
             self.add_orphans(2 * PATHS_MAX);
         }
+        // Paced uploads of many small segments can take longer than the timeout, but must make progress.
+        while let backlog @ 1.. = self.pending_upload_bytes() {
+            self.poll(|world| {
+                let has_shrunk = world.pending_upload_bytes() < backlog;
+                ensure(has_shrunk, INVARIANT_LIVENESS, || {
+                    format!(
+                        "{backlog} bytes are not uploaded; {}",
+                        world.describe_state()
+                    )
+                })
+            })?;
+        }
         self.poll(|world| {
             let pending = world.pending_upload();
             ensure(pending.is_none(), INVARIANT_LIVENESS, || {
@@ -126,6 +138,16 @@ impl World {
                 result => return result,
             }
         }
+    }
+
+    /// The size of the closed segments that wait for their upload on the running leaders.
+    fn pending_upload_bytes(&self) -> u64 {
+        let pending = |id: PartitionId| {
+            let leader = self.consensus.image.partition(id)?.leader;
+            let (_, replica) = self.broker(leader).replica(id)?;
+            Some(replica.describe().remote?.pending_bytes)
+        };
+        self.user_partitions().into_iter().filter_map(pending).sum()
     }
 
     /// A partition whose leader has a closed segment that waits for its upload.
