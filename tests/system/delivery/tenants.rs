@@ -88,26 +88,41 @@ fn quotas_restrict_fetches_but_not_settlements() {
 
 #[test]
 fn nack_above_the_storage_quota_is_pending_and_retried_later() {
-    let secured = start(Setup::standalone());
-    assert_eq!(publish(&secured, 1), 200);
-    let (_, leased) = lease(&secured, "owner", 1, 20_000);
+    // About twice the copies that a retry log may have above the quota.
+    const COUNT: usize = 200;
+    // With one core, a rejected publish shows that the retry log knows the usage too.
+    let secured = start(Setup::standalone().cores(1));
+    for _ in 0..COUNT / 50 {
+        assert_eq!(publish(&secured, 50), 200);
+    }
+    let mut leased = Vec::new();
+    wait::until("all messages are leased", || {
+        leased.extend(lease(&secured, "owner", COUNT, 100).1);
+        leased.len() == COUNT
+    });
     secured.set_quotas("shop", &json!({ "stored_bytes": 1 }));
     wait::until("publishes are rejected", || publish(&secured, 1) != 200);
 
     let body = json!({ "receipts": receipts(&leased), "delay_ms": 0 });
     let (_, response) = post(&secured, "owner", "nack", &body);
-    assert_eq!(response["results"][0]["status"], "pending", "{response}");
-    wait::until("the nack is counted", || {
+    let results = response["results"].as_array().unwrap().iter();
+    let mut pending: Vec<&Value> = (results.zip(&leased))
+        .filter(|(result, _)| result["status"] == "pending")
+        .map(|(_, message)| &message["offset"])
+        .collect();
+    assert!(!pending.is_empty() && response["failed"] == 0, "{response}");
+    wait::until("the nacks are counted", || {
         let metrics = secured.metrics(0);
         let mut samples = metrics.lines();
-        samples.any(|line| line.starts_with("corelog_share_pending_nacks") && line.ends_with(" 1"))
+        samples.any(|line| line.starts_with("corelog_share_pending_nacks") && !line.ends_with(" 0"))
     });
 
     secured.set_quotas("shop", &json!({ "stored_bytes": 1 << 30 }));
-    wait::until("the message is retried", || {
-        let (_, messages) = lease(&secured, "owner", 100, 100);
-        let is_retry = |message: &Value| message["offset"] == 0 && message["attempt"] == 2;
-        messages.iter().any(is_retry)
+    wait::until("the messages are retried", || {
+        for message in lease(&secured, "owner", COUNT, 100).1 {
+            pending.retain(|offset| **offset != message["offset"] || message["attempt"] != 2);
+        }
+        pending.is_empty()
     });
 }
 
