@@ -146,11 +146,19 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
 
 #[test]
 fn paused_partition_lets_only_an_idempotent_producer_retry() {
+    check_retries_during_a_pause(&json!({ "corelog.key_order": "strict" }));
+}
+
+#[test]
+fn paused_versioned_partition_lets_only_an_idempotent_producer_retry() {
+    check_retries_during_a_pause(&json!({ "corelog.on_failure": "converge-by-version" }));
+}
+
+fn check_retries_during_a_pause(settings: &Value) {
     let mut fixture = Fixture::zones();
     let cluster = &fixture.cluster;
     cluster.create_topic_with_replicas("t", 1, 1).unwrap();
-    let strict = json!({ "settings": { "corelog.key_order": "strict" } });
-    fixture.call("PATCH", "/v1/topics/t", &strict);
+    fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": settings }));
     let addresses = cluster.addresses();
     let leader_of = |partition| {
         wait::for_value("the partition has a leader", || {

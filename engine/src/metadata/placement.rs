@@ -164,7 +164,7 @@ impl TopicSettings {
 
     /// Whether a key may move only in a cutover. A cutover starts to check keys, so a versioned topic from before
     /// [`FeatureLevel::KEY_ORDER`] has none until it chooses a partitioner.
-    pub(crate) fn needs_cutover(&self) -> bool {
+    pub fn needs_cutover(&self) -> bool {
         let contract = self.contract();
         contract.is_ordered() || (contract.needs_cutover() && self.placement.is_some())
     }

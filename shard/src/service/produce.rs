@@ -89,7 +89,7 @@ pub struct ProduceTarget {
 }
 
 impl ProduceTarget {
-    /// Whether the topic's contract keeps the order of each key.
+    /// Whether the topic's contract relies on the order of each key, as an ordered or a versioned one does.
     pub fn is_ordered(&self) -> bool {
         self.is_ordered
     }
@@ -159,7 +159,7 @@ impl Produce {
                 rules: PublishRules::for_topic(&topic.settings, self.received),
                 routing: topic.key_routing(),
                 client_default: None,
-                is_ordered: topic.settings.contract().is_ordered(),
+                is_ordered: topic.settings.needs_cutover(),
             })
         })
     }
