@@ -144,7 +144,7 @@ impl World {
     fn pending_upload_bytes(&self) -> u64 {
         let pending = |id: PartitionId| {
             let leader = self.consensus.image.partition(id)?.leader;
-            let (_, replica) = self.broker(leader).replica(id)?;
+            let (_, replica, _) = self.broker(leader).replica(id)?;
             Some(replica.describe().remote?.pending_bytes)
         };
         self.user_partitions().into_iter().filter_map(pending).sum()
