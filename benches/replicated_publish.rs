@@ -23,6 +23,7 @@ use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
+use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{
     Image, LeaderAssigned, Leadership, MetadataRecord, PartitionAssignment, Partitioner,
     ReplicaAssignment, TopicCreated, TopicSettings,
@@ -173,9 +174,9 @@ impl Cluster {
     fn apply_effects(&mut self, broker: u32, effects: Effects) {
         for effect in effects {
             match effect {
-                Effect::Disk {
+                Effect::Disk(IssuedRequest {
                     operation, request, ..
-                } => {
+                }) => {
                     let reply = match request {
                         DiskRequest::List { .. } => DiskReply::Files(None),
                         DiskRequest::Read { .. } => {

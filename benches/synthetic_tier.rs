@@ -38,7 +38,7 @@ fn main() -> Result<()> {
         partitions: partitions.parse()?,
         settings: TopicSettings::default()
             .with_configs(&configs)
-            .map_err(|it| it.detail)?
+            .map_err(|error| error.detail)?
             .0,
         ..TopicDescription::default()
     };

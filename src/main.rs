@@ -131,9 +131,10 @@ fn move_connection_flags(arguments: impl Iterator<Item = OsString>) -> Vec<OsStr
     while let Some(flag) = rest.next_if(|argument| argument.as_encoded_bytes().starts_with(b"-")) {
         let text = flag.to_string_lossy();
         let value = rest.next_if(|_| text == "--output" || FLAGS.contains(&&*text));
-        let target = match FLAGS.iter().any(|name| text.starts_with(name)) {
-            true => &mut moved,
-            false => &mut kept,
+        let target = if FLAGS.iter().any(|name| text.starts_with(name)) {
+            &mut moved
+        } else {
+            &mut kept
         };
         target.extend([flag].into_iter().chain(value));
     }

@@ -96,9 +96,10 @@ impl Output {
 
     /// Prints an informational message to standard error.
     pub fn note(self, text: &str) {
-        let line = match self.json {
-            true => serde_json::json!({ "note": text }).to_string(),
-            false => text.to_owned(),
+        let line = if self.json {
+            serde_json::json!({ "note": text }).to_string()
+        } else {
+            text.to_owned()
         };
         // Standard error may be closed.
         let _ = writeln!(io::stderr(), "{line}");

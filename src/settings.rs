@@ -431,11 +431,12 @@ impl Settings {
     /// Fails if an address is missing or invalid, or if the secret is unreadable or too short.
     pub fn cluster(&self) -> Result<Option<ClusterOptions>, Failure> {
         if self.peer_listen.is_empty() {
-            return match self.seed_brokers.is_empty() {
-                true => Ok(None),
-                false => Err(Failure::usage(
+            return if self.seed_brokers.is_empty() {
+                Ok(None)
+            } else {
+                Err(Failure::usage(
                     "seed_brokers requires peer_listen, so that other brokers can connect to this one",
-                )),
+                ))
             };
         }
         let listener = self.peer_listener()?;
@@ -555,9 +556,10 @@ impl Settings {
     /// Returns a note for error messages if the value of `key` came from the calibration file.
     fn source_note(&self, key: &str) -> &'static str {
         let matches_key = |entry: &String| entry.split(' ').next() == Some(key);
-        match self.calibrated.iter().any(matches_key) {
-            true => " (from calibration_file)",
-            false => "",
+        if self.calibrated.iter().any(matches_key) {
+            " (from calibration_file)"
+        } else {
+            ""
         }
     }
 }

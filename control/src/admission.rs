@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use corelog_engine::metadata::BROKERS_MAX;
+use corelog_metadata::BROKERS_MAX;
 use openraft::Raft;
 use openraft::raft::AppendEntriesRequest;
 use serde::{Deserialize, Serialize};
@@ -292,7 +292,7 @@ impl Admission {
             .lock()
             .peers
             .get(&from)
-            .map(|(it, _)| it.address.clone());
+            .map(|(status, _)| status.address.clone());
         if !is_duplicate {
             self.record(request)?;
         }

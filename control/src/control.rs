@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use corelog_engine::ids::{BrokerId, IncarnationId, TopicId};
-use corelog_engine::metadata::{Broker, DetailedRejection, FeatureRange, Image, MetadataRecord};
+use corelog_base::ids::{BrokerId, IncarnationId, TopicId};
+use corelog_base::rejection::DetailedRejection;
+use corelog_metadata::{Broker, FeatureRange, Image, MetadataRecord};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -16,12 +17,10 @@ use tokio::task::JoinHandle;
 use crate::admission::{Admission, MemberState};
 use crate::counters::FaultCounters;
 use crate::database::CloseHandle;
-use crate::discovery;
 use crate::error::ControlError;
 use crate::handshake::{Caller, ConnectionKind};
 use crate::incarnations::Incarnations;
 use crate::join::{self, JoiningMember, PeerOptions};
-use crate::log_size;
 use crate::log_storage::LogStorage;
 use crate::members::{Candidate, Members};
 use crate::network::Network;
@@ -34,6 +33,7 @@ use crate::state_machine::{AppliedIndex, Shared, Subscription};
 use crate::store::Store;
 use crate::types::TypeConfig;
 use crate::validation::Receiver;
+use crate::{discovery, log_size};
 
 /// Name of the redb file within the directory.
 pub const METADATA_FILE_NAME: &str = "metadata.redb";
@@ -85,7 +85,7 @@ impl ControlOptions {
             broker,
             snapshot_entries: 5_000,
             snapshot_bytes: 128 << 20,
-            metadata_bytes_max: corelog_engine::limits::METADATA_BYTES_MAX,
+            metadata_bytes_max: corelog_base::limits::METADATA_BYTES_MAX,
             retained_entries: RETAINED_ENTRIES,
             counters: Arc::default(),
             pending_proposals_max: 16_384,
@@ -145,7 +145,7 @@ impl Control {
         let has_seeds = options
             .peers
             .as_ref()
-            .is_some_and(|it| !it.seeds.is_empty());
+            .is_some_and(|peers| !peers.seeds.is_empty());
         if !has_seeds
             && (!member.seeds.is_empty() || database.must_join().map_err(ControlError::Storage)?)
         {
@@ -568,11 +568,12 @@ fn local_caller(identity: &Identity) -> Caller {
 /// A standalone broker sends no heartbeats, so it uses a slow tick to save CPU while idle.
 fn config(options: &ControlOptions) -> Result<Config, ControlError> {
     let is_standalone = options.peers.is_none();
-    let (heartbeat, election, retained_entries) = match is_standalone {
-        true => (1_000, (3_000, 6_000), 0),
+    let (heartbeat, election, retained_entries) = if is_standalone {
+        (1_000, (3_000, 6_000), 0)
+    } else {
         // Failover takes the maximum election timeout plus a random one from this range: 0.75 to 1
         // s.
-        false => (100, (250, 500), options.retained_entries),
+        (100, (250, 500), options.retained_entries)
     };
     let config = Config {
         cluster_name: "corelog".to_string(),

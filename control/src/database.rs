@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corelog_engine::metadata::DecodeError;
+use corelog_metadata::DecodeError;
 use openraft::LogIdOptionExt;
 use redb::{
     Builder, Database as Redb, DatabaseError, Durability, ReadableDatabase, ReadableTable,
@@ -249,14 +249,18 @@ impl Database {
                 last = Some(id);
             }
             let snapshot = self.snapshot()?.and_then(|(meta, _)| meta.last_log_id);
-            match purged > snapshot || self.committed()? > last.max(snapshot) {
-                true => Err("committed entries are in neither the log nor the snapshot".into()),
-                false => Ok(()),
+            if purged > snapshot || self.committed()? > last.max(snapshot) {
+                Err("committed entries are in neither the log nor the snapshot".into())
+            } else {
+                Ok(())
             }
         };
-        check().map_err(|reason| match is_newer {
-            true => ControlError::Storage(reason),
-            false => ControlError::Corrupt(reason),
+        check().map_err(|reason| {
+            if is_newer {
+                ControlError::Storage(reason)
+            } else {
+                ControlError::Corrupt(reason)
+            }
         })
     }
 

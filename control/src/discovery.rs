@@ -13,8 +13,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::{BROKERS_MAX, STRING_BYTES_MAX};
+use corelog_base::ids::BrokerId;
+use corelog_metadata::{BROKERS_MAX, STRING_BYTES_MAX};
 use openraft::Raft;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
@@ -87,7 +87,7 @@ pub(crate) async fn run(
     let is_done = metrics.wait_for(|now| {
         let own = now.membership_config.membership().get_node(&now.id);
         own.is_some_and(|node| node.addr == advertised)
-            && now.last_applied.map(|it| it.index) > log_end_offset
+            && now.last_applied.map(|log_id| log_id.index) > log_end_offset
     });
     // An error means that Raft has stopped.
     let _ = is_done.await;

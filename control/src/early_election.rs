@@ -5,7 +5,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use corelog_engine::ids::BrokerId;
+use corelog_base::ids::BrokerId;
 use openraft::Raft;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use corelog_engine::metadata::{ApplyError, DecodeError, DetailedRejection};
+use corelog_base::rejection::DetailedRejection;
+use corelog_metadata::{ApplyError, DecodeError};
 
 /// An error from opening the control plane or from a proposal.
 #[derive(Debug)]

@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
+use corelog_base::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
@@ -195,9 +195,10 @@ fn common_version(header: &[u8]) -> Result<u16, HandshakeError> {
     }
     let peer @ (oldest, newest) = versions(header);
     let common = newest.min(VERSIONS.1);
-    match common >= oldest.max(VERSIONS.0) {
-        true => Ok(common),
-        false => Err(HandshakeError::Version { peer }),
+    if common >= oldest.max(VERSIONS.0) {
+        Ok(common)
+    } else {
+        Err(HandshakeError::Version { peer })
     }
 }
 
@@ -299,12 +300,13 @@ fn verify_request(
             _ => return Err(HandshakeError::NotABroker),
         },
     };
-    match [cluster, ClusterId::ZERO].contains(&caller.cluster) {
-        true => Ok(caller),
-        false => Err(HandshakeError::Cluster {
+    if [cluster, ClusterId::ZERO].contains(&caller.cluster) {
+        Ok(caller)
+    } else {
+        Err(HandshakeError::Cluster {
             local: cluster,
             peer: caller.cluster,
-        }),
+        })
     }
 }
 

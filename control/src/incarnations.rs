@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use corelog_engine::ids::{BrokerId, IncarnationId};
+use corelog_base::ids::{BrokerId, IncarnationId};
 use tokio::time::Instant;
 
 /// Brokers send two heartbeats a second. An incarnation that is inactive for this long has exited

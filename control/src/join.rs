@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
-use corelog_engine::metadata::{ApplyError, FeatureLevel, FeatureRange};
+use corelog_base::ids::{BrokerId, ClusterId, IncarnationId};
+use corelog_metadata::{ApplyError, FeatureLevel, FeatureRange};
 use openraft::{BasicNode, Raft, RaftMetrics};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};

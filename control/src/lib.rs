@@ -1,7 +1,7 @@
 //! The Raft control plane: orders metadata records, stores them durably, and delivers them to
 //! subscribers.
 //!
-//! This crate contains no policy. `corelog_engine::metadata` defines the records and the decision
+//! This crate contains no policy. `corelog_metadata` defines the records and the decision
 //! functions, which [`Control::decide`] runs sequentially on the latest image. The control plane
 //! runs on the tokio runtime of the broker's support thread. A record takes the same path in a
 //! standalone broker as in a cluster: it is proposed, appended, synced, committed and applied. The

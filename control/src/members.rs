@@ -163,18 +163,20 @@ impl Members {
             return;
         };
         let (nodes, voters) = (self.nodes(), self.voters());
-        let known = brokers.iter().filter(|it| nodes.contains_key(&it.broker));
+        let known = brokers
+            .iter()
+            .filter(|candidate| nodes.contains_key(&candidate.broker));
         let known: Vec<&Candidate> = known.collect();
         // The choice depends on the zones of all voters, and a voter has none until it has
         // registered.
         if !voters
             .iter()
-            .all(|id| known.iter().any(|it| it.broker == *id))
+            .all(|id| known.iter().any(|candidate| candidate.broker == *id))
         {
             return;
         }
         let (decommissioned, staying): (Vec<&Candidate>, Vec<&Candidate>) =
-            known.into_iter().partition(|it| it.has_left);
+            known.into_iter().partition(|candidate| candidate.has_left);
         let target = choose_voters(&staying, &voters, self.voters_max);
         if target.is_empty() {
             return;
@@ -193,7 +195,10 @@ impl Members {
                 return;
             }
         }
-        let decommissioned: BTreeSet<u64> = decommissioned.iter().map(|it| it.broker).collect();
+        let decommissioned: BTreeSet<u64> = decommissioned
+            .iter()
+            .map(|candidate| candidate.broker)
+            .collect();
         if !decommissioned.is_empty() {
             let change = ChangeMembers::RemoveNodes(decommissioned.clone());
             match self.raft.change_membership(change, true).await {
@@ -252,14 +257,17 @@ fn choose_voters(
     while chosen.len() < count {
         let remaining = candidates
             .iter()
-            .filter(|it| !chosen.iter().any(|voter| voter.broker == it.broker));
-        let next = remaining.min_by_key(|it| {
-            let in_zone = chosen.iter().filter(|voter| voter.zone == it.zone).count();
+            .filter(|candidate| !chosen.iter().any(|voter| voter.broker == candidate.broker));
+        let next = remaining.min_by_key(|candidate| {
+            let in_zone = chosen
+                .iter()
+                .filter(|voter| voter.zone == candidate.zone)
+                .count();
             (
-                !it.is_live,
+                !candidate.is_live,
                 in_zone,
-                !voters.contains(&it.broker),
-                it.broker,
+                !voters.contains(&candidate.broker),
+                candidate.broker,
             )
         });
         match next {
@@ -267,7 +275,7 @@ fn choose_voters(
             None => break,
         }
     }
-    chosen.iter().map(|it| it.broker).collect()
+    chosen.iter().map(|voter| voter.broker).collect()
 }
 
 /// The largest odd number that exceeds neither `brokers` nor `voters_max`, or zero if there is

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::Image;
+use corelog_base::ids::BrokerId;
+use corelog_metadata::Image;
 use openraft::CommittedLeaderId;
 
 use crate::admission::MemberState;
@@ -80,7 +80,10 @@ impl OfflineStore {
         image: &Image,
     ) -> Result<(), ControlError> {
         let id = u64::from(broker.get());
-        let term = previous.last_log_id.map_or(0, |it| it.leader_id.term) + 1;
+        let term = previous
+            .last_log_id
+            .map_or(0, |log_id| log_id.leader_id.term)
+            + 1;
         let log_id = LogId::new(CommittedLeaderId::new(term, id), previous.last_index() + 1);
         let node = previous.membership.membership().get_node(&id).cloned();
         let nodes = BTreeMap::from([(id, node.unwrap_or_default())]);

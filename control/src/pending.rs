@@ -24,13 +24,13 @@ impl<const MAX: usize> PendingSockets<MAX> {
         let (sender, evicted) = oneshot::channel();
         all.retain(|(_, sender)| !sender.is_closed());
         all.push((source_of(client), sender));
-        let count = |source| all.iter().filter(|it| it.0 == source).count();
+        let count = |source| all.iter().filter(|socket| socket.0 == source).count();
         if all.len() > MAX
             && let Some((index, _)) = all
                 .iter()
                 .enumerate()
                 .rev()
-                .max_by_key(|(_, it)| count(it.0))
+                .max_by_key(|(_, socket)| count(socket.0))
         {
             all.remove(index);
             // Lets the evicted connection close before the next one is accepted.

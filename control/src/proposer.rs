@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, SizeLimit};
-use corelog_engine::rejection::Rejection;
+use corelog_base::rejection::{DetailedRejection, Rejection};
+use corelog_metadata::{Image, MetadataRecord, SizeLimit};
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
@@ -26,7 +26,7 @@ use crate::types::{Proposal, TypeConfig};
 
 /// Maximum size of the records of one decision, in bytes.
 pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
-const _: () = assert!(ENTRY_BYTES_MAX > corelog_engine::metadata::record::RECORD_BYTES_MAX);
+const _: () = assert!(ENTRY_BYTES_MAX > corelog_metadata::record::RECORD_BYTES_MAX);
 
 /// A batch accepts no more decisions once it has reached this size in bytes.
 const ENTRY_BYTES_TARGET: usize = 1 << 20;
@@ -148,7 +148,7 @@ impl Proposer {
                 batch
                     .unapplied
                     .drain(..)
-                    .for_each(|it| drop(image.apply(&it)));
+                    .for_each(|record| drop(image.apply(&record)));
                 let records = decision(image).map_err(ControlError::Rejected);
                 records.and_then(|records| batch.add_records(&records, image, &mut self.size_limit))
             }

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
+use corelog_base::ids::{BrokerId, ClusterId, IncarnationId};
 use tokio::io::{AsyncWrite, BufWriter};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};

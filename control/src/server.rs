@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corelog_engine::ids::IncarnationId;
-use corelog_engine::metadata::STRING_BYTES_MAX;
+use corelog_base::ids::IncarnationId;
+use corelog_metadata::STRING_BYTES_MAX;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState};
@@ -227,11 +227,11 @@ impl Server {
         // Brokers may have swapped addresses since they were recorded, so a request may reach its
         // own sender.
         let is_self = from.broker == self.identity.broker;
-        let is_duplicate = match is_self {
-            true => from.incarnation != self.identity.incarnation,
-            false => self
-                .incarnations
-                .is_duplicate(from.broker, from.incarnation, Instant::now()),
+        let is_duplicate = if is_self {
+            from.incarnation != self.identity.incarnation
+        } else {
+            self.incarnations
+                .is_duplicate(from.broker, from.incarnation, Instant::now())
         };
         if is_consensus && (is_self || is_duplicate) {
             return None;

@@ -4,8 +4,8 @@
 use std::io::Cursor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{ApplyError, FeatureRange, Image, MetadataRecord};
+use corelog_base::ids::TopicId;
+use corelog_metadata::{ApplyError, FeatureRange, Image, MetadataRecord};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{mpsc, watch};
@@ -237,7 +237,11 @@ impl StateMachine {
 
     /// Applies every stored entry after the snapshot, committed or not. Blocks.
     pub(crate) fn replay_log(self) -> Result<StoredState, String> {
-        let first = self.shared.lock().last_applied.map_or(0, |it| it.index + 1);
+        let first = self
+            .shared
+            .lock()
+            .last_applied
+            .map_or(0, |log_id| log_id.index + 1);
         for (index, entry) in (first..).zip(self.database.entries(first..)?) {
             if entry.log_id.index != index {
                 return Err(format!(

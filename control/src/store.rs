@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use corelog_engine::metadata::DecodeError;
+use corelog_metadata::DecodeError;
 
 use crate::admission::MemberState;
 use crate::control::{ControlOptions, METADATA_FILE_NAME, stopped};

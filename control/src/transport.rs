@@ -12,7 +12,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use corelog_engine::ids::{BrokerId, ClusterId};
+use corelog_base::ids::{BrokerId, ClusterId};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, AlertDescription, ClientConfig, InvalidMessage, ServerConfig};
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use corelog_engine::metadata::Image;
+use corelog_metadata::Image;
 use openraft::error::{InstallSnapshotError, RaftError, SnapshotMismatch};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -33,7 +33,7 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// Largest snapshot that is received, in bytes.
 const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
-const _: () = assert!(SNAPSHOT_BYTES_MAX >= 4 * corelog_engine::limits::METADATA_BYTES_MAX);
+const _: () = assert!(SNAPSHOT_BYTES_MAX >= 4 * corelog_base::limits::METADATA_BYTES_MAX);
 
 /// The reason for rejecting a message.
 pub(crate) type Invalid = String;
@@ -137,9 +137,10 @@ pub(crate) fn check_append_response(
 pub(crate) fn response_vote(vote: Vote, sent: Vote, target: u64) -> Result<Vote, Invalid> {
     let LeaderId { term, node_id } = vote.leader_id;
     require!(term <= NUMBER_MAX, "term {term} is out of range");
-    match node_id == sent.leader_id.node_id && vote.leader_id > sent.leader_id {
-        true => Ok(Vote::new(term + 1, target)),
-        false => Ok(vote),
+    if node_id == sent.leader_id.node_id && vote.leader_id > sent.leader_id {
+        Ok(Vote::new(term + 1, target))
+    } else {
+        Ok(vote)
     }
 }
 

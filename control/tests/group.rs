@@ -133,7 +133,7 @@ async fn open_all(nodes: &[Node]) -> Vec<Control> {
 /// A broker that catches up slowly joins as a learner, and is promoted by the periodic rebalancing.
 async fn wait_for_voters(controls: &[Control]) {
     rebalance_until(controls, &HashMap::new(), || {
-        let voters = |control: &Control| control.members().iter().filter(|it| it.2).count();
+        let voters = |control: &Control| control.members().iter().filter(|member| member.2).count();
         controls.iter().all(|control| voters(control) == 3)
     })
     .await;

@@ -27,14 +27,15 @@ use corelog_batch::{
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::ids::TopicId;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MAX, DELAY_MS_MAX};
+use crate::log::{BatchBuffer, VerifiedBatch};
 use crate::metadata::placement::KeyChecker;
 use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::producer::{BatchStart, batch_producer};
 use crate::rejection::Rejection;
-use crate::share::{DELAY_MS_MAX, Message};
+use crate::share::Message;
 use crate::time::Wall;
 
 /// Maximum number of batches in one publish to one partition.
@@ -46,17 +47,6 @@ const MIRRORED_OFFSET_MAX: i64 = 1 << 52;
 pub const MIRRORED_SPAN_MAX: u64 = i32::MAX as u64;
 /// The most distinct payloads in the mirrored batches of one publish.
 const MIRRORED_PAYLOADS_MAX: usize = 64;
-
-/// The header and byte range of one batch in a [`VerifiedBatches`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VerifiedBatch {
-    /// The batch header.
-    pub header: BatchHeader,
-    /// The index of the first byte.
-    pub start: usize,
-    /// The index after the last byte.
-    pub end: usize,
-}
 
 /// One or more complete producer batches whose structure, checksum and records have been validated.
 #[derive(Clone, Debug)]
@@ -77,7 +67,9 @@ struct References {
 impl VerifiedBatches {
     /// The payloads that must be pinned before the batches are appended.
     pub fn references(&self) -> &[PayloadRef] {
-        self.references.as_ref().map_or(&[], |it| &it.payloads)
+        self.references
+            .as_ref()
+            .map_or(&[], |references| &references.payloads)
     }
 
     /// The topic of another cluster from which the batches were copied. They must then keep their offsets.
@@ -87,7 +79,9 @@ impl VerifiedBatches {
 
     /// Whether the references were copied from stored messages, and not supplied by a client.
     pub fn has_copies(&self) -> bool {
-        self.references.as_ref().is_some_and(|it| it.are_copies)
+        self.references
+            .as_ref()
+            .is_some_and(|references| references.are_copies)
     }
 
     /// Finds the references of uncompressed batches that the broker built from stored messages.
@@ -97,7 +91,7 @@ impl VerifiedBatches {
         for batch in &self.batches {
             let body = &self.bytes[batch.start + corelog_batch::HEADER_BYTES..batch.end];
             let records = corelog_batch::record_refs(&batch.header, body).map_while(Result::ok);
-            payloads.extend(records.filter_map(|it| PayloadRef::from_headers(it.headers)));
+            payloads.extend(records.filter_map(|record| PayloadRef::from_headers(record.headers)));
         }
         let are_copies = true;
         self.references = (!payloads.is_empty()).then(|| {
@@ -129,8 +123,8 @@ impl VerifiedBatches {
 
     /// The number of offsets that have no record.
     pub fn skipped_offsets(&self) -> u64 {
-        let skipped = |it: &VerifiedBatch| {
-            i64::from(it.header.last_offset_delta) + 1 - i64::from(it.header.record_count)
+        let skipped = |batch: &VerifiedBatch| {
+            i64::from(batch.header.last_offset_delta) + 1 - i64::from(batch.header.record_count)
         };
         self.batches.iter().map(skipped).sum::<i64>().unsigned_abs()
     }
@@ -209,8 +203,11 @@ impl VerifiedBatches {
 
     /// Returns the buffer and the batch ranges without cloning, so that a uniquely owned buffer
     /// stays uniquely owned.
-    pub fn into_parts(self) -> (Bytes, Vec<VerifiedBatch>) {
-        (self.bytes, self.batches)
+    pub fn into_buffer(self) -> BatchBuffer {
+        BatchBuffer {
+            bytes: self.bytes,
+            batches: self.batches,
+        }
     }
 
     /// Wraps one batch that the broker built itself.
@@ -252,7 +249,7 @@ impl<C> Encode<C> for VerifiedBatches {
             .bool(references.are_copies)?;
         encoder.array(references.payloads.len() as u64)?;
         (references.payloads.iter())
-            .try_for_each(|it| crate::objects::reference::encode(it, encoder, &mut ()))
+            .try_for_each(|payload| crate::objects::reference::encode(payload, encoder, &mut ()))
     }
 }
 
@@ -558,7 +555,7 @@ impl BatchValidator {
             None => corelog_batch::verify_producer_batch(&batch, &limits)?,
             Some(_) => self.verify_mirrored(&batch, &limits)?,
         };
-        if batch_producer(&header).is_some_and(|it| it.id.is_outbox()) {
+        if batch_producer(&header).is_some_and(|producer| producer.id.is_outbox()) {
             return Err(Rejection::UnknownProducer.into());
         }
         self.batches.push(VerifiedBatch {
@@ -593,11 +590,11 @@ impl BatchValidator {
             }
             .into());
         }
-        let previous = self.batches.last().map(|it| it.header.next_offset());
+        let previous = self.batches.last().map(|batch| batch.header.next_offset());
         let first = self
             .batches
             .first()
-            .map_or(header, |it| it.header)
+            .map_or(header, |first| first.header)
             .base_offset;
         let is_valid = !header.has_producer_id()
             && !header.attributes.is_transactional()
@@ -605,7 +602,7 @@ impl BatchValidator {
             && header.next_offset().abs_diff(first) <= MIRRORED_SPAN_MAX
             && header.base_timestamp_ms.min(header.max_timestamp_ms) >= corelog_batch::NO_TIMESTAMP
             && header.next_offset() <= MIRRORED_OFFSET_MAX
-            && previous.is_none_or(|it| it == header.base_offset);
+            && previous.is_none_or(|next_offset| next_offset == header.base_offset);
         is_valid
             .then_some(header)
             .ok_or(Rejection::InvalidRecord.into())
@@ -635,7 +632,10 @@ impl BatchValidator {
         }
         if self.rules.requires_keys && scan.null_keys > 0 {
             let records = corelog_batch::record_refs(&batch.header, body);
-            let index = records.flatten().take_while(|it| it.key.is_some()).count() as u32;
+            let index = records
+                .flatten()
+                .take_while(|record| record.key.is_some())
+                .count() as u32;
             let cause = RecordError::NullKey;
             return Err(BatchError::Record { index, cause }.into());
         }
@@ -673,7 +673,8 @@ impl BatchValidator {
         if self.rules.mirror_source.is_some() {
             if scan.reserved_header_at.is_some() {
                 let records = corelog_batch::record_refs(&batch.header, body).flatten();
-                let payloads = records.filter_map(|it| PayloadRef::from_headers(it.headers));
+                let payloads =
+                    records.filter_map(|record| PayloadRef::from_headers(record.headers));
                 let references = &mut self.references.get_or_insert_default().payloads;
                 for payload in payloads {
                     // Any number of records may share a payload.
@@ -916,7 +917,7 @@ mod tests {
             builder.append(1, None, Some(&value), &[delay]).unwrap();
             let batch = builder.build().unwrap().freeze();
             let result = BatchValidator::new(batch, PublishRules::PERMISSIVE).step(usize::MAX);
-            let rejection = result.err().map(|it| it.rejection);
+            let rejection = result.err().map(|error| error.rejection);
             assert_eq!(rejection, (!is_valid).then_some(Rejection::InvalidDelay));
         }
     }

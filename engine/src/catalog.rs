@@ -13,9 +13,9 @@ use alloc::format;
 
 use crate::health::ClusterView;
 use crate::ids::{BrokerId, PartitionId, PartitionIndex, TopicId};
-use crate::metadata::{Broker, Image, Partition, Replica, Topic};
+use crate::metadata::{Broker, Image, Partition, Replica, Topic, qualified_name};
 use crate::rejection::Rejection;
-use crate::tenant::{Action, DEFAULT_TENANT, TopicAccess, operation_bits};
+use crate::tenant::{Action, TopicAccess, operation_bits};
 
 /// A topic as a client identifies it.
 #[derive(Clone, Copy, Debug)]
@@ -91,9 +91,10 @@ impl<'a> Catalog<'a> {
 
     /// The name by which the principal refers to `topic`.
     pub fn name(self, topic: &Topic) -> Cow<'_, str> {
-        match topic.tenant == self.tenant {
-            true => topic.name.as_str().into(),
-            false => qualified_name(topic),
+        if topic.tenant == self.tenant {
+            topic.name.as_str().into()
+        } else {
+            qualified_name(topic)
         }
     }
 
@@ -124,7 +125,7 @@ impl<'a> Catalog<'a> {
         let topics = self
             .image
             .topics_of(self.tenant)
-            .filter(|it| !it.is_hidden());
+            .filter(|topic| !topic.is_hidden());
         topics.filter(move |topic| (self.authorize)(TopicAccess::Describe, &topic.name).is_ok())
     }
 
@@ -146,7 +147,7 @@ impl<'a> Catalog<'a> {
                 let (tenant, name) = name.split_once('/').unwrap_or((self.tenant, name));
                 self.image
                     .topic_named(tenant, name)
-                    .filter(|it| it.is_hidden())
+                    .filter(|topic| topic.is_hidden())
                     .ok_or(unknown)
             }
             found => found,
@@ -194,28 +195,20 @@ impl<'a> Catalog<'a> {
                 let topic = self
                     .image
                     .topic_named(tenant, name)
-                    .filter(|it| !it.is_hidden());
+                    .filter(|topic| !topic.is_hidden());
                 topic.ok_or(Rejection::UnknownTopicOrPartition)
             }
             TopicRef::Id(id) => {
                 let topic = self
                     .image
                     .topic(id)
-                    .filter(|it| !it.is_hidden())
-                    .filter(|it| spans_tenants || it.tenant == self.tenant);
+                    .filter(|topic| !topic.is_hidden())
+                    .filter(|topic| spans_tenants || topic.tenant == self.tenant);
                 let topic = topic.ok_or(Rejection::UnknownTopicId)?;
                 check_tenant(&topic.tenant, &topic.name)?;
                 check(&topic.name).map(|()| topic)
             }
         }
-    }
-}
-
-/// The name by which operators refer to a topic: `tenant/topic`, except in the tenant `default`.
-pub fn qualified_name(topic: &Topic) -> Cow<'_, str> {
-    match topic.tenant.as_str() {
-        DEFAULT_TENANT => topic.name.as_str().into(),
-        tenant => format!("{tenant}/{}", topic.name).into(),
     }
 }
 

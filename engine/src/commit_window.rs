@@ -65,9 +65,10 @@ impl CommitWindow {
     pub fn close(&mut self, now: Monotonic) {
         let [early, late] = self.arrivals;
         if self.midpoint.take().is_some() {
-            self.credit = match late * LATE_ONE_IN >= early + late {
-                true => (self.credit + 1).min(CREDIT.1),
-                false => self.credit - 1,
+            self.credit = if late * LATE_ONE_IN >= early + late {
+                (self.credit + 1).min(CREDIT.1)
+            } else {
+                self.credit - 1
             };
             self.next_trial = now.plus_ms(TRIAL_INTERVAL_MS);
         }

@@ -3,9 +3,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
+use crate::disk::{DiskLevel, DiskResult, OperationId};
 use crate::group::RebalanceEvent;
 use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId, TenantId, TopicId};
+use crate::log::{DiskQueue, IssuedRequest, OperationIds};
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use crate::request::{Request, RequestId, RequestResult};
@@ -103,14 +104,7 @@ impl Event {
 #[derive(Debug)]
 pub enum Effect {
     /// Perform a disk request and report [`Event::Disk`].
-    Disk {
-        /// The id to return with the result.
-        operation: OperationId,
-        /// The operation.
-        request: DiskRequest,
-        /// Whether this is background work, which is paced and has lower priority.
-        background: bool,
-    },
+    Disk(IssuedRequest),
     /// Perform a request to the object store and report [`Event::Store`], exactly once and within a bounded time.
     Store {
         /// The id to return with the result.
@@ -179,7 +173,7 @@ pub enum Report {
     PartitionerConflict(
         PartitionId,
         alloc::string::String,
-        crate::metadata::placement::PartitionerConflict,
+        crate::partitioner::PartitionerConflict,
     ),
     /// A consumer group started or completed a rebalance.
     Rebalance(RebalanceEvent),
@@ -196,3 +190,32 @@ pub enum Report {
 
 /// The effects of one step, in the order in which they were emitted.
 pub type Effects = Vec<Effect>;
+
+/// Adds the disk requests of logs to the effects of a step.
+#[derive(Debug)]
+pub(crate) struct EffectQueue<'a> {
+    pub operations: &'a mut OperationIds,
+    pub effects: &'a mut Effects,
+}
+
+impl DiskQueue for EffectQueue<'_> {
+    fn operations(&mut self) -> &mut OperationIds {
+        self.operations
+    }
+
+    fn emit(&mut self, issued: IssuedRequest) {
+        self.effects.push(Effect::Disk(issued));
+    }
+
+    fn take_from(
+        &mut self,
+        first: usize,
+        is_taken: &mut dyn FnMut(&OperationIds, &mut IssuedRequest) -> bool,
+    ) {
+        let taken = self.effects.extract_if(first.., |effect| match effect {
+            Effect::Disk(issued) => is_taken(self.operations, issued),
+            _ => false,
+        });
+        taken.for_each(drop);
+    }
+}

@@ -8,29 +8,22 @@
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
-// The virtual disk is also compiled into `corelog-tests`, and refers to this crate by name.
-#[cfg(test)]
-extern crate self as corelog_engine;
+
+pub use corelog_base::{
+    admission, corruption, disk, encoding, fairness, ids, limits, mutations, partitioner,
+    rejection, time,
+};
+use corelog_base::{pacer, partition_map};
+pub use corelog_log as log;
+pub use corelog_metadata::{self as metadata, tenant};
 
 pub mod lag;
-pub mod limits;
-pub mod encoding;
-pub mod ids;
-pub mod time;
-pub mod disk;
-pub mod corruption;
-pub mod rejection;
-pub mod tenant;
-pub mod admission;
 pub mod batch_validation;
-pub mod metadata;
 pub mod catalog;
 pub mod producer;
-pub mod log;
 pub mod controller;
 pub mod broker;
 pub mod failover;
-pub mod fairness;
 pub mod health;
 pub mod load;
 pub mod quota;
@@ -39,8 +32,6 @@ pub mod operation;
 pub mod group;
 pub mod share;
 pub mod store;
-mod pacer;
-mod partition_map;
 pub mod tier;
 pub mod objects;
 mod state_log;
@@ -50,3 +41,5 @@ pub mod commit_window;
 mod context;
 pub mod partition;
 pub mod core_state;
+#[cfg(test)]
+mod tests;

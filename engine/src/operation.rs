@@ -55,12 +55,12 @@ pub struct DescribeReplicas(pub PartitionId);
 pub struct DeleteRecords(pub PartitionId, pub Option<Offset>);
 
 macro_rules! partition_operations {
-    ($($name:ty => $variant:ident($response:ty), |$it:ident| $request:expr;)*) => {$(
+    ($($name:ty => $variant:ident($response:ty), |$operation:ident| $request:expr;)*) => {$(
         impl PartitionOperation for $name {
             type Response = $response;
 
             fn into_request(self) -> (PartitionId, Request) {
-                let $it = self;
+                let $operation = self;
                 $request
             }
 
@@ -76,15 +76,15 @@ macro_rules! partition_operations {
 
 partition_operations! {
     FindOffset => OffsetFound(FoundOffset),
-        |it| (it.partition, Request::FindOffset(it));
+        |find| (find.partition, Request::FindOffset(find));
     FindEpochEnd => EpochEnd(Option<EpochEnd>),
-        |it| (it.partition, Request::FindEpochEnd(it));
+        |find| (find.partition, Request::FindEpochEnd(find));
     DescribePartition => Partition(PartitionDescription),
-        |it| (it.0, Request::DescribePartition(it.0));
+        |describe| (describe.0, Request::DescribePartition(describe.0));
     DescribeReplicas => Replicas(Vec<(LogId, Option<Offset>)>),
-        |it| (it.0, Request::DescribeReplicas(it.0));
+        |describe| (describe.0, Request::DescribeReplicas(describe.0));
     DeleteRecords => RecordsDeleted(Offset),
-        |it| (it.0, Request::DeleteRecords(it.0, it.1));
+        |delete| (delete.0, Request::DeleteRecords(delete.0, delete.1));
 }
 
 /// See [`GroupAction::JoinIncrementally`].
@@ -149,12 +149,12 @@ pub struct Synced {
 pub type PartitionResults = Vec<(PartitionId, Result<(), Rejection>)>;
 
 macro_rules! group_operations {
-    ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $($arm:pat => $value:expr),+;)*) => {$(
+    ($($name:ty => $response:ty, |$operation:pat_param| $action:expr, $($arm:pat => $value:expr),+;)*) => {$(
         impl GroupOperation for $name {
             type Response = $response;
 
             fn into_action(self) -> GroupAction {
-                let $it = self;
+                let $operation = self;
                 $action
             }
 
@@ -169,27 +169,27 @@ macro_rules! group_operations {
 }
 
 group_operations! {
-    Join => JoinOutcome, |it| GroupAction::Join(it),
+    Join => JoinOutcome, |join| GroupAction::Join(join),
         GroupResponse::Joined(joined) => JoinOutcome::Joined(joined),
         GroupResponse::MemberIdRequired(id) => JoinOutcome::MemberIdRequired(id);
-    JoinIncrementally => Joined, |it| GroupAction::JoinIncrementally(it.0),
+    JoinIncrementally => Joined, |join| GroupAction::JoinIncrementally(join.0),
         GroupResponse::Joined(joined) => joined;
-    Sync => Synced, |it| GroupAction::Sync(it),
+    Sync => Synced, |sync| GroupAction::Sync(sync),
         GroupResponse::Synced { assignment, protocol_type, protocol } =>
             Synced { assignment, protocol_type, protocol };
-    Heartbeat => (), |it| GroupAction::Heartbeat(it.0),
+    Heartbeat => (), |heartbeat| GroupAction::Heartbeat(heartbeat.0),
         GroupResponse::Heartbeat => ();
-    MemberHeartbeat => MemberStatus, |it| GroupAction::MemberHeartbeat(it.into()),
+    MemberHeartbeat => MemberStatus, |heartbeat| GroupAction::MemberHeartbeat(heartbeat.into()),
         GroupResponse::MemberStatus(status) => status;
     ClaimShareGroup => (), |_| GroupAction::ClaimShareGroup,
         GroupResponse::Claimed => ();
-    Leave => Vec<Result<(), Rejection>>, |it| GroupAction::Leave(it.0),
+    Leave => Vec<Result<(), Rejection>>, |leave| GroupAction::Leave(leave.0),
         GroupResponse::Left(results) => results;
-    Commit => PartitionResults, |it| GroupAction::Commit(it),
+    Commit => PartitionResults, |commit| GroupAction::Commit(commit),
         GroupResponse::Committed(results) => results;
-    crate::transaction::TransactionalCommit => PartitionResults, |it| GroupAction::CommitInTransaction(it.into()),
+    crate::transaction::TransactionalCommit => PartitionResults, |commit| GroupAction::CommitInTransaction(commit.into()),
         GroupResponse::Committed(results) => results;
-    OffsetFetch => Vec<CommittedOffset>, |it| GroupAction::FetchOffsets(it),
+    OffsetFetch => Vec<CommittedOffset>, |fetch| GroupAction::FetchOffsets(fetch),
         GroupResponse::Offsets(offsets) => offsets;
     DescribeGroup => GroupDescription, |_| GroupAction::Describe,
         GroupResponse::Described(description) => description;
@@ -197,9 +197,9 @@ group_operations! {
         GroupResponse::Progress(progress) => progress;
     DeleteGroup => (), |_| GroupAction::Delete,
         GroupResponse::Deleted => ();
-    DeleteOffsets => PartitionResults, |it| match it.generation {
-            None => GroupAction::DeleteOffsets(it.partitions),
-            Some(generation) => GroupAction::DeleteUnsubscribedOffsets(generation, it.partitions),
+    DeleteOffsets => PartitionResults, |delete| match delete.generation {
+            None => GroupAction::DeleteOffsets(delete.partitions),
+            Some(generation) => GroupAction::DeleteUnsubscribedOffsets(generation, delete.partitions),
         },
         GroupResponse::OffsetsDeleted(results) => results;
 }

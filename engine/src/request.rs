@@ -12,11 +12,11 @@ use minicbor::{Decode, Encode};
 
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
-use crate::group::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus};
+use crate::group::{MemberDetails, MemberHeartbeat, MemberStatus};
 use crate::ids::{
     BrokerId, Generation, GroupOffset, LeaderEpoch, LogId, Offset, PartitionId, TenantId,
 };
-use crate::metadata::FeatureLevel;
+use crate::metadata::{Durability, FeatureLevel, GroupType, Isolation, OffsetQuery};
 use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
 use crate::partition::gaps::NextRecord;
 use crate::partition::query::{Query, QueryResponse};
@@ -25,7 +25,7 @@ use crate::rejection::Rejection;
 use crate::share::{ShareAction, ShareFetch, ShareFetched, ShareResponse};
 use crate::time::Monotonic;
 use crate::transaction::{
-    AbortedTransaction, Isolation, Marker, TransactionRef, TransactionRequest, TransactionResponse,
+    AbortedTransaction, Marker, TransactionRef, TransactionRequest, TransactionResponse,
     TransactionalCommit,
 };
 
@@ -191,35 +191,6 @@ pub struct Publish {
     pub key_check: Option<crate::metadata::slots::KeyCheck>,
 }
 
-/// The durability of an acknowledged publish.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Durability {
-    /// On stable storage of one broker.
-    #[n(0)]
-    OneDisk,
-    /// On stable storage in two zones.
-    #[n(1)]
-    TwoZones,
-}
-
-impl Durability {
-    /// The number of voting replicas that a partition needs to acknowledge a publish.
-    pub const fn min_replicas(self) -> usize {
-        match self {
-            Self::OneDisk => 1,
-            Self::TwoZones => 2,
-        }
-    }
-
-    /// The name used in topic configuration and in responses.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::OneDisk => "one-disk",
-            Self::TwoZones => "two-zones",
-        }
-    }
-}
-
 /// The acknowledgment of a stored publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Published {
@@ -336,10 +307,12 @@ impl Fetched {
 
     /// The filter that hides the markers and the aborted batches of this response.
     pub fn visibility(&self) -> corelog_batch::transaction::Visibility {
-        let aborted = self
-            .aborted
-            .iter()
-            .map(|it| (it.producer.get() as i64, it.first_offset.to_wire()));
+        let aborted = self.aborted.iter().map(|transaction| {
+            (
+                transaction.producer.get() as i64,
+                transaction.first_offset.to_wire(),
+            )
+        });
         corelog_batch::transaction::Visibility::new(aborted)
     }
 }
@@ -376,30 +349,6 @@ pub struct FindOffset {
     /// The client, if it may be a member of a consumer group.
     #[n(4)]
     pub reader: Option<ReaderId>,
-}
-
-/// The target of an offset lookup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum OffsetQuery {
-    /// The oldest retained record (Kafka: -2).
-    #[n(0)]
-    Earliest,
-    /// The high watermark (Kafka: -1).
-    #[n(1)]
-    Latest,
-    /// The record with the highest timestamp (Kafka: -3).
-    #[n(2)]
-    MaxTimestamp,
-    /// The first record with a timestamp at or after this one, in milliseconds since the Unix
-    /// epoch.
-    #[n(3)]
-    AtOrAfterMs(#[n(0)] u64),
-    /// The oldest record of the local tier (Kafka: -4).
-    #[n(4)]
-    EarliestLocal,
-    /// The newest record of the remote tier, if there is one (Kafka: -5).
-    #[n(5)]
-    LatestTiered,
 }
 
 /// The response to [`FindOffset`].

@@ -142,8 +142,8 @@ pub(crate) fn values<'a>(
     batch: &'a [u8],
 ) -> impl Iterator<Item = Result<&'a [u8], String>> + use<'a> {
     let records = record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default());
-    records.map(|it| {
-        Ok(it
+    records.map(|record| {
+        Ok(record
             .map_err(|error| error.to_string())?
             .value
             .unwrap_or_default())

@@ -29,7 +29,9 @@ impl Endpoint {
     /// # Errors
     /// A message for the operator if `host` is neither a host name nor an IP address.
     pub fn new(host: &str, port: u16) -> Result<Self, String> {
-        let bracketed = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        let bracketed = host
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'));
         let bare = bracketed.unwrap_or(host);
         // Unlike `Ipv6Addr`, a socket address may have a numeric scope id.
         let is_ipv6 = format!("[{bare}]:0").parse::<SocketAddrV6>().is_ok();
@@ -89,9 +91,10 @@ impl FromStr for Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }
@@ -152,7 +155,9 @@ mod tests {
             ("stack_broker-1.example.:1", "stack_broker-1.example."),
             ("123456789012:1", "123456789012"),
         ] {
-            let parsed = text.parse().map(|it: Endpoint| (it.to_string(), it.host));
+            let parsed = text
+                .parse()
+                .map(|endpoint: Endpoint| (endpoint.to_string(), endpoint.host));
             assert_eq!(parsed, Ok((text.to_owned(), host.to_owned())));
         }
     }

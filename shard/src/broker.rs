@@ -388,7 +388,9 @@ impl Broker {
                         horizon_ms: options.producer_horizon_ms,
                         memory_bytes: resources.producer_state_bytes,
                     },
-                    floors: directory.floors().of_core(&image, broker, core),
+                    floors: directory
+                        .floors()
+                        .subset(image.replicas_on_core(broker, core).map(|(id, ..)| id)),
                     replication,
                     store: options.store_settings,
                     compaction: options.compaction,
@@ -592,7 +594,7 @@ fn bind_client_listeners(
     let external = options
         .external_kafka
         .as_mut()
-        .map(|it| (it, Protocol::Kafka));
+        .map(|listener| (listener, Protocol::Kafka));
     let mut sockets = Vec::new();
     for (listener, protocol) in listeners.into_iter().chain(external) {
         let socket = bind_address(listener.bind, &SocketOptions::default())?;
@@ -604,7 +606,7 @@ fn bind_client_listeners(
     if options
         .external_kafka
         .as_ref()
-        .is_some_and(|it| it.bind.port() == port)
+        .is_some_and(|listener| listener.bind.port() == port)
     {
         let message = format!(
             "kafka_listen and external_kafka_listen both use port {port}: give each its own port"
@@ -781,7 +783,10 @@ fn build_api_settings(
         cluster: directory.cluster().to_string(),
         broker: BrokerId(options.broker),
         zone: options.zone.clone(),
-        external_port: options.external_kafka.as_ref().map(|it| it.bind.port()),
+        external_port: options
+            .external_kafka
+            .as_ref()
+            .map(|listener| listener.bind.port()),
         data_dir: std::path::absolute(&options.data_dir).unwrap_or(options.data_dir.clone()),
         auto_create_topics: options.auto_create_topics,
         requires_authentication: options.authentication.mode == AuthenticationMode::Required,
@@ -929,9 +934,10 @@ fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option
         Err(error) => return tracing::debug!(%error, "connection closed before it was served"),
     };
     let limit = &shard.connection_limit;
-    let slot = Rc::new(match shard.settings().requires_authentication {
-        true => limit.accept_pending(protocol, stream.peer_address().ip()),
-        false => limit.accept(protocol),
+    let slot = Rc::new(if shard.settings().requires_authentication {
+        limit.accept_pending(protocol, stream.peer_address().ip())
+    } else {
+        limit.accept(protocol)
     });
     let session = Session::new(shard, stream.peer_address().ip(), &slot);
     let shard = Rc::clone(shard);
@@ -939,9 +945,10 @@ fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option
         tenants::assign(Share::UNAUTHENTICATED);
         let evicted = async {
             slot.evicted().await;
-            match slot.is_pending() {
-                true => shard.counters.increment(Counter::SessionClosed("evicted")),
-                false => shard.reject_connection(),
+            if slot.is_pending() {
+                shard.counters.increment(Counter::SessionClosed("evicted"))
+            } else {
+                shard.reject_connection()
             }
         };
         let served = async {

@@ -155,16 +155,16 @@ impl Forwarder {
         let request = Box::new(request);
         let (tenant, message) = match origin {
             Origin::Broker(tenant) => (tenant, ForwardedRequest::Internal(id, request)),
-            Origin::Mirror(it, fence) => (
-                it.tenant_id,
-                ForwardedRequest::Fenced(id, request, it.clone(), fence.clone()),
+            Origin::Mirror(principal, fence) => (
+                principal.tenant_id,
+                ForwardedRequest::Fenced(id, request, principal.clone(), fence.clone()),
             ),
-            Origin::Client(it) if it.version.is_none() => {
-                (it.tenant_id, ForwardedRequest::Request(id, request))
+            Origin::Client(principal) if principal.version.is_none() => {
+                (principal.tenant_id, ForwardedRequest::Request(id, request))
             }
-            Origin::Client(it) => (
-                it.tenant_id,
-                ForwardedRequest::Authenticated(id, request, it.clone()),
+            Origin::Client(principal) => (
+                principal.tenant_id,
+                ForwardedRequest::Authenticated(id, request, principal.clone()),
             ),
         };
         let frame = forward::encode_request(message, now);
@@ -182,7 +182,7 @@ impl Forwarder {
         let connections = self.0.borrow();
         let connection = connections
             .get(&owner)
-            .and_then(|it| Some((it, it.pending.borrow().get(&id)?.0)));
+            .and_then(|connection| Some((connection, connection.pending.borrow().get(&id)?.0)));
         let frame =
             forward::encode_request(ForwardedRequest::CompleteEarly(id), shard.now().monotonic);
         if let (Some((connection, tenant)), Ok(frame)) = (connection, frame) {

@@ -107,7 +107,7 @@ impl Links {
             .detach();
             queue
         });
-        let share = shard.image(|image| Share::of_topic(image, message.partition.topic));
+        let share = shard.image(|image| image.share_of_topic(message.partition.topic));
         if !link.borrow_mut().push(share, message) {
             shard
                 .counters

@@ -114,7 +114,7 @@ impl MemoryPool {
         let (tenant, number) = ticket;
         if !self.overdrafts.contains(&ticket) {
             let queue = self.queues.get(&tenant);
-            let is_first = queue.is_none_or(|it| it.waiters.range(..number).next().is_none());
+            let is_first = queue.is_none_or(|queue| queue.waiters.range(..number).next().is_none());
             let fits = self.fits(tenant, bytes);
             if !(is_first && (fits || self.may_overdraw(tenant))) {
                 let waiter = Waiter {

@@ -6,8 +6,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
-use corelog_engine::controller::AdminCommand;
-use corelog_engine::controller::{TopicChange, TopicDefaults, TopicPlan, TopicRequest};
+use corelog_engine::controller::{
+    AdminCommand, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
+};
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::fairness::Share;
@@ -18,9 +19,10 @@ use corelog_engine::ids::{
 use corelog_engine::lag::LagSeries;
 use corelog_engine::load::{BrokerLoad, Traffic};
 use corelog_engine::log::LogFloors;
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
+use corelog_engine::metadata::{Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::quota::UsageTable;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::share::Stall;
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};

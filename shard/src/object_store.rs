@@ -43,7 +43,7 @@ pub(crate) fn resolve(options: &BrokerOptions) -> Result<Option<StoreOptions>, S
 pub fn prefix(image: &Image, cluster: ClusterId) -> String {
     let first = image.recoveries().first();
     first
-        .map_or(cluster, |it| it.request.previous_cluster)
+        .map_or(cluster, |recovery| recovery.request.previous_cluster)
         .to_string()
 }
 
@@ -73,7 +73,9 @@ pub(crate) fn open(
     data_dir: &Path,
     notices: &mut Vec<String>,
 ) -> Result<Option<Store>, corelog_store::Error> {
-    let is_tiered = image.partitions().any(|(_, it)| it.remote.is_some());
+    let is_tiered = image
+        .partitions()
+        .any(|(_, partition)| partition.remote.is_some());
     let Some(options) = options else {
         if is_tiered {
             notices.push(String::from(
@@ -90,11 +92,13 @@ pub(crate) fn open(
     })?;
     // A broker must start even if its disk is full or the store is down.
     let directory = store.directory().filter(|_| !is_in_use);
-    if let Some(Err(error)) = directory.map(|it| create_all(&it.join(prefix))) {
+    if let Some(Err(error)) = directory.map(|directory| create_all(&directory.join(prefix))) {
         notices.push(format!("failed to create {}: {error}", store.url()));
     }
     let default = data_dir.join(DEFAULT_DIRECTORY);
-    let in_use = store.directory().and_then(|it| it.canonicalize().ok());
+    let in_use = store
+        .directory()
+        .and_then(|directory| directory.canonicalize().ok());
     if in_use != default.canonicalize().ok() && contains_files(&default) {
         notices.push(format!(
             "{} contains objects that the broker no longer reads; move them to {}",
@@ -108,7 +112,9 @@ pub(crate) fn open(
 /// Whether `path` is or contains a file. An unreadable directory counts as one.
 fn contains_files(path: &Path) -> bool {
     match path.read_dir() {
-        Ok(mut entries) => entries.any(|entry| entry.map_or(true, |it| contains_files(&it.path()))),
+        Ok(mut entries) => {
+            entries.any(|entry| entry.map_or(true, |entry| contains_files(&entry.path())))
+        }
         Err(_) => path.exists(),
     }
 }

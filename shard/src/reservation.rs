@@ -16,7 +16,6 @@ use std::future::poll_fn;
 use std::rc::Rc;
 
 use corelog_engine::core_state::CoreState;
-use corelog_engine::fairness::has_several_tenants;
 use corelog_runtime::tenants;
 
 use crate::counters::Counter;
@@ -120,7 +119,7 @@ impl Pools {
         let mut bytes = change(self.reserved_bytes.get());
         self.reserved_bytes.set(bytes);
         let charged_max = self.budget_bytes / 8 * 5;
-        if bytes > charged_max && has_several_tenants(state.image()) {
+        if bytes > charged_max && state.image().has_several_tenants() {
             bytes = charged_max;
         }
         match self.charged_bytes.replace(bytes) {
@@ -196,7 +195,7 @@ impl Reservation {
         let tenant = self.ticket.0;
         let has_grown = self.shard.budget_fits(bytes)
             || (self.pool != Pool::Unqueued
-                && self.shard.image(has_several_tenants)
+                && self.shard.image(|image| image.has_several_tenants())
                 && self.pool().fits(tenant, bytes));
         if has_grown {
             self.charge(bytes);

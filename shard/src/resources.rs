@@ -8,8 +8,10 @@ use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::limits::FETCHES_WAITING_PER_CORE_MAX;
 use corelog_engine::log::JournalSettings;
-use corelog_runtime::process_limits::{memory_limit, raise_descriptor_limit};
+use corelog_runtime::process_limits::{memory_rlimits, raise_descriptor_limit};
 use corelog_runtime::{directory, nearest_existing_directory};
+use corelog_tuning::probe::readings::cgroup_limit_paths;
+use corelog_tuning::probe::{Memory, Readings};
 
 use crate::disk_queue::IN_FLIGHT_MAX;
 use crate::randomness::random_id;
@@ -308,6 +310,28 @@ impl Resources {
         }
         limit
     }
+}
+
+/// The lowest of physical memory, the limits of the process's cgroup (v1 or v2) and its ancestors,
+/// `RLIMIT_AS` and `RLIMIT_DATA`, in bytes. Limits that cannot be read are ignored.
+fn memory_limit() -> u64 {
+    const CGROUP: &str = "/proc/self/cgroup";
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let mut readings = Readings::default();
+    let paths = cgroup_limit_paths(&read(CGROUP));
+    for path in paths
+        .iter()
+        .map(String::as_str)
+        .chain([CGROUP, "/proc/meminfo"])
+    {
+        readings.add_text(path, read(path));
+    }
+    let memory = Memory::from_readings(&readings);
+    let limits = memory_rlimits()
+        .into_iter()
+        .chain(memory.limit_bytes)
+        .chain(memory.total_bytes);
+    limits.filter(|bytes| *bytes > 0).min().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

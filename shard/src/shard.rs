@@ -19,14 +19,14 @@ use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
-use corelog_engine::fairness::Share;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::lag::LagHistory;
-use corelog_engine::metadata::{DetailedRejection, Image};
+use corelog_engine::log::IssuedRequest;
+use corelog_engine::metadata::Image;
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
@@ -227,9 +227,10 @@ impl Shard {
     /// The observed state of the cluster, for health reporting.
     pub fn cluster_view(&self) -> Arc<ClusterView> {
         let (view, received) = &*self.cluster_view.borrow();
-        match clock::monotonic().ms_since(*received) < CLUSTER_VIEW_MS_MAX {
-            true => Arc::clone(view),
-            false => Arc::default(),
+        if clock::monotonic().ms_since(*received) < CLUSTER_VIEW_MS_MAX {
+            Arc::clone(view)
+        } else {
+            Arc::default()
         }
     }
 
@@ -284,12 +285,12 @@ impl Shard {
     fn perform(self: &Rc<Self>, effects: &mut Effects) {
         for effect in effects.drain(..) {
             match effect {
-                Effect::Disk {
+                Effect::Disk(IssuedRequest {
                     operation,
                     request,
                     background,
-                } => self.queue_disk_operation(DiskOperation {
-                    share: self.image(|image| Share::of_topic(image, request.partition().topic)),
+                }) => self.queue_disk_operation(DiskOperation {
+                    share: self.image(|image| image.share_of_topic(request.partition().topic)),
                     read_buffer: None,
                     operation,
                     request,
@@ -523,7 +524,7 @@ impl Shard {
             load: (load.cores.iter().sum(), load.led),
             share_stalls: state
                 .share_statuses()
-                .filter_map(|(_, it)| it.stall)
+                .filter_map(|(_, status)| status.stall)
                 .collect(),
             share_memory_bytes: state.share_memory_bytes(),
             open_transactions: state

@@ -16,14 +16,13 @@ pub(crate) mod startup;
 pub(crate) mod token_keys;
 
 use std::collections::HashSet;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use corelog_control::handshake::Secret;
 use corelog_control::{
@@ -31,8 +30,9 @@ use corelog_control::{
     Inbound, PeerOptions, Subscription,
 };
 use corelog_engine::broker::{ProducerIdAllocator, TopicDeletions};
+use corelog_engine::controller as decisions;
 use corelog_engine::controller::{
-    self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
+    BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
 };
 use corelog_engine::disk::{CONTROL_NAME, DiskLevel};
 use corelog_engine::ids::{
@@ -40,8 +40,8 @@ use corelog_engine::ids::{
 };
 use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{Image, MetadataRecord};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;

@@ -138,7 +138,7 @@ impl AclArguments {
             "*" => !self.prefixed,
             _ => name
                 .chars()
-                .all(|it| it.is_ascii_alphanumeric() || "._-".contains(it)),
+                .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character)),
         };
         match self.topic.iter().find(|name| !can_match(name)) {
             Some(name) => Err(Failure::usage(format!(

@@ -243,9 +243,10 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             kafka: settings.kafka_listener()?,
             external_kafka: settings.external_listener()?,
             http: settings.http_listener()?,
-            console: match settings.console {
-                true => console::files(),
-                false => ConsoleFiles::default(),
+            console: if settings.console {
+                console::files()
+            } else {
+                ConsoleFiles::default()
             },
             nodes: settings.nodes()?,
             tls: settings.tls_options(),

@@ -63,7 +63,7 @@ pub struct CanaryArguments {
 
 fn parse_positive(text: &str) -> Result<Duration, String> {
     let range = Duration::from_millis(1)..=Duration::from_secs(365 * 24 * 60 * 60);
-    let duration = Some(parse_duration(text)?).filter(|it| range.contains(it));
+    let duration = Some(parse_duration(text)?).filter(|duration| range.contains(duration));
     duration.ok_or_else(|| "expected a duration from 1ms to 365d".to_owned())
 }
 
@@ -176,7 +176,14 @@ fn format_summary(summary: &Summary) -> String {
     let stages = summary.latencies.iter();
     let latencies = Table::new(
         ["STAGE", "P50 MS", "P99 MS", "MAX MS"],
-        stages.map(|it| [cell(it.stage), ms(it.p50_us), ms(it.p99_us), ms(it.max_us)]),
+        stages.map(|latency| {
+            [
+                cell(latency.stage),
+                ms(latency.p50_us),
+                ms(latency.p99_us),
+                ms(latency.max_us),
+            ]
+        }),
     );
     let mut text = format!("{counts}\n\n{latencies}");
     if !summary.uncovered_brokers.is_empty() {
@@ -192,7 +199,11 @@ mod tests {
 
     #[test]
     fn unchecked_brokers_and_messages_leave_the_verdict_open() {
-        let code = |summary: &Summary, allow| check_verdict(summary, allow).err().map(|it| it.code);
+        let code = |summary: &Summary, allow| {
+            check_verdict(summary, allow)
+                .err()
+                .map(|failure| failure.code)
+        };
         let mut summary = Summary {
             acknowledged: 1,
             is_complete: true,

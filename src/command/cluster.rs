@@ -245,9 +245,10 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::Decommission(arguments) => {
             let change = json!({ "change": "decommission", "broker": arguments.broker });
             submit_change(&arguments.connection, change, output)?;
-            match arguments.wait {
-                true => wait_until_empty(arguments, output),
-                false => Ok(()),
+            if arguments.wait {
+                wait_until_empty(arguments, output)
+            } else {
+                Ok(())
             }
         }
         ClusterCommand::Recover(arguments) => recovery::run(arguments, output),

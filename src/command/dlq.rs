@@ -325,7 +325,7 @@ fn download_payload(
         consumer.assign(&topic, partition, StartAt::Offset(offset)).await?;
         let batch = consumer.next(FETCH_TIMEOUT_MS).await?;
         let found = batch.as_ref().and_then(|batch| {
-            Some((batch, batch.records.iter().find(|it| it.offset(&batch.header) == offset)?))
+            Some((batch, batch.records.iter().find(|record| record.offset(&batch.header) == offset)?))
         });
         let (batch, record) = found.ok_or_else(|| {
             Failure::new(format!("failed to fetch offset {offset} of {topic}/{partition}; check `corelog cluster health`"))
@@ -475,7 +475,7 @@ fn wait(brokers: &HttpBrokers, group: &str, id: &str, output: &Output) -> Result
         }
         if state == "running"
             && changed_at
-                .take_if(|it| it.elapsed() > STALL_NOTICE_DELAY)
+                .take_if(|instant| instant.elapsed() > STALL_NOTICE_DELAY)
                 .is_some()
         {
             let receiver = redrive["shadow_group"].as_str().unwrap_or(group);

@@ -175,9 +175,10 @@ async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failur
             ]
         });
         let table = Table::new(["PARTITION", "FROM", "TO"], rows);
-        let summary = match reset.dry_run {
-            true => "dry run, no offsets were changed",
-            false => "offsets were reset",
+        let summary = if reset.dry_run {
+            "dry run, no offsets were changed"
+        } else {
+            "offsets were reset"
         };
         format!("topic {}: {summary}\n\n{table}", reset.topic)
     })

@@ -127,11 +127,12 @@ async fn fetch_http_addresses(bootstrap: &Bootstrap) -> Result<Vec<String>, Fail
     for lookup in lookups.collect::<Vec<_>>() {
         addresses.extend(lookup.await.ok().flatten());
     }
-    match addresses.is_empty() {
-        false => Ok(addresses),
-        true => Err(Failure::new(
+    if addresses.is_empty() {
+        Err(Failure::new(
             "no broker responded at its advertised Kafka address; pass an HTTP address with --http HOST:PORT",
-        )),
+        ))
+    } else {
+        Ok(addresses)
     }
 }
 
@@ -412,10 +413,12 @@ impl HttpBrokers {
         let is_refused = errors
             .iter()
             .all(|(_, error)| error.kind() == io::ErrorKind::ConnectionRefused);
-        let tls_hint = match self.profile.uses_tls() {
-            _ if is_refused || remedy.is_some() => "",
-            true => ", or pass --tls=false if the port does not use TLS",
-            false => ", or pass --profile or --tls if the port requires TLS",
+        let tls_hint = if is_refused || remedy.is_some() {
+            ""
+        } else if self.profile.uses_tls() {
+            ", or pass --tls=false if the port does not use TLS"
+        } else {
+            ", or pass --profile or --tls if the port requires TLS"
         };
         let remedy = remedy.unwrap_or(
             "specify one with --http HOST:PORT, using the HTTP port (8080 by default) rather than the Kafka port",

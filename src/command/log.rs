@@ -98,7 +98,7 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
     for path in &arguments.paths {
         find_segments(path, &mut segments)?;
         let path = path.canonicalize()?;
-        if let Some(root) = path.ancestors().find(|it| DataDirectory::exists(it))
+        if let Some(root) = path.ancestors().find(|ancestor| DataDirectory::exists(ancestor))
             // The journal of a running broker changes while it is read, and may then look corrupt.
             && has_journal_records(root).unwrap_or(true)
         {
@@ -125,9 +125,10 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
     let mut corrupt_count = 0;
     let mut previous: Option<(PathBuf, Option<i64>)> = None;
     for (path, _) in &segments {
-        let mut on_batch = |row: BatchRow| match is_inspecting {
-            true => output.result(&row, format_row),
-            false => {
+        let mut on_batch = |row: BatchRow| {
+            if is_inspecting {
+                output.result(&row, format_row)
+            } else {
                 bar.inc(row.bytes as u64);
                 Ok(())
             }
@@ -328,7 +329,7 @@ fn row(segment: &str, position: u64, header: &BatchHeader, batch: &[u8]) -> Batc
         base_sequence: header.base_sequence,
         control: header.attributes.is_control(),
         transactional: header.attributes.is_transactional(),
-        marker: marker.map(|it| if it.is_commit { "commit" } else { "abort" }),
+        marker: marker.map(|marker| if marker.is_commit { "commit" } else { "abort" }),
     }
 }
 

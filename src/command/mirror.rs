@@ -147,17 +147,16 @@ pub struct FailbackArguments {
 /// Connects with a profile or to addresses. The environment is ignored, because it cannot name two clusters.
 async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
     let is_profile = cluster.ends_with(".toml") || Path::new(cluster).is_file();
-    let profile = match is_profile {
-        true => {
-            std::fs::File::open(cluster).map_err(|error| {
-                Failure::usage(format!("{flag}: failed to read profile {cluster}: {error}"))
-            })?;
-            Profile::read(Path::new(cluster))?.load_secrets()?
-        }
-        false => Profile {
+    let profile = if is_profile {
+        std::fs::File::open(cluster).map_err(|error| {
+            Failure::usage(format!("{flag}: failed to read profile {cluster}: {error}"))
+        })?;
+        Profile::read(Path::new(cluster))?.load_secrets()?
+    } else {
+        Profile {
             bootstrap: Some(cluster.into()),
             ..Profile::default()
-        },
+        }
     };
     let bootstrap = Bootstrap {
         bootstrap: None,
@@ -189,7 +188,7 @@ async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
 impl Target {
     fn selection(&self) -> Selection {
         let mut excluded = self.exclude.clone();
-        if !self.topics.iter().any(|it| it == CANARY_TOPIC) {
+        if !self.topics.iter().any(|topic| topic == CANARY_TOPIC) {
             excluded.push(CANARY_TOPIC.into());
         }
         Selection {
@@ -261,17 +260,18 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
             "neither cluster has a selected topic; check the topic names",
         ));
     }
-    let seconds = |it: Option<f64>| optional_cell(it.map(|it| format!("{it:.1}")));
+    let seconds =
+        |duration: Option<f64>| optional_cell(duration.map(|seconds| format!("{seconds:.1}")));
     output.list(&topics, |topics| {
         if !arguments.partitions {
-            let rows = topics.iter().map(|it| {
-                let (records, bytes) = (optional_cell(it.records), optional_cell(it.bytes));
+            let rows = topics.iter().map(|topic| {
+                let (records, bytes) = (optional_cell(topic.records), optional_cell(topic.bytes));
                 [
-                    cell(&it.topic),
-                    cell(it.state),
+                    cell(&topic.topic),
+                    cell(topic.state),
                     records,
                     bytes,
-                    seconds(it.seconds),
+                    seconds(topic.seconds),
                 ]
             });
             return Table::new(
@@ -280,15 +280,15 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
             );
         }
         let rows = topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|it| {
+            topic.partitions.iter().map(|partition| {
                 [
                     cell(&topic.topic),
-                    cell(it.partition),
-                    optional_cell(it.source_offset),
-                    optional_cell(it.target_offset),
-                    optional_cell(it.records),
-                    optional_cell(it.bytes),
-                    seconds(it.seconds),
+                    cell(partition.partition),
+                    optional_cell(partition.source_offset),
+                    optional_cell(partition.target_offset),
+                    optional_cell(partition.records),
+                    optional_cell(partition.bytes),
+                    seconds(partition.seconds),
                 ]
             })
         });
@@ -308,7 +308,7 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
             output.note(&format!("topic {}: {detail}", topic.topic));
         }
     }
-    match topics.iter().filter(|it| !it.is_mirrored()).count() {
+    match topics.iter().filter(|topic| !topic.is_mirrored()).count() {
         0 => Ok(()),
         count => Err(Failure::new(format!(
             "{count} of {} selected topics are not being mirrored",
@@ -319,9 +319,9 @@ async fn show_status(arguments: &StatusArguments, output: &Output) -> Result<(),
 
 /// Prints the first offset of each partition that belongs to the new primary alone.
 fn print_offsets(promotions: &[Promotion], field: &str, output: &Output) -> Result<(), Failure> {
-    let rows = promotions.iter().flat_map(|it| {
-        let offsets = it.offsets.iter().enumerate();
-        offsets.map(|(partition, offset)| json!({ "topic": it.topic, "partition": partition, field: offset }))
+    let rows = promotions.iter().flat_map(|promotion| {
+        let offsets = promotion.offsets.iter().enumerate();
+        offsets.map(|(partition, offset)| json!({ "topic": promotion.topic, "partition": partition, field: offset }))
     });
     output.list(&Vec::from_iter(rows), |rows| {
         Table::of_fields(["topic", "partition", field], rows)
@@ -334,9 +334,10 @@ async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<
     let promotions =
         promotion::switchover(&mirror, arguments.accept_deleted, arguments.timeout.timeout).await?;
     print_offsets(&promotions, "end_offset", output)?;
-    let records = match arguments.accept_deleted {
-        true => "every record that it has not deleted",
-        false => "every record",
+    let records = if arguments.accept_deleted {
+        "every record that it has not deleted"
+    } else {
+        "every record"
     };
     output.note(&format!(
         "{target} is the primary and has {records}; move the clients, and run `corelog mirror run --source {target} --target {}`",
@@ -388,9 +389,9 @@ async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), 
                     [
                         cell(&topic.topic),
                         cell(topic.state),
-                        optional_cell(range.map(|it| it.partition)),
-                        optional_cell(range.map(|it| it.from_offset)),
-                        optional_cell(range.map(|it| it.to_offset - it.from_offset)),
+                        optional_cell(range.map(|range| range.partition)),
+                        optional_cell(range.map(|range| range.from_offset)),
+                        optional_cell(range.map(|range| range.to_offset - range.from_offset)),
                     ]
                 })
         });
@@ -411,8 +412,8 @@ async fn failback(arguments: &FailbackArguments, output: &Output) -> Result<(), 
     ];
     let problems = problems
         .iter()
-        .filter(|(state, _)| topics.iter().any(|it| it.state == *state));
-    let problems = Vec::from_iter(problems.map(|it| it.1));
+        .filter(|(state, _)| topics.iter().any(|topic| topic.state == *state));
+    let problems = Vec::from_iter(problems.map(|problem| problem.1));
     if !problems.is_empty() {
         return Err(Failure::new(problems.join("\n")));
     }

@@ -363,8 +363,8 @@ enum Sink<'a> {
 macro_rules! on_sink {
     ($sink:expr, $($call:tt)*) => {
         match &$sink {
-            Sink::Plain(it) => it.$($call)*.await,
-            Sink::Transaction(it) => it.$($call)*.await,
+            Sink::Plain(producer) => producer.$($call)*.await,
+            Sink::Transaction(producer) => producer.$($call)*.await,
         }
     };
 }
@@ -390,12 +390,13 @@ async fn open(arguments: &PublishArguments) -> Result<(Source, Option<u64>), Fai
 /// Opens the value of `--payload-file`. An upload reads its source twice, so a pipe is first copied to
 /// a temporary file.
 fn open_payload(path: &Path) -> io::Result<std::fs::File> {
-    let source: Box<dyn Read> = match path == Path::new("-") {
-        true => Box::new(io::stdin()),
-        false => match std::fs::File::open(path)? {
+    let source: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(io::stdin())
+    } else {
+        match std::fs::File::open(path)? {
             file if file.metadata()?.is_file() => return Ok(file),
             file => Box::new(file),
-        },
+        }
     };
     let mut copy = temporary_file()?;
     match io::copy(&mut source.take(PAYLOAD_BYTES_MAX + 1), &mut copy)? {
@@ -510,7 +511,7 @@ impl Publisher<'_> {
         };
         let record = ProducerRecord {
             key,
-            value: Some(value).filter(|it| !(arguments.tombstone && it.is_empty())),
+            value: Some(value).filter(|value| !(arguments.tombstone && value.is_empty())),
             deliver_at_ms: arguments.deliver_at_ms(),
             ..self.template
         };

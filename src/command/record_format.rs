@@ -146,7 +146,9 @@ impl RecordFormat {
                 Part::Key(encoding) => encoding.write(out, record.key)?,
                 Part::KeySize => write!(out, "{}", size(record.key))?,
                 Part::Value(encoding) => match record.spool {
-                    Some(spool) => spool.for_each_chunk(|it| encoding.write(out, Some(it)))?,
+                    Some(spool) => {
+                        spool.for_each_chunk(|chunk| encoding.write(out, Some(chunk)))?
+                    }
                     None if record.value.is_none() => out.write_all(self.null.as_bytes())?,
                     None => encoding.write(out, record.value)?,
                 },

@@ -118,9 +118,10 @@ impl Spool {
                 rest,
             )))
         })?;
-        match pending.is_empty() {
-            true => Ok(()),
-            false => Err(io::ErrorKind::InvalidData.into()),
+        if pending.is_empty() {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::InvalidData.into())
         }
     }
 }

@@ -132,7 +132,7 @@ pub fn run(command: &StoreCommand, output: &Output) -> Result<(), Failure> {
                         cell(plain_text(&topic["cluster_id"]) + own),
                     ]
                 };
-                let readable = topics.iter().filter(|it| it["error"].is_null());
+                let readable = topics.iter().filter(|topic| topic["error"].is_null());
                 Table::new(
                     ["TOPIC", "PARTITIONS", "SIZE", "UPDATED", "ID", "CLUSTER"],
                     readable.map(row),
@@ -150,15 +150,15 @@ fn check(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
         body,
         output,
     )?;
-    output.result(&summary, |it| {
+    output.result(&summary, |summary| {
         let (objects, size, orphans) = (
-            counted(it.objects, "object"),
-            size_text(it.bytes),
-            counted(it.orphans, "orphan"),
+            counted(summary.objects, "object"),
+            size_text(summary.bytes),
+            counted(summary.orphans, "orphan"),
         );
         format!(
             "checked {objects} ({size}): {} missing, {} corrupt, {orphans}",
-            it.missing, it.corrupt
+            summary.missing, summary.corrupt
         )
     })?;
     match summary.missing + summary.corrupt {
@@ -204,32 +204,33 @@ fn restore(arguments: &RestoreArguments, output: &Output) -> Result<(), Failure>
         "accept_loss": arguments.accept_loss,
     });
     let summary = run_steps(&brokers, "/v1/store:restore", body, output)?;
-    output.result(&summary, |it| {
+    output.result(&summary, |summary| {
         format!(
             "restored topic {tenant}/{name} from {} ({})",
-            counted(it.objects, "object"),
-            size_text(it.bytes)
+            counted(summary.objects, "object"),
+            size_text(summary.bytes)
         )
     })
 }
 
 fn stored_topics(brokers: &HttpBrokers, output: &Output) -> Result<Vec<Value>, Failure> {
     let topics = brokers.pages("/v1/store/topics", Value::Null, "topics", usize::MAX)?;
-    let errors = topics.iter().filter_map(|it| it["error"].as_str());
+    let errors = topics.iter().filter_map(|topic| topic["error"].as_str());
     errors.for_each(|error| output.note(&format!("a topic cannot be restored: {error}")));
     Ok(topics)
 }
 
 fn find_source(mut topics: Vec<Value>, arguments: &RestoreArguments) -> Result<Value, Failure> {
     let wanted = arguments.topic.as_str();
-    topics.retain(|it| {
+    topics.retain(|topic| {
         let is_in_cluster = match &arguments.cluster {
-            Some(cluster) => it["cluster_id"] == *cluster,
-            None => it["is_own_cluster"] == false,
+            Some(cluster) => topic["cluster_id"] == *cluster,
+            None => topic["is_own_cluster"] == false,
         };
-        let is_named =
-            it["name"] == wanted || it["topic_id"] == wanted || qualified_name(it) == wanted;
-        is_in_cluster && is_named && it["error"].is_null()
+        let is_named = topic["name"] == wanted
+            || topic["topic_id"] == wanted
+            || qualified_name(topic) == wanted;
+        is_in_cluster && is_named && topic["error"].is_null()
     });
     match topics.len() {
         0 => Err(Failure::new(format!(
@@ -275,7 +276,7 @@ fn run_steps(
         }
         for finding in &step.findings {
             let [kind, path, detail] =
-                ["kind", "path", "detail"].map(|it| plain_text(&finding[it]));
+                ["kind", "path", "detail"].map(|field| plain_text(&finding[field]));
             *match kind.as_str() {
                 "orphan" => &mut summary.orphans,
                 "missing" => &mut summary.missing,
@@ -283,7 +284,7 @@ fn run_steps(
             } += 1;
             let topic = finding["topic"]
                 .as_str()
-                .map(|it| format!(" of topic {it}"))
+                .map(|topic| format!(" of topic {topic}"))
                 .unwrap_or_default();
             bar.suspend(|| output.result(finding, |_| format!("{kind}: {path}{topic}: {detail}")))?;
         }

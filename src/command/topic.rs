@@ -283,9 +283,10 @@ async fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Fail
             Err(error) => errors.push(error.to_string()),
         }
     }
-    match errors.is_empty() {
-        true => printed,
-        false => Err(Failure::new(errors.join("; "))),
+    if errors.is_empty() {
+        printed
+    } else {
+        Err(Failure::new(errors.join("; ")))
     }
 }
 
@@ -325,9 +326,10 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     };
     let offsets = list(Isolation::ReadUncommitted).await?;
     // In this order, a publish between the two requests does not look like an open transaction.
-    let stable_offsets = match offsets.is_empty() {
-        true => Vec::new(),
-        false => list(Isolation::ReadCommitted).await?,
+    let stable_offsets = if offsets.is_empty() {
+        Vec::new()
+    } else {
+        list(Isolation::ReadCommitted).await?
     };
     let settings = match client.topic_settings(name).await {
         Err(ClientError::Rejected {
@@ -356,7 +358,9 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         let kafka_offsets = offsets.iter().find(|entry| entry.partition == *partition);
         let mut states = http_topic.partition_states.iter().filter(|_| is_same_topic);
         let state = states.find(|entry| entry.partition == *partition);
-        let stable = stable_offsets.iter().find(|it| it.partition == *partition);
+        let stable = stable_offsets
+            .iter()
+            .find(|offset| offset.partition == *partition);
         let stable = stable
             .zip(kafka_offsets)
             .map(|(a, b)| a.latest.min(b.latest));
@@ -389,7 +393,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         id: topic.id.to_string(),
         partitions: partitions.collect(),
         cutovers: (http_topic.slots.iter().filter(|_| is_same_topic))
-            .flat_map(|it| it.cutovers.clone())
+            .flat_map(|slots| slots.cutovers.clone())
             .collect(),
         placement: http_topic.placement.clone().filter(|_| is_same_topic),
         settings: settings
@@ -414,9 +418,10 @@ fn format_description(description: &TopicDescription) -> String {
             optional_cell(entry.earliest),
             optional_cell(entry.latest),
             cell(comma_separated(&entry.replicas)),
-            match entry.in_sync_replicas.len() < entry.replicas.len() {
-                true => in_sync.with_severity(Severity::Warning),
-                false => in_sync,
+            if entry.in_sync_replicas.len() < entry.replicas.len() {
+                in_sync.with_severity(Severity::Warning)
+            } else {
+                in_sync
             },
         ]
     });
@@ -503,7 +508,10 @@ fn format_description(description: &TopicDescription) -> String {
         description.topic, description.id
     );
     for entry in &description.partitions {
-        if let Some(offset) = entry.last_stable.filter(|it| Some(*it) < entry.latest) {
+        if let Some(offset) = entry
+            .last_stable
+            .filter(|offset| Some(*offset) < entry.latest)
+        {
             text += &format!(
                 "\npartition {} has an open transaction; its last stable offset is {offset}",
                 entry.partition
@@ -517,13 +525,17 @@ fn format_description(description: &TopicDescription) -> String {
     {
         text += &format!("\n\n{replicas}");
     }
-    if description.partitions.iter().any(|it| it.remote.is_some()) {
+    if description
+        .partitions
+        .iter()
+        .any(|partition| partition.remote.is_some())
+    {
         text += &format!("\n\n{tiers}");
     }
     if description
         .partitions
         .iter()
-        .any(|it| it.compaction.is_some())
+        .any(|partition| partition.compaction.is_some())
     {
         text += &format!("\n\n{compaction}");
     }
@@ -531,11 +543,16 @@ fn format_description(description: &TopicDescription) -> String {
         text += &format!("\n\n{hot_keys}");
     }
     if !description.cutovers.is_empty() {
-        let rows = description.cutovers.iter().map(|it| {
-            let offset = it
+        let rows = description.cutovers.iter().map(|cutover| {
+            let offset = cutover
                 .offset
                 .map_or(cell("paused").with_severity(Severity::Warning), cell);
-            [cell(it.partition), cell(it.epoch), cell(it.source), offset]
+            [
+                cell(cutover.partition),
+                cell(cutover.epoch),
+                cell(cutover.source),
+                offset,
+            ]
         });
         let columns = ["PARTITION", "SLOT EPOCH", "SOURCE", "CUTOVER OFFSET"];
         text += &format!("\n\n{}", Table::new(columns, rows));

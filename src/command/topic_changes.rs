@@ -102,7 +102,7 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
         let mut client = arguments.bootstrap.connect().await?;
         let table = client.topic(topic).await?.slot_table.as_ref();
         for key in &arguments.move_keys {
-            let slot = table.and_then(|it| it.slot_of(key.as_bytes()));
+            let slot = table.and_then(|table| table.slot_of(key.as_bytes()));
             moved_slots.push(slot.ok_or_else(|| {
                 Failure::new(format!("--move-key requires corelog.partitioner=routed, which topic {topic} does not have"))
             })?);

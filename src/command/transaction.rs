@@ -82,7 +82,7 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
     let mut client = arguments.bootstrap.connect().await?;
     if arguments.topic.is_none() && !arguments.hanging {
         let rows = Vec::from_iter(client.transactions().await?.iter().map(
-            |it| json!({ "transactional_id": it.id, "state": it.state, "producer_id": it.producer_id }),
+            |transaction| json!({ "transactional_id": transaction.id, "state": transaction.state, "producer_id": transaction.producer_id }),
         ));
         return output.list(&rows, |rows| {
             Table::of_fields(["transactional_id", "state", "producer_id"], rows)
@@ -93,7 +93,7 @@ async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure>
         let open = client.open_transactions(&topic).await?;
         let shown = open
             .iter()
-            .filter(|it| !arguments.hanging || it.id.is_none());
+            .filter(|transaction| !arguments.hanging || transaction.id.is_none());
         rows.extend(shown.map(open_row));
     }
     output.list(&rows, |rows| {
@@ -134,8 +134,9 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     let mut client = arguments.bootstrap.connect().await?;
     let described = client.describe_transaction(&arguments.id).await?;
     let partitions = described.partitions.iter();
-    let partitions =
-        Vec::from_iter(partitions.map(|it| json!({ "topic": it.0, "partition": it.1 })));
+    let partitions = Vec::from_iter(
+        partitions.map(|partition| json!({ "topic": partition.0, "partition": partition.1 })),
+    );
     let row = json!({
         "transactional_id": described.id,
         "state": described.state,
@@ -188,7 +189,9 @@ async fn abort(arguments: &AbortArguments, output: &Output) -> Result<(), Failur
     let offset = arguments.first_offset.unwrap_or_default();
     let name = format!("offset {offset} of {topic}/{partition}");
     let mut open = client.open_transactions(topic).await?.into_iter();
-    let Some(open) = open.find(|it| (it.partition, it.first_offset) == (partition, offset)) else {
+    let Some(open) = open.find(|transaction| {
+        (transaction.partition, transaction.first_offset) == (partition, offset)
+    }) else {
         return Err(Failure::new(format!(
             "no open transaction starts at {name}; see `corelog transaction list --topic {topic}`"
         )));

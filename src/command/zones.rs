@@ -98,12 +98,13 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         while !stop.is_requested() {
             for (BrokerInfo { id, zone, .. }, restart_command) in cluster.take_exited()? {
                 let (running, total) = cluster.count_running();
-                let impact = match running * 2 > total {
-                    true => String::from("the remaining brokers are still serving"),
-                    false => format!(
+                let impact = if running * 2 > total {
+                    String::from("the remaining brokers are still serving")
+                } else {
+                    format!(
                         "with {running} of {total} brokers running, publishing is unavailable \
                          until a majority is restored"
-                    ),
+                    )
                 };
                 output.note(&format!(
                     "broker {id} (zone {zone}) exited; {impact}. To restart it, run this in another terminal (and stop it there when done):\n  {restart_command}"

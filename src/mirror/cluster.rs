@@ -107,10 +107,15 @@ impl Topic {
             &described.error_message,
         )?;
         let settings = described.settings.iter();
-        let settings = BTreeMap::from_iter(
-            settings.map(|it| (it.name.to_string(), (it.value.to_string(), it.is_default))),
-        );
-        let source = settings.get(SOURCE_SETTING).and_then(|it| parse_hex(&it.0));
+        let settings = BTreeMap::from_iter(settings.map(|setting| {
+            (
+                setting.name.to_string(),
+                (setting.value.to_string(), setting.is_default),
+            )
+        }));
+        let source = settings
+            .get(SOURCE_SETTING)
+            .and_then(|setting| parse_hex(&setting.0));
         let partitions = (0..).zip(described.partitions).map(|(index, log)| {
             let leader = metadata.broker(metadata.leader(name, index)?)?.host_port();
             log.error_code
@@ -211,10 +216,14 @@ impl Cluster {
     /// Describes the selected topics, except the mirror's own.
     pub(super) async fn describe(&self, selection: &Selection) -> Result<Topics, Failure> {
         let metadata = self.metadata(None).await?;
-        let topics = metadata.topics().iter().filter(|it| !it.1.is_internal);
+        let topics = metadata
+            .topics()
+            .iter()
+            .filter(|topic| !topic.1.is_internal);
         // An operator also sees the topics of other tenants, as TENANT/TOPIC.
-        let names = (topics.map(|it| it.0.as_str()))
-            .filter(|it| selection.contains(it) && !it.contains('/') && *it != PROMOTIONS_TOPIC);
+        let names = (topics.map(|topic| topic.0.as_str())).filter(|name| {
+            selection.contains(name) && !name.contains('/') && *name != PROMOTIONS_TOPIC
+        });
         self.describe_named(&Vec::from_iter(names), &metadata).await
     }
 
@@ -241,9 +250,10 @@ impl Cluster {
             }
         }
         let topics = topics.into_iter();
-        let topics = topics.filter(|it| it.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        let topics =
+            topics.filter(|topic| topic.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         Ok(topics
-            .map(|it| (it.name.to_string(), Topic::new(it, metadata)))
+            .map(|topic| (topic.name.to_string(), Topic::new(topic, metadata)))
             .collect())
     }
 
@@ -266,7 +276,7 @@ impl Cluster {
         action: impl AsyncFnOnce(&mut BrokerConnection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let idle = self.idle.borrow_mut().get_mut(address).and_then(|idle| {
-            idle.retain(|it| it.1.elapsed() < IDLE_TIME_MAX);
+            idle.retain(|connection| connection.1.elapsed() < IDLE_TIME_MAX);
             idle.pop()
         });
         let mut connection = match idle {
@@ -292,8 +302,10 @@ impl Cluster {
         address: &str,
         request: &Q,
     ) -> Result<Q::Response, Failure> {
-        self.with_connection(address, async |it| Ok(it.call(request, TIMEOUT_MS).await?))
-            .await
+        self.with_connection(address, async |connection| {
+            Ok(connection.call(request, TIMEOUT_MS).await?)
+        })
+        .await
     }
 
     /// Sends requests to one broker without waiting for each response.
@@ -346,7 +358,10 @@ impl Cluster {
         for read in reads {
             names.insert(read.topic_id, &read.key.0);
             let topics = requests.entry(&read.leader).or_default();
-            if topics.last().is_none_or(|it| it.topic_id != read.topic_id) {
+            if topics
+                .last()
+                .is_none_or(|topic| topic.topic_id != read.topic_id)
+            {
                 topics.push(FetchTopic {
                     topic_id: read.topic_id,
                     ..FetchTopic::default()
@@ -370,7 +385,9 @@ impl Cluster {
                 topics,
                 ..FetchRequest::default()
             };
-            let call = async |it: &mut BrokerConnection| Ok(it.call(&request, timeout_ms).await?);
+            let call = async |connection: &mut BrokerConnection| {
+                Ok(connection.call(&request, timeout_ms).await?)
+            };
             let response = self.with_connection(leader, call).await?;
             check(|| "fetching".into(), response.error_code, &None)?;
             Ok::<_, Failure>(response.responses)
@@ -379,7 +396,10 @@ impl Cluster {
         for topic in try_join_all(calls).await?.into_iter().flatten() {
             if let Some(&name) = names.get(&topic.topic_id) {
                 let partitions = topic.partitions.into_iter();
-                fetched.extend(partitions.map(|it| ((name.clone(), it.partition_index), it)));
+                fetched.extend(
+                    partitions
+                        .map(|partition| ((name.clone(), partition.partition_index), partition)),
+                );
             }
         }
         Ok(fetched)
@@ -404,7 +424,7 @@ impl Cluster {
                     samples.insert(read.key.clone(), summarize(read, data));
                     false
                 }
-                data => data.is_some_and(|it| it.error_code.is_none()),
+                data => data.is_some_and(|data| data.error_code.is_none()),
             });
             if reads.len() == count {
                 return Ok(samples);

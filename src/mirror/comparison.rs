@@ -44,11 +44,12 @@ pub async fn compare(
                     let start = original.log_start_offset.max(copy.log_start_offset);
                     let end = original.high_watermark.min(copy.high_watermark);
                     searches.push((key.clone(), start..end, end));
-                    match copy.high_watermark > end {
-                        true => Outcome::Diverged { from_offset: end },
-                        false => Outcome::Prefix {
+                    if copy.high_watermark > end {
+                        Outcome::Diverged { from_offset: end }
+                    } else {
+                        Outcome::Prefix {
                             deleted: start - original.log_start_offset,
-                        },
+                        }
                     }
                 }
                 // A partition that the source lacks cannot be removed, even if it is empty.
@@ -78,8 +79,16 @@ pub async fn compare(
             }))
         };
         let (originals, copies) = tokio::try_join!(
-            source.sample(reads(|it| &it.source), Isolation::Committed, fingerprints),
-            target.sample(reads(|it| &it.target), Isolation::Committed, fingerprints),
+            source.sample(
+                reads(|pair| &pair.source),
+                Isolation::Committed,
+                fingerprints
+            ),
+            target.sample(
+                reads(|pair| &pair.target),
+                Isolation::Committed,
+                fingerprints
+            ),
         )?;
         searches.retain(|(key, common, _)| {
             let (Some(Some((original, original_end))), Some(Some((copy, copy_end)))) =
@@ -93,14 +102,19 @@ pub async fn compare(
             let (pair, end) = (&pairs[&key.0], common.end.min(*original_end).min(*copy_end));
             let is_compacted =
                 has_policy(&pair.source, "compact") || has_policy(&pair.target, "compact");
-            let offsets = original.keys().chain(copy.keys()).filter(|it| **it < end);
+            let offsets = original
+                .keys()
+                .chain(copy.keys())
+                .filter(|offset| **offset < end);
             let last = offsets
-                .filter(|it| !is_compacted || (original.contains_key(it) && copy.contains_key(it)))
+                .filter(|offset| {
+                    !is_compacted || (original.contains_key(offset) && copy.contains_key(offset))
+                })
                 .max();
-            if last.is_some_and(|it| original.get(it) != copy.get(it)) {
+            if last.is_some_and(|offset| original.get(offset) != copy.get(offset)) {
                 // The first offset that differs is unknown.
-                let log = pair.target.partition(key.1).map(|it| &it.log);
-                let from_offset = log.map_or(0, |it| it.log_start_offset);
+                let log = pair.target.partition(key.1).map(|partition| &partition.log);
+                let from_offset = log.map_or(0, |log| log.log_start_offset);
                 outcomes.insert(key.clone(), Outcome::Diverged { from_offset });
             }
             last.is_none()
@@ -124,13 +138,13 @@ fn fingerprints(
 }
 
 fn has_policy(topic: &Topic, policy: &str) -> bool {
-    (topic.settings.get("cleanup.policy")).is_some_and(|it| it.0.contains(policy))
+    (topic.settings.get("cleanup.policy")).is_some_and(|setting| setting.0.contains(policy))
 }
 
 /// The value of a retention setting, or `None` if it is unlimited.
 fn retention(topic: &Topic, setting: &str) -> Option<i64> {
     let value = topic.settings.get(setting)?.0.parse().ok();
-    value.filter(|it| *it >= 0)
+    value.filter(|limit| *limit >= 0)
 }
 
 /// Retention can run earlier in the target, so records that are older than the source's `retention.ms` do not count as deleted.
@@ -148,7 +162,8 @@ async fn subtract_expired(
             && *deleted > 0
             && has_policy(topic, "delete")
             && let Some(retention_ms) = retention(topic, "retention.ms")
-            && retention(copy, "retention.ms").is_none_or(|it| it >= retention_ms)
+            && retention(copy, "retention.ms")
+                .is_none_or(|copy_retention_ms| copy_retention_ms >= retention_ms)
             && retention(copy, "retention.bytes").is_none()
             && let Some(partition) = topic.partition(*index)
         {
@@ -170,10 +185,13 @@ async fn subtract_expired(
     for (leader, (counts, requests)) in leaders {
         let responses = source.call_all(leader, &requests).await?;
         for ((deleted, start), response) in counts.into_iter().zip(responses) {
-            let found = response.topics.iter().find_map(|it| it.partitions.first());
+            let found = response
+                .topics
+                .iter()
+                .find_map(|topic| topic.partitions.first());
             match found
-                .filter(|it| it.error_code.is_none())
-                .map(|it| it.offset)
+                .filter(|partition| partition.error_code.is_none())
+                .map(|partition| partition.offset)
             {
                 Some(offset @ 0..) => *deleted = (*deleted - (offset - start)).max(0),
                 // All records have expired.

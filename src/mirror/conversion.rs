@@ -50,7 +50,9 @@ impl Fetched {
     /// If a batch is corrupt.
     pub fn new(data: &FetchPartitionData) -> Result<Self, Failure> {
         let aborted = data.aborted_transactions.iter().flatten();
-        let mut visibility = Visibility::new(aborted.map(|it| (it.producer_id, it.first_offset)));
+        let mut visibility = Visibility::new(
+            aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)),
+        );
         let mut fetched = Self::default();
         for batch in corelog_batch::batches(data.records.to_bytes()) {
             let (_, batch) = batch.map_err(invalid)?;
@@ -90,7 +92,11 @@ impl Fetched {
         offset: i64,
         mut visit: impl FnMut(&BatchHeader, &RecordRef<'_>) -> bool,
     ) -> Result<(), Failure> {
-        for (header, batch) in self.visible.iter().filter(|it| it.0.next_offset() > offset) {
+        for (header, batch) in self
+            .visible
+            .iter()
+            .filter(|batch| batch.0.next_offset() > offset)
+        {
             let body = decompress(batch)?;
             for record in record_refs(header, &body) {
                 let record = record.map_err(invalid)?;
@@ -116,7 +122,10 @@ impl Fingerprint {
         use std::hash::{DefaultHasher, Hash, Hasher};
         let mut hasher = DefaultHasher::new();
         let payload = PayloadRef::from_headers(record.headers.clone());
-        let value = payload.as_ref().map(|it| &it.sha256[..]).or(record.value);
+        let value = payload
+            .as_ref()
+            .map(|payload| &payload.sha256[..])
+            .or(record.value);
         (record.key, value).hash(&mut hasher);
         Self {
             offset: record.offset(header),
@@ -230,16 +239,18 @@ impl Converter {
             self.finish(header, full)?;
             let id = needs_id(&record)
                 .then(|| derived_message_id(&self.source_id, self.partition, offset as u64));
-            let object = copy.as_ref().map(|it| it.1.as_bytes());
-            let headers = record.headers.clone().map(|it| HeaderRef {
-                key: it.key,
-                value: object.filter(|_| it.key == OBJECT.as_bytes()).or(it.value),
+            let object = copy.as_ref().map(|copy| copy.1.as_bytes());
+            let headers = record.headers.clone().map(|header| HeaderRef {
+                key: header.key,
+                value: object
+                    .filter(|_| header.key == OBJECT.as_bytes())
+                    .or(header.value),
             });
             let id = id.as_ref().map(|id| HeaderRef {
                 key: MESSAGE_ID.as_bytes(),
                 value: Some(id.as_bytes()),
             });
-            let value = copy.as_ref().map(|it| it.0.as_bytes()).or(record.value);
+            let value = copy.as_ref().map(|copy| copy.0.as_bytes()).or(record.value);
             let timestamp_ms = record.timestamp_ms(header).max(NO_TIMESTAMP);
             let headers = headers::without_repeats(headers.chain(id));
             let packed = if is_near_limit {
@@ -333,16 +344,22 @@ mod tests {
             assert_eq!((header.base_offset, header.producer_id), (end, -1));
             end = header.next_offset();
             let body = corelog_batch::decompress(batch, 1 << 20).unwrap();
-            found.extend(record_refs(&header, &body).map(Result::unwrap).map(|it| {
-                let id = corelog_batch::headers::last(it.headers.clone(), MESSAGE_ID).unwrap();
-                assert_eq!(headers::check(it.headers.clone()), Ok(()));
-                let object = PayloadRef::from_headers(it.headers.clone()).map(|it| it.id);
-                (
-                    it.offset(&header),
-                    String::from_utf8(id.into()).unwrap(),
-                    object,
-                )
-            }));
+            found.extend(
+                record_refs(&header, &body)
+                    .map(Result::unwrap)
+                    .map(|record| {
+                        let id = corelog_batch::headers::last(record.headers.clone(), MESSAGE_ID)
+                            .unwrap();
+                        assert_eq!(headers::check(record.headers.clone()), Ok(()));
+                        let object = PayloadRef::from_headers(record.headers.clone())
+                            .map(|payload| payload.id);
+                        (
+                            record.offset(&header),
+                            String::from_utf8(id.into()).unwrap(),
+                            object,
+                        )
+                    }),
+            );
         }
         assert_eq!(end, converter.end);
         found
@@ -441,7 +458,7 @@ mod tests {
             assert!(converter.end <= 15);
             assert!(converter.push(&header, &batch, &copies).unwrap());
             converter.skip_to(5 * SPAN_MAX);
-            let expected = Vec::from_iter(all.iter().filter(|it| it.0 >= start).cloned());
+            let expected = Vec::from_iter(all.iter().filter(|record| record.0 >= start).cloned());
             assert_eq!(decode(&converter, start), expected);
         }
     }

@@ -59,7 +59,8 @@ pub async fn sync(mirror: &Mirror, copied: &mut Copied) -> Result<(), Failure> {
     let targets = mirror.target.describe(&mirror.scope.topics).await?;
     let plan = mirror.plan();
     let pairs = plan.pairs.iter();
-    let sources = pairs.map(|(name, it)| (name.as_str(), (&it.source, Role::Mirror(it.source.id))));
+    let sources =
+        pairs.map(|(name, pair)| (name.as_str(), (&pair.source, Role::Mirror(pair.source.id))));
     outcome.and(copy(mirror, groups, &sources.collect(), &targets, copied).await)?;
     mirror.metrics.on_groups_copied();
     Ok(())
@@ -101,7 +102,7 @@ pub async fn complete(mirror: &Mirror, names: &[String]) -> Result<(), Failure> 
     outcome?;
     for (name, group) in &groups {
         let mut topics = group.incomplete_topics.iter();
-        if let Some(topic) = topics.find(|it| sources.contains_key(it.as_str())) {
+        if let Some(topic) = topics.find(|topic| sources.contains_key(topic.as_str())) {
             return Err(Failure::new(format!(
                 "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with --exclude-group {name}"
             )));
@@ -135,7 +136,7 @@ async fn copy(
             }
         };
         let earlier = earlier.remove(&name);
-        let earlier = earlier.filter(|it| it.1.elapsed() < REFRESH_INTERVAL);
+        let earlier = earlier.filter(|snapshot| snapshot.1.elapsed() < REFRESH_INTERVAL);
         let (previous, since) = earlier.unwrap_or_else(|| (Group::default(), Instant::now()));
         if group.offsets.is_empty() && !(is_new && has_copy) {
             continue;
@@ -168,10 +169,12 @@ async fn read(
         let read = read_broker(mirror, &broker.host_port(), stable, &mut groups).await;
         outcome = outcome.and(read);
     }
-    let unread = expected.groups.into_iter().filter(|it| {
-        mirror.scope.groups.contains(&it.group_id) && !groups.contains_key(it.group_id.as_str())
+    let unread = expected.groups.into_iter().filter(|group| {
+        mirror.scope.groups.contains(&group.group_id)
+            && !groups.contains_key(group.group_id.as_str())
     });
-    let (configured, missing): (Vec<_>, Vec<_>) = unread.partition(|it| it.group_type.is_empty());
+    let (configured, missing): (Vec<_>, Vec<_>) =
+        unread.partition(|group| group.group_type.is_empty());
     if let Some(group) = missing.first() {
         outcome = outcome.and(Err(Failure::new(format!(
             "group {} was deleted or has moved to another broker while it was read",
@@ -179,7 +182,7 @@ async fn read(
         ))));
     }
     if outcome.is_ok() {
-        let names = Vec::from_iter(configured.into_iter().map(|it| it.group_id));
+        let names = Vec::from_iter(configured.into_iter().map(|group| group.group_id));
         outcome = read_configured(source, &names, &mut groups).await;
     }
     Ok((groups, outcome))
@@ -208,9 +211,9 @@ async fn read_configured(
 }
 
 fn settings_request<'a>(groups: impl Iterator<Item = &'a WireString>) -> DescribeConfigsRequest {
-    let resources = groups.map(|it| DescribeConfigsResource {
+    let resources = groups.map(|group| DescribeConfigsResource {
         resource_type: RESOURCE_GROUP,
-        resource_name: it.clone(),
+        resource_name: group.clone(),
         configuration_keys: None,
     });
     DescribeConfigsRequest {
@@ -220,12 +223,12 @@ fn settings_request<'a>(groups: impl Iterator<Item = &'a WireString>) -> Describ
 }
 
 fn explicit_settings(config: &DescribeConfigsResult) -> Settings {
-    Vec::from_iter(config.configs.iter().map(|it| {
-        let value = it
+    Vec::from_iter(config.configs.iter().map(|setting| {
+        let value = setting
             .value
             .as_ref()
-            .filter(|_| it.config_source != SOURCE_DEFAULT);
-        (it.name.to_string(), value.map(ToString::to_string))
+            .filter(|_| setting.config_source != SOURCE_DEFAULT);
+        (setting.name.to_string(), value.map(ToString::to_string))
     }))
 }
 
@@ -241,14 +244,14 @@ async fn read_broker(
     let mut outcome = check(|| "listing groups".into(), listed.error_code, &None);
     listed
         .groups
-        .retain(|it| mirror.scope.groups.contains(&it.group_id));
+        .retain(|group| mirror.scope.groups.contains(&group.group_id));
     if listed.groups.is_empty() {
         return outcome;
     }
-    let request = settings_request(listed.groups.iter().map(|it| &it.group_id));
+    let request = settings_request(listed.groups.iter().map(|group| &group.group_id));
     let configs = source.call(address, &request).await?.results.into_iter();
     let (share, consumer): (Vec<_>, Vec<_>) = (listed.groups.into_iter().zip(configs))
-        .partition(|it| it.0.group_type.eq_ignore_ascii_case("share"));
+        .partition(|group| group.0.group_type.eq_ignore_ascii_case("share"));
 
     // The partitions are named, because a request for all of them omits one whose first offset is still pending.
     let checked = if stable.is_empty() {
@@ -257,8 +260,8 @@ async fn read_broker(
         consumer.as_slice()
     };
     for checked in checked.chunks(STABLE_GROUPS_MAX) {
-        let requests = Vec::from_iter(checked.iter().map(|it| OffsetFetchRequest {
-            group_id: it.0.group_id.clone(),
+        let requests = Vec::from_iter(checked.iter().map(|group| OffsetFetchRequest {
+            group_id: group.0.group_id.clone(),
             topics: Some(stable.to_vec()),
             require_stable: true,
             ..OffsetFetchRequest::default()
@@ -268,9 +271,9 @@ async fn read_broker(
             .zip(source.call_all(address, &requests).await?)
         {
             let name = request.group_id.as_str();
-            let partitions = response.topics.iter().flat_map(|it| &it.partitions);
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             for code in partitions
-                .map(|it| it.error_code)
+                .map(|partition| partition.error_code)
                 .chain([response.error_code])
             {
                 if code == ErrorCode::UNSTABLE_OFFSET_COMMIT {
@@ -282,8 +285,8 @@ async fn read_broker(
             }
         }
     }
-    let requests = Vec::from_iter(consumer.iter().map(|it| OffsetFetchRequest {
-        group_id: it.0.group_id.clone(),
+    let requests = Vec::from_iter(consumer.iter().map(|group| OffsetFetchRequest {
+        group_id: group.0.group_id.clone(),
         topics: None,
         ..OffsetFetchRequest::default()
     }));
@@ -295,17 +298,20 @@ async fn read_broker(
                 .offsets
                 .entry((topic.name.to_string(), Uuid::ZERO))
                 .or_default();
-            for it in topic.partitions {
-                codes.push(it.error_code);
-                let metadata = it.metadata.as_deref().unwrap_or_default().to_owned();
-                offsets.insert(it.partition_index, (it.committed_offset, metadata));
+            for partition in topic.partitions {
+                codes.push(partition.error_code);
+                let metadata = partition.metadata.as_deref().unwrap_or_default().to_owned();
+                offsets.insert(
+                    partition.partition_index,
+                    (partition.committed_offset, metadata),
+                );
             }
         }
         positions.push((codes, group));
     }
-    let requests = Vec::from_iter(share.iter().map(|it| DescribeShareGroupOffsetsRequest {
+    let requests = Vec::from_iter(share.iter().map(|group| DescribeShareGroupOffsetsRequest {
         groups: vec![DescribeShareOffsetsGroup {
-            group_id: it.0.group_id.clone(),
+            group_id: group.0.group_id.clone(),
             topics: None,
         }],
     }));
@@ -316,13 +322,20 @@ async fn read_broker(
         for topic in described.topics {
             let key = (topic.topic_name.to_string(), Uuid::ZERO);
             let offsets = group.offsets.entry(key).or_default();
-            for it in topic.partitions.into_iter().filter(|it| !it.is_shadow) {
-                codes.push(it.error_code);
-                group.has_pending_dead_letters |= it.has_pending_dead_letters;
-                if it.has_deleted_messages {
+            for partition in topic
+                .partitions
+                .into_iter()
+                .filter(|partition| !partition.is_shadow)
+            {
+                codes.push(partition.error_code);
+                group.has_pending_dead_letters |= partition.has_pending_dead_letters;
+                if partition.has_deleted_messages {
                     group.incomplete_topics.insert(topic.topic_name.to_string());
                 }
-                offsets.insert(it.partition_index, (it.start_offset, String::new()));
+                offsets.insert(
+                    partition.partition_index,
+                    (partition.start_offset, String::new()),
+                );
             }
         }
         positions.push((codes, group));
@@ -332,7 +345,7 @@ async fn read_broker(
     for ((listed, config), (codes, mut group)) in listed.zip(positions) {
         let name = listed.group_id.to_string();
         let mut codes = codes.into_iter().chain([config.error_code]);
-        if let Some(code) = codes.find(|it| *it != ErrorCode::NONE) {
+        if let Some(code) = codes.find(|code| *code != ErrorCode::NONE) {
             outcome = outcome.and(check(|| format!("reading group {name}"), code, &None));
             continue;
         }
@@ -349,7 +362,7 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
         else {
             continue;
         };
-        let target = target.as_ref().map_err(|it| it.message.clone())?;
+        let target = target.as_ref().map_err(|failure| failure.message.clone())?;
         // A share group has -1 for a partition without state. In a consumer group, a negative offset is a commit.
         offsets.retain(|index, (offset, _)| {
             (*offset >= 0 || !group.is_share) && (*index as usize) < target.partitions.len()
@@ -399,10 +412,11 @@ async fn write(
     sources: &Sources<'_>,
 ) -> Result<(), Failure> {
     let mut outcome = Ok(());
-    let has_settings = |group: &Group| group.settings.iter().any(|it| it.1.is_some());
+    let has_settings = |group: &Group| group.settings.iter().any(|setting| setting.1.is_some());
     if group.settings != previous.settings && (has_settings(group) || has_settings(previous)) {
         let settings = group.settings.iter();
-        let settings = Vec::from_iter(settings.map(|it| (it.0.as_str(), it.1.as_deref())));
+        let settings =
+            Vec::from_iter(settings.map(|setting| (setting.0.as_str(), setting.1.as_deref())));
         outcome = target
             .client()
             .await
@@ -412,8 +426,9 @@ async fn write(
     let (mut commits, mut resets) = (Vec::new(), Vec::new());
     for (key, offsets) in &group.offsets {
         let previous = previous.offsets.get(key);
-        let is_changed =
-            |it: &(&i32, &(i64, String))| previous.and_then(|old| old.get(it.0)) != Some(it.1);
+        let is_changed = |position: &(&i32, &(i64, String))| {
+            previous.and_then(|old| old.get(position.0)) != Some(position.1)
+        };
         let changed = Vec::from_iter(offsets.iter().filter(is_changed));
         if changed.is_empty() {
             continue;
@@ -423,12 +438,13 @@ async fn write(
             _ => Uuid::ZERO.to_string(),
         };
         if group.is_share {
-            let partitions = changed
-                .into_iter()
-                .map(|(index, it)| AlterShareOffsetsPartition {
-                    partition_index: *index,
-                    start_offset: it.0,
-                });
+            let partitions =
+                changed
+                    .into_iter()
+                    .map(|(index, position)| AlterShareOffsetsPartition {
+                        partition_index: *index,
+                        start_offset: position.0,
+                    });
             resets.push(AlterShareOffsetsTopic {
                 topic_name: key.0.as_str().into(),
                 partitions: partitions.collect(),
@@ -436,14 +452,15 @@ async fn write(
             });
             continue;
         }
-        let partitions = changed
-            .into_iter()
-            .map(|(index, it)| OffsetCommitRequestPartition {
-                partition_index: *index,
-                committed_offset: it.0,
-                committed_metadata: Some(it.1.as_str().into()),
-                ..OffsetCommitRequestPartition::default()
-            });
+        let partitions =
+            changed
+                .into_iter()
+                .map(|(index, position)| OffsetCommitRequestPartition {
+                    partition_index: *index,
+                    committed_offset: position.0,
+                    committed_metadata: Some(position.1.as_str().into()),
+                    ..OffsetCommitRequestPartition::default()
+                });
         commits.push(OffsetCommitRequestTopic {
             name: key.0.as_str().into(),
             partitions: partitions.collect(),
@@ -479,8 +496,12 @@ async fn write(
             .call(&coordinator(target, name).await?, &request)
             .await?;
         check(operation, response.error_code, &response.error_message)?;
-        for it in response.responses.iter().flat_map(|it| &it.partitions) {
-            check(operation, it.error_code, &it.error_message)?;
+        for partition in response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+        {
+            check(operation, partition.error_code, &partition.error_message)?;
         }
     }
     Ok(outcome?)

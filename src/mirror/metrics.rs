@@ -108,7 +108,10 @@ impl Metrics {
 
     fn labels(&self, topic: &str) -> Labels {
         let observations = self.observations.borrow();
-        let is_labeled = observations.keys().take(TOPICS_MAX).any(|it| it == topic);
+        let is_labeled = observations
+            .keys()
+            .take(TOPICS_MAX)
+            .any(|name| name == topic);
         [(
             "topic",
             if is_labeled {
@@ -130,7 +133,7 @@ impl Metrics {
     }
 
     pub fn count_payloads(&self, topic: &str, copies: &Copies) {
-        let bytes = copies.values().map(|it| it.size).sum();
+        let bytes = copies.values().map(|payload| payload.size).sum();
         self.payload_bytes
             .get_or_create(&self.labels(topic))
             .inc_by(bytes);
@@ -158,18 +161,21 @@ impl Metrics {
                 .or_default();
             for (index, seen) in (0..).zip(&mut partitions) {
                 let status = status::compare(&pair.source, Some(&pair.target), index);
-                let last = seen.back().map(|it| it.0);
-                if let Some(offset) = status.source_offset.filter(|it| Some(*it) > last) {
+                let last = seen.back().map(|observation| observation.0);
+                if let Some(offset) = status.source_offset.filter(|offset| Some(*offset) > last) {
                     // Keeping the earlier time overestimates the lag.
                     let replaced = (seen.len() == OBSERVATIONS_MAX)
                         .then(|| seen.pop_back())
                         .flatten();
-                    seen.push_back((offset, replaced.map_or(now, |it| it.1)));
+                    seen.push_back((offset, replaced.map_or(now, |observation| observation.1)));
                 }
-                seen.retain(|it| Some(it.0) > status.target_offset);
+                seen.retain(|observation| Some(observation.0) > status.target_offset);
                 lag[0] += status.records.unwrap_or(0);
                 lag[1] += status.bytes.unwrap_or(0);
-                lag[2] = lag[2].max(seen.front().map_or(0, |it| (now - it.1).as_secs() as i64));
+                lag[2] = lag[2].max(
+                    seen.front()
+                        .map_or(0, |observation| (now - observation.1).as_secs() as i64),
+                );
             }
             self.observations
                 .borrow_mut()
@@ -213,11 +219,11 @@ mod tests {
         assert!(prometheus_client::encoding::text::encode(&mut text, &metrics.registry()).is_ok());
         let names = Vec::from_iter(
             text.lines()
-                .filter_map(|it| it.strip_prefix("# TYPE ")?.split(' ').next()),
+                .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()),
         );
         let reference = include_str!("../../docs/mirror.md");
         assert!(
-            !names.is_empty() && names.iter().all(|it| reference.contains(it)),
+            !names.is_empty() && names.iter().all(|name| reference.contains(name)),
             "{names:?}"
         );
     }

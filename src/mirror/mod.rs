@@ -138,8 +138,8 @@ impl Mirror {
     fn start_copiers(self: &Rc<Self>, copiers: &mut BTreeMap<String, JoinHandle<()>>) {
         copiers.retain(|_, task| !task.is_finished());
         let plan = self.plan();
-        let partitions = plan.pairs.values().flat_map(|it| &it.source.partitions);
-        for leader in partitions.flatten().map(|it| &it.leader) {
+        let partitions = plan.pairs.values().flat_map(|pair| &pair.source.partitions);
+        for leader in partitions.flatten().map(|partition| &partition.leader) {
             if !copiers.contains_key(leader) {
                 let copier = records::Copier::new(self.clone(), leader.clone());
                 copiers.insert(leader.clone(), tokio::task::spawn_local(copier.run()));
@@ -187,9 +187,9 @@ impl Mirror {
         self.problems.borrow_mut().retain(|subject, _| {
             subject
                 .strip_prefix("topic ")
-                .is_none_or(|it| match it.split_once(',') {
+                .is_none_or(|name| match name.split_once(',') {
                     Some((topic, _partition)) => pairs.contains_key(topic),
-                    None => names.contains(it),
+                    None => names.contains(name),
                 })
         });
         let round = self.plan().round + 1;
@@ -202,7 +202,7 @@ impl Mirror {
     /// Prints an error unless it is the same as the previous one of `subject`, and returns the value.
     fn track<T>(&self, subject: &str, result: Result<T, Failure>) -> Option<T> {
         let mut problems = self.problems.borrow_mut();
-        let message = result.as_ref().err().map(|it| it.message.clone());
+        let message = result.as_ref().err().map(|failure| failure.message.clone());
         let previous = match message.clone() {
             Some(message) => problems.insert(subject.to_owned(), message),
             None => problems.remove(subject),

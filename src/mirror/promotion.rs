@@ -46,7 +46,7 @@ impl Promotion {
         Self {
             topic: name.into(),
             generation: latest
-                .map_or(0, |it| it.generation + 1)
+                .map_or(0, |promotion| promotion.generation + 1)
                 .max(wall_ms().unsigned_abs()),
             promoted_id: promoted.to_string(),
             replaced_id: replaced.to_string(),
@@ -98,7 +98,7 @@ async fn settle(
     deadline: Instant,
 ) -> Result<(Topic, Vec<i64>), Failure> {
     retry(deadline, async || {
-        let topic = cluster.find(name).await?.filter(|it| it.role == role);
+        let topic = cluster.find(name).await?.filter(|topic| topic.role == role);
         let topic = topic.ok_or_else(|| changed(name))?;
         let settled = topic.settled_ends().map(|ends| (topic, ends));
         settled.ok_or_else(|| {
@@ -165,7 +165,7 @@ async fn history(cluster: &Cluster) -> Result<History, Failure> {
             .remove(&read.key);
         let fetched = Fetched::new(
             &data
-                .filter(|it| !it.records.is_empty())
+                .filter(|data| !data.records.is_empty())
                 .ok_or_else(unavailable)?,
         )?;
         fetched.visit(read.offset, |_, record| {
@@ -186,7 +186,7 @@ async fn history(cluster: &Cluster) -> Result<History, Failure> {
 /// Stores a promotion durably.
 async fn store(cluster: &Cluster, promotion: &Promotion, deadline: Instant) -> Result<(), Failure> {
     let invalid = |cause: String| Failure::new(format!("failed to encode the promotion: {cause}"));
-    let value = serde_json::to_vec(promotion).map_err(|it| invalid(it.to_string()))?;
+    let value = serde_json::to_vec(promotion).map_err(|error| invalid(error.to_string()))?;
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let appended = builder.append(
         wall_ms(),
@@ -196,7 +196,7 @@ async fn store(cluster: &Cluster, promotion: &Promotion, deadline: Instant) -> R
     );
     let batch = appended
         .and_then(|_| builder.build())
-        .map_err(|it| invalid(it.to_string()))?;
+        .map_err(|error| invalid(error.to_string()))?;
     let request = ProduceRequest {
         acks: -1,
         timeout_ms: 15_000,
@@ -213,15 +213,15 @@ async fn store(cluster: &Cluster, promotion: &Promotion, deadline: Instant) -> R
     retry(deadline, async || {
         create_history(cluster).await?;
         let topic = cluster.find(PROMOTIONS_TOPIC).await?;
-        let partition = topic.as_ref().and_then(|it| it.partition(0));
+        let partition = topic.as_ref().and_then(|topic| topic.partition(0));
         let partition = partition
             .ok_or_else(|| Failure::new(format!("topic {PROMOTIONS_TOPIC} has no leader")))?;
         let response = cluster.call(&partition.leader, &request).await?;
         let result = response
             .responses
             .iter()
-            .find_map(|it| it.partition_responses.first());
-        let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |it| it.error_code);
+            .find_map(|topic| topic.partition_responses.first());
+        let code = result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |result| result.error_code);
         check(|| format!("publishing to {PROMOTIONS_TOPIC}"), code, &None)
     })
     .await
@@ -283,11 +283,12 @@ async fn promote_topic(
         set_role(cluster, name, Role::Frozen, deadline).await?;
     } else if let Some(latest) = latest {
         // The topic was frozen by its own promotion, by a switchover, or by a failback to `latest.promoted_id`.
-        (promotion.replaced_id, promotion.offsets) =
-            match latest.promoted_id == promotion.promoted_id {
-                true => (latest.replaced_id, latest.offsets),
-                false => (latest.promoted_id, latest.offsets),
-            };
+        (promotion.replaced_id, promotion.offsets) = if latest.promoted_id == promotion.promoted_id
+        {
+            (latest.replaced_id, latest.offsets)
+        } else {
+            (latest.promoted_id, latest.offsets)
+        };
     }
     let (_, ends) = settle(cluster, name, Role::Frozen, deadline).await?;
     if promotion.offsets.is_empty() {
@@ -307,17 +308,17 @@ async fn reach_cutovers(cluster: &Cluster, name: &str, deadline: Instant) -> Res
     let (topic, _) = settle(cluster, name, Role::Frozen, deadline).await?;
     let appends = (0..)
         .zip(topic.partitions.into_iter().flatten())
-        .map(|(index, it)| {
-            let mut converted = Converter::new([0; 16], index, it.log.log_end_offset);
-            converted.skip_to(it.log.cutover_offset);
+        .map(|(index, partition)| {
+            let mut converted = Converter::new([0; 16], index, partition.log.log_end_offset);
+            converted.skip_to(partition.log.cutover_offset);
             Append {
                 key: (name.into(), index),
                 source_id: Uuid::ZERO,
-                leader: it.leader,
+                leader: partition.leader,
                 converted,
             }
         });
-    let appends = Vec::from_iter(appends.filter(|it| !it.converted.batches.is_empty()));
+    let appends = Vec::from_iter(appends.filter(|append| !append.converted.batches.is_empty()));
     append(cluster, &appends).await.into_iter().collect()
 }
 
@@ -376,8 +377,8 @@ async fn demote(
         let replacement = primary
             .zip(promotions.latest(&name)?)
             .filter(|(primary, promotion)| {
-                let is_newer = |it: &Promotion| {
-                    it.has_replaced(&topic, primary) && it.generation >= promotion.generation
+                let is_newer = |other: &Promotion| {
+                    other.has_replaced(&topic, primary) && other.generation >= promotion.generation
                 };
                 primary.role == Role::Primary
                     && promotion.has_replaced(primary, &topic)
@@ -422,8 +423,8 @@ async fn find_divergence(
     let mut source = successor.find(name).await?.ok_or_else(|| changed(name))?;
     source.partitions.truncate(promotion.offsets.len());
     for (partition, copied) in source.partitions.iter_mut().zip(&promotion.offsets) {
-        if let Some(it) = partition {
-            it.log.high_watermark = it.log.high_watermark.min(*copied);
+        if let Some(partition) = partition {
+            partition.log.high_watermark = partition.log.high_watermark.min(*copied);
         }
     }
     let pairs = BTreeMap::from([(name.clone(), Pair { source, target })]);
@@ -467,9 +468,9 @@ pub async fn switchover(
             ))
         };
         let (source, target) = (source?, targets.remove(&name).ok_or_else(missing)??);
-        let is_successor = promotions.latest(&name)?.is_some_and(|it| {
-            it.has_replaced(&target, &source)
-                || (target.role == Role::Frozen && it.replaced_id == source.id.to_string())
+        let is_successor = promotions.latest(&name)?.is_some_and(|promotion| {
+            promotion.has_replaced(&target, &source)
+                || (target.role == Role::Frozen && promotion.replaced_id == source.id.to_string())
         });
         let pair = Pair { source, target };
         match (pair.source.role, pair.target.role) {
@@ -529,11 +530,13 @@ pub async fn switchover(
         let deadline = Instant::now() + timeout;
         let mut exceptions = String::new();
         for (name, pair) in &pairs {
-            let restored =
-                match mirrored.contains(name) && promoted.iter().all(|it| it.topic != *name) {
-                    true => restore(mirror, name, pair, deadline).await,
-                    false => Err("is partly switched over; repeat the switchover".into()),
-                };
+            let restored = if mirrored.contains(name)
+                && promoted.iter().all(|promotion| promotion.topic != *name)
+            {
+                restore(mirror, name, pair, deadline).await
+            } else {
+                Err("is partly switched over; repeat the switchover".into())
+            };
             if let Err(state) = restored {
                 exceptions += &format!("\ntopic {name} {state}");
             }
@@ -547,12 +550,9 @@ pub async fn switchover(
     // The brokers of the target may not all have applied the promotions yet.
     retry(Instant::now() + timeout, async || {
         let outcomes = demote((target, source), &selection, false, timeout).await?;
-        match outcomes.iter().filter(|it| it.state == "mirror").count() == promoted.len() {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if outcomes.iter().filter(|outcome| outcome.state == "mirror").count() == promoted.len() { Ok(()) } else { Err(Failure::new(
                 "the target is promoted, but the source is not its mirror yet; run `corelog mirror failback` with the promoted cluster as --source",
-            )),
-        }
+            )) }
     })
     .await?;
     verify(
@@ -573,14 +573,14 @@ async fn restore(
     pair: &Pair,
     deadline: Instant,
 ) -> Result<(), String> {
-    let unknown = |it: Failure| {
+    let unknown = |failure: Failure| {
         format!(
             "may still be frozen ({}); repeat the switchover, or run `corelog mirror promote` on the source if the target is lost",
-            it.message
+            failure.message
         )
     };
     let target = retry(deadline, async || mirror.target.find(name).await).await;
-    match target.map_err(unknown)?.map(|it| it.role) {
+    match target.map_err(unknown)?.map(|topic| topic.role) {
         Some(Role::Primary) => Err(
             "stays frozen, because its mirror has been promoted; run `corelog mirror failback` with the promoted cluster as --source".into(),
         ),
@@ -602,7 +602,7 @@ async fn verify(
     // Only the outer error is retried.
     retry(deadline, async || {
         let (mut sources, mut targets) = mirror.describe().await?;
-        if let Some(name) = sources.keys().find(|it| !switched.contains(it)) {
+        if let Some(name) = sources.keys().find(|name| !switched.contains(name)) {
             return Ok(Err(Failure::new(format!(
                 "topic {name} was created during the switchover, and is still a primary in the source; repeat the switchover"
             ))));
@@ -641,16 +641,13 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
         let (source, ends) = settle(&mirror.source, name, Role::Frozen, deadline).await?;
         let role = Role::Mirror(source.id);
         retry(deadline, async || {
-            let Some(target) = mirror.target.find(name).await?.filter(|it| it.role == role) else {
+            let Some(target) = mirror.target.find(name).await?.filter(|topic| topic.role == role) else {
                 return Ok(Err(changed(name)));
             };
             let (source, has_ends) = (source.clone(), target.settled_ends().as_ref() == Some(&ends));
-            match has_ends && topics::has_same_partitions(&Pair { source, target }) {
-                true => Ok(Ok(())),
-                false => Err(Failure::new(format!(
+            if has_ends && topics::has_same_partitions(&Pair { source, target }) { Ok(Ok(())) } else { Err(Failure::new(format!(
                     "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
-                ))),
-            }
+                ))) }
         })
         .await??;
     }
@@ -659,7 +656,7 @@ async fn drain(mirror: &Mirror, names: &[String], deadline: Instant) -> Result<(
         let problems = mirror.problems.borrow().clone();
         if let Some(name) = names
             .iter()
-            .find(|it| problems.contains_key(&format!("topic {it}")))
+            .find(|name| problems.contains_key(&format!("topic {name}")))
         {
             return Err(Failure::new(format!(
                 "failed to copy the settings of topic {name}"

@@ -100,7 +100,7 @@ mod tests {
             for offset in std::mem::take(&mut sent) {
                 fetches += 1;
                 readahead.on_received();
-                let first = bases.partition_point(|it| *it <= offset) - 1;
+                let first = bases.partition_point(|base| *base <= offset) - 1;
                 let offsets = bases[first]..*bases.get(first + batches_per_fetch).unwrap_or(&end);
                 if offsets.start > position {
                     readahead.on_gap();

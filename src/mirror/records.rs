@@ -70,9 +70,11 @@ struct Progress {
 impl Progress {
     /// The first offset that is needed and that the source has not deleted.
     fn needed_offset(&self, plan: &Plan, (topic, index): &PartitionKey) -> i64 {
-        let source = (plan.pairs.get(topic)).and_then(|it| it.source.partition(*index));
-        let offset = self.unconfirmed.map_or(self.position, |it| it.offset);
-        offset.max(source.map_or(0, |it| it.log.log_start_offset))
+        let source = (plan.pairs.get(topic)).and_then(|pair| pair.source.partition(*index));
+        let offset = self
+            .unconfirmed
+            .map_or(self.position, |fingerprint| fingerprint.offset);
+        offset.max(source.map_or(0, |partition| partition.log.log_start_offset))
     }
 }
 
@@ -161,13 +163,13 @@ impl Copier {
                 let waiting = "waiting until the mirror has the partitioner of its source";
                 self.track::<()>(&key, Err(Failure::new(waiting)));
             }
-            for (it, result) in appends.iter().zip(appended) {
+            for (append, result) in appends.iter().zip(appended) {
                 if result.is_ok() {
-                    mirror.metrics.count(&it.key.0, &it.converted);
+                    mirror.metrics.count(&append.key.0, &append.converted);
                 } else {
-                    fetched.retain(|next| next.key != it.key);
+                    fetched.retain(|next| next.key != append.key);
                 }
-                self.track(&it.key, result);
+                self.track(&append.key, result);
             }
             appends = fetched;
         }
@@ -194,10 +196,11 @@ impl Copier {
                 || source.partitions.len() > target.partitions.len();
             has_slots && source.key_placement == target.key_placement
         };
-        for (name, pair) in plan.pairs.iter().filter(|it| is_ready(it.1)) {
+        for (name, pair) in plan.pairs.iter().filter(|pair| is_ready(pair.1)) {
             for index in 0..pair.source.partitions.len() as i32 {
                 let source = pair.source.partition(index);
-                let Some(source) = source.filter(|it| it.leader == self.leader) else {
+                let Some(source) = source.filter(|partition| partition.leader == self.leader)
+                else {
                     continue;
                 };
                 is_needed = true;
@@ -237,7 +240,7 @@ impl Copier {
                     source_id: pair.source.id,
                     target_id: pair.target.id,
                     is_compacted: (pair.source.settings.get("cleanup.policy"))
-                        .is_some_and(|it| it.0.contains("compact")),
+                        .is_some_and(|setting| setting.0.contains("compact")),
                     position: end,
                     unconfirmed: None,
                     has_payload_backlog: false,
@@ -272,7 +275,8 @@ impl Copier {
             let missing = || Err(Failure::new("failed to read the last record of the mirror"));
             match (sample.unwrap_or_else(missing), self.partitions.get_mut(key)) {
                 (Ok(sample), Some(progress)) => {
-                    progress.unconfirmed = sample.filter(|it| it.offset < progress.position);
+                    progress.unconfirmed =
+                        sample.filter(|fingerprint| fingerprint.offset < progress.position);
                     sample.is_none()
                 }
                 (result, _) => self.track(key, result).is_some(),
@@ -283,11 +287,13 @@ impl Copier {
 
     /// Sends the fetches for which the window has room. The lagging partitions take turns.
     fn send_fetches(&mut self, plan: &Plan) {
-        let has_shared = self.requests.iter().any(|it| it.is_shared);
+        let has_shared = self.requests.iter().any(|request| request.is_shared);
         while self.requests.len() < FETCHES_MAX + usize::from(has_shared) {
-            let lagging = self.partitions.iter().filter_map(|(key, it)| {
-                let offset = it.readahead.next_offset(it.needed_offset(plan, key))?;
-                Some((it.last_request, key, offset))
+            let lagging = self.partitions.iter().filter_map(|(key, progress)| {
+                let offset = progress
+                    .readahead
+                    .next_offset(progress.needed_offset(plan, key))?;
+                Some((progress.last_request, key, offset))
             });
             let Some((_, key, offset)) = lagging.min() else {
                 break;
@@ -297,10 +303,10 @@ impl Copier {
         if has_shared {
             return;
         }
-        let mut offsets = Vec::from_iter(self.partitions.iter().filter_map(|(key, it)| {
-            let offset = it.needed_offset(plan, key);
+        let mut offsets = Vec::from_iter(self.partitions.iter().filter_map(|(key, progress)| {
+            let offset = progress.needed_offset(plan, key);
             let has_caught_up =
-                it.readahead.is_idle() && it.readahead.next_offset(offset).is_none();
+                progress.readahead.is_idle() && progress.readahead.next_offset(offset).is_none();
             has_caught_up.then(|| (key.clone(), offset))
         }));
         if let Some(first) = self.next_shared.checked_rem(offsets.len()) {
@@ -333,16 +339,18 @@ impl Copier {
                 topic_id: progress.source_id,
                 leader: self.leader.clone(),
                 offset,
-                bytes_max: match progress.has_payload_backlog {
-                    true => SAMPLE_BYTES,
-                    false => PARTITION_BYTES_MAX,
+                bytes_max: if progress.has_payload_backlog {
+                    SAMPLE_BYTES
+                } else {
+                    PARTITION_BYTES_MAX
                 },
             });
         }
         // A fetch that waits for new records would hold up the responses behind it.
-        let wait_ms = match is_shared && !self.requests.is_empty() {
-            true => 0,
-            false => FETCH_WAIT_MS,
+        let wait_ms = if is_shared && !self.requests.is_empty() {
+            0
+        } else {
+            FETCH_WAIT_MS
         };
         let (mirror, sent) = (self.mirror.clone(), reads.clone());
         let fetch = async move { mirror.source.fetch(&sent, wait_ms).await };
@@ -367,7 +375,7 @@ impl Copier {
                 break;
             };
             let response = (&mut request.response).await;
-            let response = response.unwrap_or_else(|it| Err(Failure::new(it.to_string())));
+            let response = response.unwrap_or_else(|error| Err(Failure::new(error.to_string())));
             // One subject for all brokers, so that the error of a removed broker does not stay.
             let Some(mut responses) = self.mirror.track("fetch", response) else {
                 // The source may have lost records before it returns.
@@ -380,12 +388,13 @@ impl Copier {
             let started_at = *started_at.get_or_insert_with(Instant::now);
             for read in &request.reads {
                 let progress = self.partitions.get_mut(&read.key);
-                let Some(progress) = progress.filter(|it| it.round <= request.round) else {
+                let Some(progress) = progress.filter(|progress| progress.round <= request.round)
+                else {
                     continue;
                 };
                 progress.readahead.on_received();
                 let pair = plan.pairs.get(&read.key.0);
-                let target = pair.and_then(|it| it.target.partition(read.key.1));
+                let target = pair.and_then(|pair| pair.target.partition(read.key.1));
                 let (Some(data), Some(target)) = (responses.remove(&read.key), target) else {
                     continue;
                 };
@@ -395,9 +404,9 @@ impl Copier {
                     .await
                 {
                     Ok(Some(converted)) => match appends.entry(read.key.clone()) {
-                        Entry::Occupied(it) => it.into_mut().converted.extend(converted),
-                        Entry::Vacant(it) => {
-                            it.insert(Append {
+                        Entry::Occupied(entry) => entry.into_mut().converted.extend(converted),
+                        Entry::Vacant(entry) => {
+                            entry.insert(Append {
                                 key: read.key.clone(),
                                 source_id: read.topic_id,
                                 leader: target.leader.clone(),
@@ -413,8 +422,9 @@ impl Copier {
             self.send_fetches(plan);
             // Lets the new fetches and the current append proceed.
             tokio::task::yield_now().await;
-            let bytes: usize = appends.values().map(|it| it.converted.bytes).sum();
-            let has_arrived = (self.requests.front()).is_some_and(|it| it.response.is_finished());
+            let bytes: usize = appends.values().map(|append| append.converted.bytes).sum();
+            let has_arrived =
+                (self.requests.front()).is_some_and(|request| request.response.is_finished());
             // A broker limits the payloads of one append, so no other response may add to them.
             let has_payloads = std::mem::take(&mut self.has_payloads);
             if !has_arrived || has_payloads || bytes >= CONVERTED_BYTES_MAX {
@@ -438,12 +448,17 @@ impl Copier {
             return Ok(None);
         };
         // A response starts with the whole batch that contains the requested offset.
-        let start = fetched.start.map_or(read.offset, |it| it.min(read.offset));
+        let start = fetched
+            .start
+            .map_or(read.offset, |start| start.min(read.offset));
         if is_estimate && start > progress.position {
             progress.readahead.on_gap();
             return Ok(None);
         }
-        if let Some(expected) = progress.unconfirmed.filter(|it| it.offset >= read.offset) {
+        if let Some(expected) = progress
+            .unconfirmed
+            .filter(|fingerprint| fingerprint.offset >= read.offset)
+        {
             if fetched.end == 0 {
                 return Ok(None);
             }
@@ -452,8 +467,10 @@ impl Copier {
                 found = Some(Fingerprint::new(header, record));
                 false
             })?;
-            let found = found.filter(|it| it.offset == expected.offset);
-            if found.map_or(!progress.is_compacted, |it| it != expected) {
+            let found = found.filter(|fingerprint| fingerprint.offset == expected.offset);
+            if found.map_or(!progress.is_compacted, |fingerprint| {
+                fingerprint != expected
+            }) {
                 let cause = format!(
                     "offset {} has another record in the source",
                     expected.offset
@@ -501,7 +518,7 @@ impl Copier {
             (progress.readahead).on_converted(start..fetched.end, data.last_stable_offset);
         }
         progress.position = converter.end;
-        Ok(Some(converter).filter(|it| !it.batches.is_empty()))
+        Ok(Some(converter).filter(|converter| !converter.batches.is_empty()))
     }
 }
 
@@ -553,7 +570,7 @@ async fn copy_payloads(
     let copies = stored.into_iter().map(async |(id, payload)| {
         let copied = async { target.write(topic, &source.read(&payload).await?).await };
         let failed = |cause: String| Failure::new(format!("failed to copy payload {id}: {cause}"));
-        let upload_id = copied.await.map_err(|it| failed(it.to_string()))?;
+        let upload_id = copied.await.map_err(|error| failed(error.to_string()))?;
         let copy = PayloadRef::from_upload_id(upload_id.as_bytes());
         Ok::<_, Failure>((id, copy.ok_or_else(|| failed("invalid upload id".into()))?))
     });
@@ -580,10 +597,10 @@ fn count_fitting(batches: &[Bytes], mut bytes: usize) -> usize {
 /// Appends all batches, concurrently on each leader, and returns one result for each of `appends`.
 pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Failure>> {
     let mut leaders = BTreeMap::<&str, VecDeque<(usize, &[Bytes])>>::new();
-    for (index, it) in appends.iter().enumerate() {
-        if !it.converted.batches.is_empty() {
-            let queue = leaders.entry(&it.leader).or_default();
-            queue.push_back((index, &it.converted.batches));
+    for (index, append) in appends.iter().enumerate() {
+        if !append.converted.batches.is_empty() {
+            let queue = leaders.entry(&append.leader).or_default();
+            queue.push_back((index, &append.converted.batches));
         }
     }
     let calls = leaders.into_iter().map(async |(leader, mut queue)| {
@@ -611,9 +628,9 @@ pub async fn append(target: &Cluster, appends: &[Append]) -> Vec<Result<(), Fail
             }
             let response = target.call(leader, &request).await;
             for (position, (index, rest)) in sent.into_iter().enumerate() {
-                let outcome = response.as_ref().map(|it| it.partitions.get(position));
+                let outcome = response.as_ref().map(|response| response.partitions.get(position));
                 let result = match outcome {
-                    Ok(Some(it)) => check(|| "appending".into(), it.error_code, &it.error_message),
+                    Ok(Some(appended)) => check(|| "appending".into(), appended.error_code, &appended.error_message),
                     Ok(None) => Err(Failure::new("the response lacks a partition")),
                     // A broker closes the connection instead of reading a request that exceeds its memory.
                     Err(failure) if bytes > APPEND_BYTES_MAX => Err(Failure::new(format!(

@@ -62,9 +62,11 @@ impl TopicStatus {
 
 /// Compares a partition with its mirror. The age is known only if nothing is at risk.
 pub(super) fn compare(source: &Topic, target: Option<&Topic>, partition: i32) -> PartitionStatus {
-    let log = source.partition(partition).map(|it| &it.log);
-    let target_offset = match target.filter(|it| (partition as usize) < it.partitions.len()) {
-        Some(target) => target.partition(partition).map(|it| it.log.high_watermark),
+    let log = source.partition(partition).map(|partition| &partition.log);
+    let target_offset = match target.filter(|topic| (partition as usize) < topic.partitions.len()) {
+        Some(target) => target
+            .partition(partition)
+            .map(|partition| partition.log.high_watermark),
         None => Some(0),
     };
     let records = log
@@ -76,11 +78,11 @@ pub(super) fn compare(source: &Topic, target: Option<&Topic>, partition: i32) ->
     });
     PartitionStatus {
         partition,
-        source_offset: log.map(|it| it.high_watermark),
+        source_offset: log.map(|log| log.high_watermark),
         target_offset,
         records,
         bytes,
-        seconds: records.filter(|it| *it == 0).map(|_| 0.0),
+        seconds: records.filter(|count| *count == 0).map(|_| 0.0),
     }
 }
 
@@ -114,8 +116,8 @@ pub(super) fn assess(name: &str, outcomes: &Outcomes) -> (&'static str, Option<S
             "the mirror of partition {index} has deleted {deleted} offsets that the source retains; give the mirror a longer retention than its source and wait until the source deletes them, or give them up with `corelog mirror switchover --accept-deleted`"
         ))),
     });
-    let worst = problems.min_by_key(|it| it.0);
-    worst.map_or(("mirroring", None), |it| (it.1, Some(it.2)))
+    let worst = problems.min_by_key(|problem| problem.0);
+    worst.map_or(("mirroring", None), |problem| (problem.1, Some(problem.2)))
 }
 
 /// Describes every selected topic of both clusters.
@@ -148,16 +150,18 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
             "missing" | "mirroring" => source.partitions.len() as i32,
             _ => 0,
         };
-        let partitions = Vec::from_iter((0..count).map(|it| compare(&source, target.as_ref(), it)));
-        for it in &partitions {
+        let partitions = Vec::from_iter(
+            (0..count).map(|partition| compare(&source, target.as_ref(), partition)),
+        );
+        for lag in &partitions {
             if let (Some(1..), Some(source_partition)) =
-                (it.records, source.partition(it.partition))
+                (lag.records, source.partition(lag.partition))
             {
                 reads.push(Read {
-                    key: (topic.clone(), it.partition),
+                    key: (topic.clone(), lag.partition),
                     topic_id: source.id,
                     leader: source_partition.leader.clone(),
-                    offset: source_partition.log.high_watermark - it.records.unwrap_or(0),
+                    offset: source_partition.log.high_watermark - lag.records.unwrap_or(0),
                     bytes_max: SAMPLE_BYTES,
                 });
             }
@@ -175,7 +179,7 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
         ));
     }
     let outcomes = comparison::compare((&mirror.source, &mirror.target), &pairs).await?;
-    for topic in topics.iter_mut().filter(|it| it.state == "mirroring") {
+    for topic in topics.iter_mut().filter(|topic| topic.state == "mirroring") {
         (topic.state, topic.detail) = assess(&topic.topic, &outcomes);
     }
     let first_timestamp = |read: &Read, data: &_| {
@@ -193,21 +197,24 @@ pub async fn describe(mirror: &Mirror) -> Result<Vec<TopicStatus>, Failure> {
         .sample(reads, Isolation::Uncommitted, first_timestamp)
         .await?;
     let now_ms = wall_ms();
-    for topic in topics.iter_mut().filter(|it| !it.partitions.is_empty()) {
-        for it in &mut topic.partitions {
+    for topic in topics
+        .iter_mut()
+        .filter(|topic| !topic.partitions.is_empty())
+    {
+        for lag in &mut topic.partitions {
             if let Some(&Some(timestamp_ms @ 0..)) =
-                timestamps.get(&(topic.topic.clone(), it.partition))
+                timestamps.get(&(topic.topic.clone(), lag.partition))
             {
-                it.seconds = Some((now_ms - timestamp_ms).max(0) as f64 / 1e3);
+                lag.seconds = Some((now_ms - timestamp_ms).max(0) as f64 / 1e3);
             }
         }
         let partitions = topic.partitions.iter();
-        topic.records = partitions.clone().map(|it| it.records).sum();
-        topic.bytes = partitions.clone().map(|it| it.bytes).sum();
+        topic.records = partitions.clone().map(|partition| partition.records).sum();
+        topic.bytes = partitions.clone().map(|partition| partition.bytes).sum();
         // A tail of markers has no timestamp.
         topic.seconds = partitions
-            .map(|it| it.seconds)
-            .try_fold(0.0, |age: f64, it| Some(age.max(it?)));
+            .map(|partition| partition.seconds)
+            .try_fold(0.0, |age: f64, seconds| Some(age.max(seconds?)));
     }
     Ok(topics)
 }

@@ -29,7 +29,7 @@ fn copied_settings<'a>(
     source
         .settings
         .iter()
-        .filter(move |it| is_copied(it.0.as_str()))
+        .filter(move |setting| is_copied(setting.0.as_str()))
 }
 
 /// Creates the mirror of a topic, with the target's default replication factor.
@@ -69,7 +69,7 @@ async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), F
             pair.target
                 .settings
                 .get(*name)
-                .is_some_and(|it| it.0 != *value)
+                .is_some_and(|setting| setting.0 != *value)
         })
         .map(|(name, (value, _))| (name.as_str(), Some(value.as_str())));
     let changes = Vec::from_iter(changes);
@@ -157,9 +157,10 @@ pub async fn unconfirmed<'a>(
 
 /// Deletes what the source has deleted, unless the mirror has a retention of its own.
 async fn sync_log_starts(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), Failure> {
-    let follows = ["retention.ms", "retention.bytes"].map(|it| mirror.scope.settings.contains(it));
+    let follows =
+        ["retention.ms", "retention.bytes"].map(|setting| mirror.scope.settings.contains(setting));
     let policy = pair.target.settings.get("cleanup.policy");
-    if follows.contains(&false) || policy.is_some_and(|it| it.0 == "compact") {
+    if follows.contains(&false) || policy.is_some_and(|policy| policy.0 == "compact") {
         return Ok(());
     }
     let mut leaders = BTreeMap::<&str, Vec<_>>::new();
@@ -183,7 +184,7 @@ async fn sync_log_starts(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(),
             timeout_ms: DELETE_TIMEOUT_MS,
         };
         let response = mirror.target.call(leader, &request).await?;
-        for result in response.topics.iter().flat_map(|it| &it.partitions) {
+        for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
             check(|| "deleting records".into(), result.error_code, &None)?;
         }
     }

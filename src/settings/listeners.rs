@@ -92,9 +92,11 @@ impl Settings {
             if attempt > 0 {
                 std::thread::sleep(SEED_PROBE_INTERVAL);
             }
-            let resolved = seeds.iter().filter_map(|it| it.to_socket_addrs().ok());
+            let resolved = seeds.iter().filter_map(|seed| seed.to_socket_addrs().ok());
             let mut addresses = resolved.flatten();
-            if addresses.any(|it| TcpStream::connect_timeout(&it, SEED_PROBE_INTERVAL).is_ok()) {
+            if addresses
+                .any(|address| TcpStream::connect_timeout(&address, SEED_PROBE_INTERVAL).is_ok())
+            {
                 return Ok(seeds.clone());
             }
         }

@@ -150,15 +150,16 @@ impl Broker {
             }
             (None, None) => Command::new(program),
         };
-        let listeners = match self.options.is_cluster_member {
-            true => [
+        let listeners = if self.options.is_cluster_member {
+            [
                 ("--kafka-listen", self.kafka_address()),
                 ("--http-listen", self.http_address()),
-            ],
-            false => [
+            ]
+        } else {
+            [
                 ("--kafka-port", self.kafka_port.to_string()),
                 ("--http-port", self.http_port.to_string()),
-            ],
+            ]
         };
         command
             .arg(if self.options.is_cluster_member {

@@ -336,7 +336,12 @@ impl Process {
         let spawned = Command::new(client.program())
             .args([command, brokers])
             .args(arguments)
-            .envs(client.security.iter().map(|it| ("CORELOG_SECURITY", it)))
+            .envs(
+                client
+                    .security
+                    .iter()
+                    .map(|settings| ("CORELOG_SECURITY", settings)),
+            )
             .env("CORELOG_GROUP_PROTOCOL", client.group_protocol)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -23,7 +23,7 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
     paths.retain(|path| {
         !path
             .file_name()
-            .is_some_and(|it| it.as_encoded_bytes().contains(&b'#'))
+            .is_some_and(|name| name.as_encoded_bytes().contains(&b'#'))
     });
     paths
 }
@@ -31,9 +31,12 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
 /// Returns the files below `directory` in order, or none if it does not exist.
 pub fn all_files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let expand = |entry: fs::DirEntry| match entry.file_type().is_ok_and(|it| it.is_dir()) {
-        true => all_files(&entry.path()),
-        false => vec![entry.path()],
+    let expand = |entry: fs::DirEntry| {
+        if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
+            all_files(&entry.path())
+        } else {
+            vec![entry.path()]
+        }
     };
     let mut paths: Vec<PathBuf> = entries.flat_map(expand).collect();
     paths.sort();
@@ -148,7 +151,7 @@ impl S3Server {
             )
         };
         paths
-            .filter(|it| it.ends_with("xl.meta"))
+            .filter(|path| path.ends_with("xl.meta"))
             .filter_map(key)
             .collect()
     }
@@ -271,7 +274,10 @@ impl Proxy {
     /// Applies `fault` to every new request whose request line contains all of `patterns`, such as
     /// `["PUT ", "/topics/"]`. Replaces the previous fault and resets [`Proxy::affected`].
     pub fn inject(&self, fault: Fault, patterns: &[&str]) {
-        let patterns = patterns.iter().map(|it| String::from(*it)).collect();
+        let patterns = patterns
+            .iter()
+            .map(|pattern| String::from(*pattern))
+            .collect();
         let mut state = lock(&self.state);
         (state.fault, state.affected) = (Some((fault, patterns)), 0);
     }
@@ -311,14 +317,19 @@ fn serve(mut client: &TcpStream, target: u16, state: &Weak<Mutex<ProxyState>>) -
     let (Some(line), Some(current)) = (head.first(), state.upgrade()) else {
         return Ok(());
     };
-    let matches =
-        |(_, patterns): &(Fault, Vec<String>)| patterns.iter().all(|it| line.contains(it));
-    let fault = lock(&current).fault.clone().filter(matches).map(|it| it.0);
+    let matches = |(_, patterns): &(Fault, Vec<String>)| {
+        patterns.iter().all(|pattern| line.contains(pattern))
+    };
+    let fault = lock(&current)
+        .fault
+        .clone()
+        .filter(matches)
+        .map(|injection| injection.0);
     lock(&current).affected += usize::from(fault.is_some());
     let is_rejected = !lock(&current).forwards_unsigned_trailers
         && head
             .iter()
-            .any(|it| it.contains("UNSIGNED-PAYLOAD-TRAILER"));
+            .any(|line| line.contains("UNSIGNED-PAYLOAD-TRAILER"));
     drop(current);
     let header = |line: &str, name: &str| {
         let value = line
@@ -330,7 +341,7 @@ fn serve(mut client: &TcpStream, target: u16, state: &Weak<Mutex<ProxyState>>) -
     };
     let length = head
         .iter()
-        .find_map(|it| header(it, "content-length:")?.parse().ok());
+        .find_map(|line| header(line, "content-length:")?.parse().ok());
     let mut reject = |request: BufReader<_>, status: &str| {
         io::copy(&mut request.take(length.unwrap_or(0)), &mut io::sink())?;
         let response =
@@ -352,7 +363,9 @@ fn serve(mut client: &TcpStream, target: u16, state: &Weak<Mutex<ProxyState>>) -
             let server = TcpStream::connect((Ipv4Addr::LOCALHOST, target))?;
             server.set_nodelay(true)?;
             client.set_nodelay(true)?;
-            let kept = head.iter().filter(|it| header(it, "connection:").is_none());
+            let kept = head
+                .iter()
+                .filter(|line| header(line, "connection:").is_none());
             let head: String = kept.map(|line| format!("{line}\r\n")).collect();
             (&server).write_all(format!("{head}connection: close\r\n\r\n").as_bytes())?;
             thread::scope(|scope| {

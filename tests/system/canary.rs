@@ -68,7 +68,7 @@ impl Canary {
         let flags = format!("{FAST} --duration 1s {flags}");
         let output = self.command(&flags).output().unwrap();
         let summary: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        let counts = ["losses", "duplicates"].map(|it| summary[it].as_object());
+        let counts = ["losses", "duplicates"].map(|field| summary[field].as_object());
         let counts = counts.into_iter().flatten().flatten();
         let found = counts.filter(|(kind, count)| **count != 0 && *kind != "redelivered");
         let found: Vec<&str> = found.map(|(kind, _)| kind.as_str()).collect();
@@ -90,7 +90,8 @@ impl Canary {
     fn metrics(&self) -> BTreeMap<String, f64> {
         let response = http::Connection::open(&self.address)
             .and_then(|mut connection| connection.request("GET", "/metrics", b""));
-        let text = String::from_utf8(response.map_or(Vec::new(), |it| it.body)).unwrap();
+        let text =
+            String::from_utf8(response.map_or(Vec::new(), |response| response.body)).unwrap();
         let series = text.lines().filter_map(|line| {
             let (name, value) = line.strip_prefix("corelog_canary_")?.rsplit_once(' ')?;
             Some((name.to_owned(), value.parse().ok()?))
@@ -207,8 +208,13 @@ fn broker_without_a_partition_gets_one() {
     // Either broker 1 or broker 4 has no replica, as if it had just been added.
     let metadata = corelog_tests::zones::metadata(&cluster.addresses()).unwrap();
     let mut topics = metadata.topics.iter();
-    let topic = topics.find(|it| it.name.as_deref() == Some(NAME)).unwrap();
-    let replicas = &topic.partitions.iter().find(|it| it.partition_index == 0);
+    let topic = topics
+        .find(|topic| topic.name.as_deref() == Some(NAME))
+        .unwrap();
+    let replicas = &topic
+        .partitions
+        .iter()
+        .find(|partition| partition.partition_index == 0);
     let added = (1..=4).find(|id| !replicas.unwrap().replica_nodes.contains(id));
     canary.wait_for_broker(added.unwrap() as usize);
     wait::until("two brokers are covered", || {
@@ -216,7 +222,9 @@ fn broker_without_a_partition_gets_one() {
     });
     let series = canary.metrics().into_keys();
     assert_eq!(
-        series.filter(|it| it.starts_with("broker_covered")).count(),
+        series
+            .filter(|name| name.starts_with("broker_covered"))
+            .count(),
         4
     );
     canary.assert_no_violation();
@@ -301,12 +309,14 @@ fn corrupt_batch_without_another_replica_is_a_loss() {
     broker.stop().unwrap();
     let partition = format!("topics/{}/0", topic["id"].as_str().unwrap());
     let files = fs::read_dir(broker.data_directory().join(partition)).unwrap();
-    let mut files = files.map(|it| it.unwrap().path());
+    let mut files = files.map(|entry| entry.unwrap().path());
     let segment = files
-        .find(|it| it.extension() == Some("log".as_ref()))
+        .find(|path| path.extension() == Some("log".as_ref()))
         .unwrap();
     let mut bytes = fs::read(&segment).unwrap();
-    let position = bytes.windows(value.len()).position(|it| it == value);
+    let position = bytes
+        .windows(value.len())
+        .position(|window| window == value);
     bytes[position.unwrap()] ^= 1;
     fs::write(&segment, bytes).unwrap();
     broker.restart().unwrap();

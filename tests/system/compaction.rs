@@ -33,7 +33,7 @@ fn batch(records: &[&str]) -> Bytes {
     });
     for record in records {
         let mut parts = record.split('=').map(str::as_bytes);
-        let key = parts.next().filter(|it| !it.is_empty());
+        let key = parts.next().filter(|key| !key.is_empty());
         builder.append(1, key, parts.next(), &[]).unwrap();
     }
     builder.build().unwrap().freeze()
@@ -42,9 +42,9 @@ fn batch(records: &[&str]) -> Bytes {
 fn publish(fixture: &Fixture, records: &[&str]) {
     wait::until("a publish succeeds", || {
         let kafka = leader(&fixture.cluster.addresses(), TOPIC, 0)
-            .and_then(|it| Connection::open(&it).ok());
-        let response = kafka.and_then(|mut it| it.produce(TOPIC, 0, batch(records)).ok());
-        response.is_some_and(|it| it.error_code == ErrorCode::NONE)
+            .and_then(|address| Connection::open(&address).ok());
+        let response = kafka.and_then(|mut kafka| kafka.produce(TOPIC, 0, batch(records)).ok());
+        response.is_some_and(|response| response.error_code == ErrorCode::NONE)
     });
 }
 
@@ -52,7 +52,7 @@ fn publish(fixture: &Fixture, records: &[&str]) {
 fn stored(broker: &Broker, fixture: &Fixture) -> Vec<String> {
     let topic = fixture.get(PATH)["id"].as_str().unwrap().to_owned();
     let mut segments = broker.segments().unwrap_or_default();
-    segments.retain(|it| it.to_string_lossy().contains(&topic));
+    segments.retain(|segment| segment.to_string_lossy().contains(&topic));
     segments.sort();
     let text = |bytes: Option<Bytes>| String::from_utf8(bytes.unwrap_or_default().into()).unwrap();
     let mut found = Vec::new();
@@ -94,7 +94,10 @@ fn one_broker_keeps_the_latest_record_of_each_key() {
     publish(&fixture, &["a=1", "b=1"]);
     publish(&fixture, &["a=2", "c=1", "b"]);
     let expected = ["2 a=2", "3 c=1"];
-    wait::for_state(|| stored(fixture.broker(), &fixture), |it| *it == expected);
+    wait::for_state(
+        || stored(fixture.broker(), &fixture),
+        |records| *records == expected,
+    );
     wait::until("the removal is counted", || {
         fixture
             .broker()
@@ -112,12 +115,12 @@ fn one_broker_keeps_the_latest_record_of_each_key() {
             .records
             .to_bytes()
     };
-    let counts = |bytes| Vec::from_iter(batches(bytes).map(|it| it.unwrap().0.record_count));
+    let counts = |bytes| Vec::from_iter(batches(bytes).map(|batch| batch.unwrap().0.record_count));
     assert_eq!(counts(fetch(&fixture))[0], 0);
     fixture.restart();
     let progress = || fixture.get(PATH)["partition_states"][0]["compaction"].take();
-    wait::for_state(progress, |it: &Value| {
-        it["clean_offset"] == 5 && it["dirty_bytes"] == 0
+    wait::for_state(progress, |progress: &Value| {
+        progress["clean_offset"] == 5 && progress["dirty_bytes"] == 0
     });
     assert_eq!(stored(fixture.broker(), &fixture), expected);
 }
@@ -139,10 +142,10 @@ fn returning_replica_does_not_restore_a_deleted_key() {
     publish(&fixture, &["a"]);
     wait::for_state(
         || stored(fixture.broker(), &fixture),
-        |it| *it == ["1 b=1", "2 a="],
+        |records| *records == ["1 b=1", "2 a="],
     );
     fixture.cluster.start_stopped().unwrap();
     for broker in &fixture.cluster.brokers {
-        wait::for_state(|| stored(broker, &fixture), |it| *it == ["1 b=1"]);
+        wait::for_state(|| stored(broker, &fixture), |records| *records == ["1 b=1"]);
     }
 }

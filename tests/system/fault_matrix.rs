@@ -22,7 +22,8 @@ fn bench_faults(arguments: &str, directory: &Scratch) -> Output {
 fn run(arguments: &str, code: i32) -> (Value, String) {
     let directory = Scratch::new("fault-matrix").unwrap();
     let output = bench_faults(arguments, &directory);
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert_eq!(output.status.code(), Some(code), "{stdout}\n{stderr}");
     let data = fs::read_dir(directory.path().join("data")).unwrap();
     assert_eq!(data.count(), 0, "the brokers' data must be removed");
@@ -38,9 +39,10 @@ fn run(arguments: &str, code: i32) -> (Value, String) {
 #[test]
 fn rows_pass_and_are_reported() {
     let (report, markdown) = run(
-        match is_long() {
-            true => "",
-            false => "--row crash-before-response --row network-partition --row redrive",
+        if is_long() {
+            ""
+        } else {
+            "--row crash-before-response --row network-partition --row redrive"
         },
         0,
     );

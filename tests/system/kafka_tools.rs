@@ -47,9 +47,10 @@ impl KafkaTools {
         let output = command.args(arguments.split_whitespace()).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        match output.status.success() {
-            true => Ok(stdout),
-            false => Err(stdout + &stderr),
+        if output.status.success() {
+            Ok(stdout)
+        } else {
+            Err(stdout + &stderr)
         }
     }
 

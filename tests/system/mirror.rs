@@ -37,7 +37,7 @@ fn command(arguments: &str, source: Option<&Fixture>, target: &Fixture) -> Comma
         command.args(
             fixture
                 .iter()
-                .flat_map(|it| [flag.into(), it.cluster.addresses().join(",")]),
+                .flat_map(|fixture| [flag.into(), fixture.cluster.addresses().join(",")]),
         );
     }
     command
@@ -61,7 +61,7 @@ fn start_logged(source: &Fixture, target: &Fixture) -> (Running, PathBuf) {
 fn wait_for_message(log: &Path, message: &str) {
     wait::for_state(
         || fs::read_to_string(log).unwrap(),
-        |it| it.contains(message),
+        |text| text.contains(message),
     );
 }
 
@@ -72,7 +72,9 @@ fn partition_state(fixture: &Fixture, topic: &str, partition: usize) -> Value {
 
 fn rows(output: &Output) -> Vec<Value> {
     let lines = str::from_utf8(&output.stdout).unwrap().lines();
-    lines.map(|it| serde_json::from_str(it).unwrap()).collect()
+    lines
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[track_caller]
@@ -103,10 +105,10 @@ fn status(source: &Fixture, target: &Fixture) -> Vec<Value> {
 
 #[track_caller]
 fn wait_until_copied(source: &Fixture, target: &Fixture) {
-    let is_copied = |it: &Value| it["state"] == "mirroring" && it["records"] == 0;
+    let is_copied = |row: &Value| row["state"] == "mirroring" && row["records"] == 0;
     wait::for_state(
         || status(source, target),
-        |it| !it.is_empty() && it.iter().all(is_copied),
+        |rows| !rows.is_empty() && rows.iter().all(is_copied),
     );
 }
 
@@ -130,8 +132,8 @@ fn read(fixture: &Fixture, topic: &str, count: usize) -> Vec<Value> {
     ];
     let messages = fixture.lease(&group, topic, count).into_iter();
     let mut messages =
-        Vec::from_iter(messages.map(|it| json!(fields.map(|name| it[name].clone()))));
-    messages.sort_by_key(|it| (it[0].as_u64(), it[1].as_u64()));
+        Vec::from_iter(messages.map(|message| json!(fields.map(|name| message[name].clone()))));
+    messages.sort_by_key(|message| (message[0].as_u64(), message[1].as_u64()));
     messages
 }
 
@@ -196,7 +198,7 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
     source.nack("workers", &leased[1..], "permanent", "invalid");
 
     let before = status(&source, &target);
-    let orders = before.iter().find(|it| it["topic"] == "orders").unwrap();
+    let orders = before.iter().find(|row| row["topic"] == "orders").unwrap();
     assert_eq!(
         (&orders["state"], &orders["records"]),
         (&json!("missing"), &json!(7))
@@ -208,8 +210,8 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
 
     let mirror = start(&source, &target);
     wait_until_copied(&source, &target);
-    wait::for_state(|| committed(&target, "billing"), |it| *it == 4);
-    wait::for_state(|| committed(&target, "workers"), |it| *it == 1);
+    wait::for_state(|| committed(&target, "billing"), |offset| *offset == 4);
+    wait::for_state(|| committed(&target, "workers"), |offset| *offset == 1);
     // A negative offset replaces the copied one, so that the group also resets in the target.
     let mut kafka = source.broker().kafka().unwrap();
     kafka.commit("billing", "orders", 0, -2).unwrap();
@@ -221,9 +223,9 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
     source.call("PATCH", "/v1/topics/orders", &change);
     wait::for_state(
         || target.get("/v1/topics/orders"),
-        |it| {
-            let partitions = &it["partition_states"];
-            it.to_string().contains("86400456")
+        |topic| {
+            let partitions = &topic["partition_states"];
+            topic.to_string().contains("86400456")
                 && partitions[1].is_object()
                 && partitions[0]["log_start_offset"] == 2
         },
@@ -370,7 +372,7 @@ fn forced_promotion_reports_the_tail_and_failback_detects_divergence() {
 
     let states = status(&west, &east)
         .into_iter()
-        .map(|it| it["state"].clone());
+        .map(|row| row["state"].clone());
     assert_eq!(
         Vec::from_iter(states),
         ["mirroring", "frozen", "target-only"]
@@ -415,7 +417,8 @@ fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
             end += records;
         }
     }
-    let has_remote_records = |it: &Value| it["remote"]["local_start_offset"].as_i64() > Some(0);
+    let has_remote_records =
+        |partition: &Value| partition["remote"]["local_start_offset"].as_i64() > Some(0);
     wait::for_state(|| partition_state(&source, "tiered", 0), has_remote_records);
     create_sparse_topic(&source, "prices");
 
@@ -433,7 +436,7 @@ fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
         "corelog_mirror_lag_records{topic=\"tiered\"} 0\n",
         "corelog_mirror_problems 0\n",
     ] {
-        wait::for_state(scrape, |it| it.contains(line));
+        wait::for_state(scrape, |metrics| metrics.contains(line));
     }
 
     // A restarted mirror compares its last records with those of the source.
@@ -444,8 +447,8 @@ fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
     let _mirror = start(&source, &target);
     wait_until_copied(&source, &target);
     for topic in ["local", "tiered"] {
-        let [original, copy] =
-            [&source, &target].map(|it| load::read(&it.cluster.addresses(), topic, 0, end + 1));
+        let [original, copy] = [&source, &target]
+            .map(|fixture| load::read(&fixture.cluster.addresses(), topic, 0, end + 1));
         assert!(original == copy, "topic {topic} differs");
     }
     assert_eq!(read(&target, "prices", 4), read(&source, "prices", 4));
@@ -475,7 +478,7 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
         secured.change("POST", "/v1/tenants/default/acls", &acls(permissions));
         secured
     });
-    let profiles = [&east, &west].map(|it| it.profile("mirror"));
+    let profiles = [&east, &west].map(|secured| secured.profile("mirror"));
     let mirror = |arguments: &str| {
         let mut command = Command::new(binary().unwrap());
         command.arg("mirror").args(arguments.split(' '));
@@ -507,7 +510,7 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
 
     let _mirror = Running(mirror("run * --interval 100ms").spawn().unwrap());
     for group in ["billing", "workers"] {
-        wait::for_state(|| committed(&target, group), |it| *it == 1);
+        wait::for_state(|| committed(&target, group), |offset| *offset == 1);
     }
     let deletion = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
     source.post("/v1/topics/orders/messages:delete", deletion);
@@ -515,9 +518,9 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
     source.call("PATCH", "/v1/topics/orders", &change);
     wait::for_state(
         || target.get("/v1/topics/orders"),
-        |it| {
-            let partitions = &it["partition_states"];
-            it.to_string().contains("86400456")
+        |topic| {
+            let partitions = &topic["partition_states"];
+            topic.to_string().contains("86400456")
                 && partitions[1].is_object()
                 && partitions[0]["log_start_offset"] == 1
         },
@@ -545,14 +548,14 @@ fn promotion_extends_a_partition_to_its_cutover_offset() {
     east.publish("orders", &[("a", "lost")]);
     let mirror = start(&east, &west);
     let end = |partition| partition_state(&west, "orders", partition)["high_watermark"].clone();
-    wait::for_state(|| end(0), |it| *it == 1);
+    wait::for_state(|| end(0), |offset| *offset == 1);
     east.call("PATCH", "/v1/topics/orders", &json!({ "partitions": 2 }));
     let moved = json!([{ "partition": 1, "payload": "moved" }]);
     wait::until("the cutover is complete", || {
         let path = "/v1/topics/orders/messages:publish";
         east.request("POST", path, &json!({ "messages": moved })).1["failed"] == 0
     });
-    wait::for_state(|| end(1), |it| *it == 1);
+    wait::for_state(|| end(1), |offset| *offset == 1);
     drop(mirror);
 
     let promoted = succeed("promote * --force", None, &west);
@@ -594,7 +597,7 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
     let switchover = Running(switchover.spawn().unwrap());
     wait::for_state(
         || east.get("/v1/topics/jobs").to_string(),
-        |it| it.contains(&"0".repeat(32)),
+        |description| description.contains(&"0".repeat(32)),
     );
     drop(switchover);
     assert!(publish_error(&west, "jobs").contains("topic_read_only"));
@@ -604,13 +607,13 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
     east.create_topic("failed", 1, json!({}));
     wait::for_state(
         || partition_state(&west, "failed", 0),
-        |it| it["high_watermark"] == 1,
+        |partition| partition["high_watermark"] == 1,
     );
     assert_eq!(succeed("switchover *", Some(&east), &west).len(), 3);
     assert!(
         status(&west, &east)
             .iter()
-            .all(|it| it["state"] == "mirroring")
+            .all(|row| row["state"] == "mirroring")
     );
     assert_eq!(committed(&west, "workers"), 1);
 
@@ -625,7 +628,7 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
     );
     wait::for_state(
         || west.get("/v1/groups/workers/dead-letters?topic=jobs")["dead_letters"].take(),
-        |it| payloads(it.as_array().unwrap()) == ["new"],
+        |letters| payloads(letters.as_array().unwrap()) == ["new"],
     );
 }
 
@@ -688,12 +691,17 @@ fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
     };
     wait::for_state(
         || status(&east, &west),
-        |it| it.len() == 2 && it[0]["state"] == "mirroring" && it[1]["state"] == "incomplete",
+        |rows| {
+            rows.len() == 2 && rows[0]["state"] == "mirroring" && rows[1]["state"] == "incomplete"
+        },
     );
     assert!(fail("switchover orders", &east, &west).contains("--accept-deleted"));
     // Old timestamps do not prove that the source's retention covers what a size limit has deleted.
     set(&west, "expired", json!({ "retention.bytes": "1000000000" }));
-    wait::for_state(|| status(&east, &west), |it| it[0]["state"] == "incomplete");
+    wait::for_state(
+        || status(&east, &west),
+        |rows| rows[0]["state"] == "incomplete",
+    );
 
     west.publish("corelog-promotions", &[("junk", "junk")]);
     set(
@@ -714,7 +722,7 @@ fn switchover_requires_a_complete_target_that_can_store_its_promotion() {
     );
     let _mirror = start(&east, &west);
     succeed("switchover orders --accept-deleted", Some(&east), &west);
-    wait::for_state(|| committed(&west, "abandoned"), |it| *it == 1);
+    wait::for_state(|| committed(&west, "abandoned"), |offset| *offset == 1);
 }
 
 #[test]
@@ -731,13 +739,13 @@ fn switchover_is_canceled_by_a_new_topic_or_a_forced_promotion() {
         wait_until_copied(&east, &west);
         producer.run("add write");
         let topics = status(&east, &west);
-        let orders = topics.iter().find(|it| it["topic"] == "orders").unwrap();
+        let orders = topics.iter().find(|row| row["topic"] == "orders").unwrap();
         assert!(orders["partitions"][0]["seconds"].is_f64(), "{orders}");
         let mut switchover = command("switchover *", Some(&east), &west);
         let switchover = switchover.stderr(Stdio::piped()).spawn().unwrap();
         wait::for_state(
             || east.get("/v1/topics/visits").to_string(),
-            |it| it.contains(&"0".repeat(32)),
+            |description| description.contains(&"0".repeat(32)),
         );
         action();
         producer.run("commit");
@@ -808,19 +816,28 @@ fn write_offsets(
             if !is_share {
                 let response = kafka.request(&commit, 8).unwrap();
                 return Vec::from_iter(
-                    response.topics[0].partitions.iter().map(|it| it.error_code),
+                    response.topics[0]
+                        .partitions
+                        .iter()
+                        .map(|partition| partition.error_code),
                 );
             }
             let response = kafka.request(&reset, 0).unwrap();
             match response.responses.first() {
-                Some(topic) => Vec::from_iter(topic.partitions.iter().map(|it| it.error_code)),
+                Some(topic) => Vec::from_iter(
+                    topic
+                        .partitions
+                        .iter()
+                        .map(|partition| partition.error_code),
+                ),
                 None => vec![response.error_code],
             }
         };
         wait::for_state(
             || Vec::from_iter(fixture.cluster.brokers.iter().map(send)),
-            |it| {
-                it.iter()
+            |responses| {
+                responses
+                    .iter()
                     .any(|codes| codes.iter().all(|code| *code == expected))
             },
         );
@@ -831,23 +848,23 @@ fn write_offsets(
 fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
     let (east, mut west) = (Fixture::standalone(), Fixture::zones());
     east.create_topic("orders", 3, json!({}));
-    let messages = (0..6).map(|it| json!({ "partition": it % 3, "payload": "order" }));
+    let messages = (0..6).map(|index| json!({ "partition": index % 3, "payload": "order" }));
     east.publish_json("orders", messages.collect());
     let mirror = start(&east, &west);
     wait_until_copied(&east, &west);
     drop(mirror);
     let (source, frozen) = (source_id(&east), "0".repeat(32));
-    let offsets = |west: &Fixture| ["billing", "workers"].map(|it| committed(west, it));
+    let offsets = |west: &Fixture| ["billing", "workers"].map(|group| committed(west, group));
     write_offsets(&west, &source, 3, 1, ErrorCode::NONE);
     write_offsets(&west, &frozen, 3, 0, ErrorCode::INVALID_REQUEST);
-    wait::for_state(|| offsets(&west), |it| *it == [1, 1]);
+    wait::for_state(|| offsets(&west), |offsets| *offsets == [1, 1]);
 
     write_offsets(&east, "", 3, 2, ErrorCode::NONE);
     succeed("switchover orders", Some(&east), &west);
     for stale in [&source, &frozen] {
         write_offsets(&west, stale, 3, 1, ErrorCode::INVALID_REQUEST);
     }
-    wait::for_state(|| offsets(&west), |it| *it == [2, 2]);
+    wait::for_state(|| offsets(&west), |offsets| *offsets == [2, 2]);
 
     // A mirror learns from this listing that the listings of the brokers are incomplete.
     let request = ListGroupsRequest {
@@ -858,13 +875,16 @@ fn promoted_topic_rejects_the_group_offsets_of_a_mirror() {
     for broker in &west.cluster.brokers {
         wait::for_state(
             || list(broker),
-            |it| it.error_code.is_none() && it.groups.len() == 2,
+            |response| response.error_code.is_none() && response.groups.len() == 2,
         );
     }
     for broker in &mut west.cluster.brokers[1..] {
         broker.kill9().unwrap();
     }
-    wait::for_state(|| list(west.broker()), |it| !it.error_code.is_none());
+    wait::for_state(
+        || list(west.broker()),
+        |response| !response.error_code.is_none(),
+    );
 }
 
 #[test]
@@ -891,14 +911,17 @@ fn switchover_copies_groups_completely_or_fails() {
             west.request("GET", "/v1/groups/unstarted/settings", &Value::Null)
                 .1
         },
-        |it| it["settings"] == settings["settings"],
+        |copy| copy["settings"] == settings["settings"],
     );
     drop(mirror);
 
     // The short timeout may also cancel an attempt for another reason.
     let wait_for_failure = |topic: &str, message: &str| {
         let arguments = format!("switchover {topic} --timeout 500ms");
-        wait::for_state(|| fail(&arguments, &east, &west), |it| it.contains(message));
+        wait::for_state(
+            || fail(&arguments, &east, &west),
+            |output| output.contains(message),
+        );
     };
     let deletion = json!({ "offsets": [{ "partition": 0, "offset": 2 }] });
     east.post("/v1/topics/jobs/messages:delete", deletion);
@@ -918,7 +941,7 @@ fn switchover_copies_groups_completely_or_fails() {
         fixture.call("PATCH", "/v1/topics/orders", &frozen);
     }
     succeed("switchover orders", Some(&east), &west);
-    let offsets = ["billing", "workers", "payer"].map(|it| committed(&west, it));
+    let offsets = ["billing", "workers", "payer"].map(|group| committed(&west, group));
     assert_eq!(offsets, [2, 2, 1]);
 }
 
@@ -930,13 +953,13 @@ fn mirror_stores_each_record_once_despite_crashes_and_a_second_process() {
     let mut mirrors = vec![start(&source, &target), start(&source, &target)];
     let copied = |target: &Fixture| {
         let topic = target.request("GET", "/v1/topics/orders", &Value::Null).1;
-        [0, 1, 2].map(|it| topic["partition_states"][it]["high_watermark"].as_i64())
+        [0, 1, 2].map(|partition| topic["partition_states"][partition]["high_watermark"].as_i64())
     };
     for round in 0..3 {
         let before = copied(&target);
         wait::for_state(
             || copied(&target),
-            |now| (0..3).all(|it| now[it] > before[it].max(Some(0))),
+            |now| (0..3).all(|partition| now[partition] > before[partition].max(Some(0))),
         );
         match round {
             0 => target.cluster.brokers[0].kill9().unwrap(),
@@ -948,8 +971,14 @@ fn mirror_stores_each_record_once_despite_crashes_and_a_second_process() {
     wait_until_copied(&source, &target);
     drop(mirrors);
     for (partition, end) in (0..).zip(copied(&source)) {
-        let [original, copy] = [&source, &target]
-            .map(|it| load::read(&it.cluster.addresses(), "orders", partition, end.unwrap()));
+        let [original, copy] = [&source, &target].map(|fixture| {
+            load::read(
+                &fixture.cluster.addresses(),
+                "orders",
+                partition,
+                end.unwrap(),
+            )
+        });
         assert!(original == copy, "partition {partition} differs");
     }
 }

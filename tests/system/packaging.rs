@@ -95,7 +95,9 @@ fn every_sample_configuration_starts_a_broker() {
     let authority = Authority::new().unwrap();
     let hosts = [1, 2, 3].map(|last| rcgen::SanType::IpAddress([127, high, low, last].into()));
     let identity = authority
-        .issue_with("broker", |it| it.subject_alt_names = hosts.into())
+        .issue_with("broker", |parameters| {
+            parameters.subject_alt_names = hosts.into()
+        })
         .unwrap();
     fs::copy(authority.ca_file(), scratch.path().join("ca.pem")).unwrap();
     fs::copy(identity.certificate_file, scratch.path().join("broker.pem")).unwrap();

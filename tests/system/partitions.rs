@@ -65,8 +65,8 @@ pub async fn classic_member_with(
 
 /// A key that murmur2 maps to `partition` of `count`.
 pub fn key_of(partition: u32, count: u32) -> String {
-    let mut keys = (0..).map(|it| format!("k{it}"));
-    keys.find(|it| partition_for_key(it.as_bytes(), count.try_into().unwrap()) == partition)
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    keys.find(|key| partition_for_key(key.as_bytes(), count.try_into().unwrap()) == partition)
         .unwrap()
 }
 
@@ -361,11 +361,14 @@ impl Checker {
     fn behind(&self) -> Vec<(&str, &String)> {
         let pairs = GROUPS
             .iter()
-            .flat_map(|group| self.stored.iter().map(move |it| (*group, it)));
+            .flat_map(|group| self.stored.iter().map(move |stored| (*group, stored)));
         let is_behind = |(group, (key, last)): &(&'static str, (&String, &u64))| {
             self.received.get(&(*group, (*key).clone())) < Some(*last)
         };
-        pairs.filter(is_behind).map(|it| (it.0, it.1.0)).collect()
+        pairs
+            .filter(is_behind)
+            .map(|pair| (pair.0, pair.1.0))
+            .collect()
     }
 }
 
@@ -389,10 +392,13 @@ impl Load {
     fn post(&self, path: &str, body: &Value) -> Value {
         let turn = self.requests.fetch_add(1, Ordering::Relaxed) as usize;
         let connection = Connection::open(&self.http_addresses[turn % self.http_addresses.len()]);
-        let response =
-            connection.and_then(|mut it| it.request("POST", path, body.to_string().as_bytes()));
+        let response = connection.and_then(|mut connection| {
+            connection.request("POST", path, body.to_string().as_bytes())
+        });
         std::thread::sleep(Duration::from_millis(10));
-        response.and_then(|it| it.json()).unwrap_or_default()
+        response
+            .and_then(|response| response.json())
+            .unwrap_or_default()
     }
 
     fn finish_round(&self, producer: usize, prefix: &str, round: u64) {
@@ -456,7 +462,11 @@ impl Load {
                     "{response}"
                 );
                 let mut results = items(&response["messages"]).iter();
-                keys.retain(|_| results.next().is_none_or(|it| it["status"] != "stored"));
+                keys.retain(|_| {
+                    results
+                        .next()
+                        .is_none_or(|result| result["status"] != "stored")
+                });
                 keys.is_empty()
             });
             self.finish_round(1, "http", round);
@@ -485,15 +495,15 @@ impl Load {
 
     fn receive(&self, group: &'static str, response: &Value) {
         let mut checker = self.checker.lock().unwrap();
-        for it in items(&response["messages"]) {
+        for message in items(&response["messages"]) {
             let position = (
-                it["partition"].as_u64().unwrap(),
-                it["offset"].as_u64().unwrap(),
+                message["partition"].as_u64().unwrap(),
+                message["offset"].as_u64().unwrap(),
             );
             checker.receive(
                 group,
-                it["message_key"].as_str().unwrap(),
-                it["payload"].as_str().unwrap(),
+                message["message_key"].as_str().unwrap(),
+                message["payload"].as_str().unwrap(),
                 position,
             );
         }
@@ -525,13 +535,17 @@ impl Load {
                     break;
                 }
                 self.receive("http", &response);
-                let next =
-                    |it: &Value| (it["partition"].as_u64(), it["offset"].as_u64().unwrap() + 1);
+                let next = |message: &Value| {
+                    (
+                        message["partition"].as_u64(),
+                        message["offset"].as_u64().unwrap() + 1,
+                    )
+                };
                 let offsets = BTreeMap::from_iter(items(&response["messages"]).iter().map(next));
                 let offsets = Vec::from_iter(
                     offsets
                         .iter()
-                        .map(|it| json!({ "partition": it.0, "offset": it.1 })),
+                        .map(|position| json!({ "partition": position.0, "offset": position.1 })),
                 );
                 if !offsets.is_empty() {
                     post(
@@ -582,7 +596,12 @@ fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
     fixture.create_topic("t", 4, settings);
     let load = Arc::new(Load {
         bootstrap: fixture.cluster.addresses().join(","),
-        http_addresses: (fixture.cluster.brokers.iter().map(|it| it.http_address())).collect(),
+        http_addresses: (fixture
+            .cluster
+            .brokers
+            .iter()
+            .map(|broker| broker.http_address()))
+        .collect(),
         ..Load::default()
     });
     let spawn = |task: fn(&Load)| {
@@ -590,12 +609,12 @@ fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
         std::thread::spawn(move || task(&load))
     };
     let producers = [
-        spawn(|it| block_on(it.publish_natively())),
+        spawn(|load| block_on(load.publish_natively())),
         spawn(Load::publish_over_http),
     ];
     let consumers = [(); 2].map(|()| {
         [
-            spawn(|it| block_on(it.consume_in_classic_group())),
+            spawn(|load| block_on(load.consume_in_classic_group())),
             spawn(Load::consume_in_http_group),
             spawn(Load::consume_in_share_group),
         ]
@@ -629,7 +648,9 @@ fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
     load.allow_rounds(4);
     load.wait_for_progress();
     load.stops_producers.store(true, Ordering::Relaxed);
-    producers.into_iter().for_each(|it| it.join().unwrap());
+    producers
+        .into_iter()
+        .for_each(|producer| producer.join().unwrap());
     let behind = || {
         Vec::from_iter(
             load.checker
@@ -637,7 +658,7 @@ fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
                 .unwrap()
                 .behind()
                 .iter()
-                .map(|it| format!("{it:?}")),
+                .map(|pair| format!("{pair:?}")),
         )
     };
     wait::for_state(behind, Vec::is_empty);
@@ -645,10 +666,15 @@ fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
     consumers
         .into_iter()
         .flatten()
-        .for_each(|it| it.join().unwrap());
+        .for_each(|consumer| consumer.join().unwrap());
     let checker = load.checker.lock().unwrap();
     assert_eq!(checker.violations, [""; 0]);
-    assert!(checker.positions.values().any(|it| it.0 >= first_total));
+    assert!(
+        checker
+            .positions
+            .values()
+            .any(|position| position.0 >= first_total)
+    );
 }
 
 #[test]
@@ -679,8 +705,11 @@ fn kafka_consumers_drain_the_source_first() {
         for (index, client) in [classic].into_iter().chain(&incremental).enumerate() {
             let group = format!("{}-{index}", client.name);
             let mut consumer = client.consume(&bootstrap, "t", Some(&group));
-            consumer.wait("the new partition", |it| {
-                it.records().iter().any(|it| it.partition == 1)
+            consumer.wait("the new partition", |consumer| {
+                consumer
+                    .records()
+                    .iter()
+                    .any(|record| record.partition == 1)
             });
             let described = fixture.get(&format!("/v1/groups/{group}"));
             assert_eq!(

@@ -62,7 +62,7 @@ fn store(fixture: &Fixture, arguments: &str) -> (Vec<Value>, Option<String>) {
     (
         lines
             .lines()
-            .map(|it| serde_json::from_str(it).unwrap())
+            .map(|line| serde_json::from_str(line).unwrap())
             .collect(),
         error,
     )
@@ -77,20 +77,20 @@ pub fn succeed(fixture: &Fixture, arguments: &str) -> Vec<Value> {
 
 /// The kind and the file of each finding, in order of their paths.
 fn findings(directory: &Path, lines: &[Value]) -> Vec<(String, PathBuf)> {
-    let finding = |it: &Value| {
+    let finding = |line: &Value| {
         Some((
-            it["kind"].as_str()?.into(),
-            directory.join(it["path"].as_str()?),
+            line["kind"].as_str()?.into(),
+            directory.join(line["path"].as_str()?),
         ))
     };
     let mut findings = Vec::from_iter(lines.iter().filter_map(finding));
-    findings.sort_by_key(|it| it.1.clone());
+    findings.sort_by_key(|finding| finding.1.clone());
     findings
 }
 
 fn files_named(directory: &Path, text: &str) -> Vec<PathBuf> {
     let mut paths = files(directory);
-    paths.retain(|it| it.to_str().unwrap().contains(text));
+    paths.retain(|path| path.to_str().unwrap().contains(text));
     paths
 }
 
@@ -99,9 +99,9 @@ fn partition(fixture: &Fixture, index: usize) -> Value {
 }
 
 fn publish(fixture: &Fixture, messages: Vec<Value>) {
-    let messages = messages.into_iter().map(|mut it| {
-        it["partition"] = json!(0);
-        it
+    let messages = messages.into_iter().map(|mut message| {
+        message["partition"] = json!(0);
+        message
     });
     fixture.publish_json("events", messages.collect());
 }
@@ -166,7 +166,7 @@ fn create_source(arguments: Vec<String>) -> Fixture {
     publish_segments(&source, 6);
     wait::for_state(
         || partition(&source, 0),
-        |it| it["remote"]["end_offset"] == 380,
+        |partition| partition["remote"]["end_offset"] == 380,
     );
     source
 }
@@ -197,13 +197,13 @@ fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Op
     );
     let settings = &target.get(TOPIC)["settings"];
     let values = ["retention.ms", "retention.bytes", "segment.bytes"]
-        .map(|it| settings[it].as_str().unwrap());
+        .map(|name| settings[name].as_str().unwrap());
     assert_eq!(values, ["86400000", "1073741824", "65536"]);
 
     let verify = |target: &Fixture, end: u64| {
         wait::for_state(
             || partition(target, 0),
-            |it| it["log_start_offset"] == 15 && it["high_watermark"] == end,
+            |partition| partition["log_start_offset"] == 15 && partition["high_watermark"] == end,
         );
         assert!([read(target, 15..35), read(target, 325..380)] == expected);
         assert_refers_to(&message(target, 329), &sample(LARGE_BYTES, 1));
@@ -212,7 +212,7 @@ fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Op
         let time_ms = &expected[1][25]["timestamp_ms"];
         let first = expected[1]
             .iter()
-            .find(|it| it["timestamp_ms"] == *time_ms)
+            .find(|message| message["timestamp_ms"] == *time_ms)
             .unwrap();
         let reset = target.post(
             "/v1/groups/g/offsets:reset",
@@ -228,7 +228,7 @@ fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Op
     publish_segments(&target, 3);
     wait::for_state(
         || partition(&target, 0),
-        |it| it["remote"]["end_offset"] == 400,
+        |partition| partition["remote"]["end_offset"] == 400,
     );
     target.restart();
     verify(&target, 410);
@@ -246,7 +246,7 @@ fn restore_and_use(arguments: Vec<String>, zones: &[&'static str], directory: Op
 
     if let Some(directory) = directory {
         target.call("DELETE", TOPIC, &Value::Null);
-        wait::for_state(|| files(directory), |it| *it == originals);
+        wait::for_state(|| files(directory), |paths| *paths == originals);
         succeed(&target, "restore events");
         verify(&target, 380);
     }
@@ -663,7 +663,7 @@ fn check_reports_missing_corrupt_and_orphaned_objects() {
     let directory = scratch.path();
     let source = create_source(directory_arguments(directory));
     let make_old = |path: &PathBuf| {
-        drop(File::open(path).and_then(|it| it.set_modified(SystemTime::UNIX_EPOCH)))
+        drop(File::open(path).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)))
     };
     files(directory).iter().for_each(make_old);
     assert_eq!(succeed(&source, "check --deep").len(), 1);
@@ -696,9 +696,12 @@ fn check_reports_missing_corrupt_and_orphaned_objects() {
     let check = |arguments: &str, expected: &[(&str, &PathBuf)]| {
         let (lines, error) = store(&source, arguments);
         assert!(error.unwrap().contains("missing or corrupt"));
-        let mut expected =
-            Vec::from_iter(expected.iter().map(|it| (it.0.to_owned(), it.1.clone())));
-        expected.sort_by_key(|it| it.1.clone());
+        let mut expected = Vec::from_iter(
+            expected
+                .iter()
+                .map(|finding| (finding.0.to_owned(), finding.1.clone())),
+        );
+        expected.sort_by_key(|finding| finding.1.clone());
         assert_eq!(findings(directory, &lines), expected);
     };
     let mut expected = vec![
@@ -744,13 +747,17 @@ fn aborted_records_stay_hidden_in_the_remote_tier_and_after_a_restore() {
     }
     wait::for_state(
         || partition(&source, 0),
-        |it| it["remote"]["local_start_offset"] == 12,
+        |partition| partition["remote"]["local_start_offset"] == 12,
     );
     let committed_offsets = |fixture: &Fixture, count| {
         let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
         fixture.call("PATCH", "/v1/groups/readers/settings", &settings);
         let messages = fixture.lease("readers", "events", count);
-        Vec::from_iter(messages.iter().map(|it| it["offset"].as_u64().unwrap()))
+        Vec::from_iter(
+            messages
+                .iter()
+                .map(|message| message["offset"].as_u64().unwrap()),
+        )
     };
     assert_eq!(committed_offsets(&source, 4), [0, 6, 10, 12]);
     source.cluster.brokers[0].kill9().unwrap();

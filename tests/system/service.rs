@@ -87,7 +87,9 @@ fn both_protocols_limit_a_fetch_to_a_share_of_the_memory_budget() {
     };
     let response = fixture.kafka.request(&request, 12).unwrap();
     let partitions = response.responses[0].partitions.iter();
-    let bytes: usize = partitions.map(|it| it.records.bytes_len()).sum();
+    let bytes: usize = partitions
+        .map(|partition| partition.records.bytes_len())
+        .sum();
     assert!(allowed.contains(&(bytes / RECORD_BYTES)), "{bytes} bytes");
 
     let body = json!({ "topic": "orders", "max_bytes": 8 << 20 });
@@ -169,7 +171,7 @@ fn request_with_more_entries_than_a_core_inbox_succeeds() {
         };
         let response = fixture.kafka.request(&request, 7).unwrap();
         let results = response.topics[0].partitions.iter();
-        let correct = results.filter(|it| it.offset == i64::from(partition_index));
+        let correct = results.filter(|partition| partition.offset == i64::from(partition_index));
         assert_eq!(correct.count(), ENTRIES as usize);
     }
 }
@@ -188,8 +190,10 @@ fn offset_fetch_reports_a_repeated_partition_once() {
         ..OffsetFetchRequest::default()
     };
     let response = fixture.kafka.request(&request, 7).unwrap();
-    let partitions = response.topics.iter().flat_map(|it| &it.partitions);
-    let offsets: Vec<i64> = partitions.map(|it| it.committed_offset).collect();
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let offsets: Vec<i64> = partitions
+        .map(|partition| partition.committed_offset)
+        .collect();
     assert_eq!(offsets, [5]);
 }
 
@@ -242,10 +246,13 @@ fn http_join_that_fails_after_a_retry_leaves_no_member() {
     join(kafka, &leader, "a");
     // New metadata starts another rebalance, so the broker repeats the HTTP member's join.
     let joined = join(kafka, &leader, "b");
-    let malformed = joined.members.iter().map(|it| SyncGroupRequestAssignment {
-        member_id: it.member_id.clone(),
-        assignment: Bytes::from_static(b"?"),
-    });
+    let malformed = joined
+        .members
+        .iter()
+        .map(|member| SyncGroupRequestAssignment {
+            member_id: member.member_id.clone(),
+            assignment: Bytes::from_static(b"?"),
+        });
     let sync = SyncGroupRequest {
         group_id: "g".into(),
         generation_id: joined.generation_id,

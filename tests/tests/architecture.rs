@@ -5,13 +5,13 @@ use std::path::Path;
 
 use corelog_tests::architecture::rules::{
     API_RESTRICTIONS, check_engine_no_std, check_names, check_restricted_apis,
-    check_safety_comments,
+    check_safety_comments, check_variable_names,
 };
 use corelog_tests::architecture::source::SourceFile;
 use corelog_tests::architecture::{
     Violation, check_alerts_documented, check_alerts_tested, check_crate_layering,
     check_dependencies_documented, check_documented_paths, check_fault_coverage,
-    check_features_monitored, check_lints_inherited, check_monitored_metrics,
+    check_features_monitored, check_lints_inherited, check_module_cycles, check_monitored_metrics,
     check_versions_pinned, read_repository,
 };
 
@@ -20,6 +20,8 @@ type Rule = (&'static str, fn(&[SourceFile]) -> Vec<Violation>);
 
 const RULES: &[Rule] = &[
     ("crates depend only on lower layers", check_crate_layering),
+    ("modules form no new cycles", check_module_cycles),
+    ("variables are descriptive", check_variable_names),
     ("versions are pinned", check_versions_pinned),
     ("lints are inherited", check_lints_inherited),
     ("the engine is no_std", check_engine_no_std),

@@ -2,17 +2,16 @@
 //! and cutovers in turn, and checks that the simulator reports the violation that the rule prevents. A rule is broken for
 //! the whole process, so this binary has a single test.
 
-use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
+use Runs::{
+    Cutovers, Delivery, GrownGroups, Payloads, Replicated, Scripted, Tiering, Transactions,
+};
+use corelog_engine::mutations::{Rule, break_rule};
 use corelog_tests::delivery;
 use corelog_tests::sim::cluster::delivery::cutovers;
 use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::cluster::{objects, transactions};
 use corelog_tests::sim::features::{Feature, Selection};
 use corelog_tests::sim::{Run, Workload, search};
-
-use Runs::{
-    Cutovers, Delivery, GrownGroups, Payloads, Replicated, Scripted, Tiering, Transactions,
-};
 
 /// The simulator makes many small, short-lived allocations.
 #[global_allocator]
@@ -272,7 +271,11 @@ fn is_detected(rule: Rule) -> bool {
         ),
     };
     break_rule(Some(rule));
-    let runs = (1..=seeds).flat_map(|seed| workloads.iter().map(move |it| Run::new(*it, seed)));
+    let runs = (1..=seeds).flat_map(|seed| {
+        workloads
+            .iter()
+            .map(move |workload| Run::new(*workload, seed))
+    });
     let found = search(runs, None, |run| {
         let violation = run.execute(false).violation?;
         violation.to_string().contains(expected).then_some(run)

@@ -10,9 +10,10 @@ pub fn require(
     value: impl Display,
     expected: &str,
 ) -> Result<(), String> {
-    match is_valid {
-        true => Ok(()),
-        false => Err(format!("{name} is {value}, but must be {expected}")),
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("{name} is {value}, but must be {expected}"))
     }
 }
 

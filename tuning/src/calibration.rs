@@ -155,9 +155,10 @@ impl Workload {
 
     /// The batches in one produce request. Like a Kafka client, a producer of many keys sends one for each partition.
     pub fn batches_per_request(&self) -> u16 {
-        match *self == Self::MANY_KEYS {
-            true => self.partitions as u16,
-            false => 1,
+        if *self == Self::MANY_KEYS {
+            self.partitions as u16
+        } else {
+            1
         }
     }
 }

@@ -79,9 +79,10 @@ impl fmt::Display for PredictionError {
 impl std::error::Error for PredictionError {}
 
 fn format_value(value: f64) -> String {
-    match value.is_infinite() {
-        true => String::from("no keys (uniform over partitions)"),
-        false => format!("{value:.0}"),
+    if value.is_infinite() {
+        String::from("no keys (uniform over partitions)")
+    } else {
+        format!("{value:.0}")
     }
 }
 

@@ -94,9 +94,10 @@ fn drift(ratios: impl Iterator<Item = f64>) -> f64 {
         .map(|logarithm| (logarithm - mean).powi(2))
         .sum();
     let standard_error = (squares / (count - 1.0) / count).sqrt();
-    match mean.abs() > DRIFT_STANDARD_ERRORS_MIN * standard_error {
-        true => mean.exp(),
-        false => 1.0,
+    if mean.abs() > DRIFT_STANDARD_ERRORS_MIN * standard_error {
+        mean.exp()
+    } else {
+        1.0
     }
 }
 

@@ -64,7 +64,7 @@ fn slot_table(topic: &corelog_wire::MetadataResponseTopic) -> Option<SlotTable> 
     let table = &topic.slot_table;
     let count = table.partition_count.cast_unsigned();
     let ranges = table.first_slots.iter().zip(&table.partitions);
-    let ranges = ranges.map(|it| (it.0.cast_unsigned(), it.1.cast_unsigned()));
+    let ranges = ranges.map(|range| (range.0.cast_unsigned(), range.1.cast_unsigned()));
     let hash = *KeyHash::ALL.get(usize::try_from(table.key_hash).ok()?)?;
     SlotTable::from_parts(count, table.hash_seed.cast_unsigned(), ranges.collect())
         .filter(|_| count as usize == topic.partitions.len())

@@ -129,11 +129,11 @@ impl<R: Runtime> Client<R> {
                 Err(error) if may_be_created && is_already_exists(&error) => {
                     let created = self.wait_for_topic(&topic.name, true).await?;
                     let count = created.partitions.len();
-                    return match topic.partitions < 0
-                        || usize::try_from(topic.partitions) == Ok(count)
+                    return if topic.partitions < 0 || usize::try_from(topic.partitions) == Ok(count)
                     {
-                        true => Ok(()),
-                        false => Err(error),
+                        Ok(())
+                    } else {
+                        Err(error)
                     };
                 }
                 Err(error) => return Err(error),
@@ -237,9 +237,10 @@ impl<R: Runtime> Client<R> {
                 (Ok(earliest), Ok(latest)) => break (earliest, latest),
                 // A leader may have just changed or failed.
                 (Err(error), _) | (_, Err(error)) => {
-                    match self.back_off_if_retriable(&mut retry, &error).await {
-                        true => self.topic(name).await?,
-                        false => return Err(error),
+                    if self.back_off_if_retriable(&mut retry, &error).await {
+                        self.topic(name).await?
+                    } else {
+                        return Err(error);
                     };
                 }
             }

@@ -265,7 +265,10 @@ impl<R: Runtime> Client<R> {
         if self.connection.is_none() {
             self.connection = Some(self.connect_any().await?);
         }
-        let versions = self.connection.as_ref().and_then(|it| it.versions());
+        let versions = self
+            .connection
+            .as_ref()
+            .and_then(|connection| connection.versions());
         Ok(versions.and_then(|versions| versions.choose(api).ok()))
     }
 
@@ -452,13 +455,14 @@ impl<R: Runtime> Client<R> {
     /// consecutive reports.
     pub(super) fn report_stale_metadata(&mut self) {
         let now_ms = self.clock.now_ms();
-        self.stale_reports = match now_ms
+        self.stale_reports = if now_ms
             < self
                 .last_stale_report_ms
                 .saturating_add(STALE_METADATA_WINDOW_MS)
         {
-            true => self.stale_reports + 1,
-            false => 1,
+            self.stale_reports + 1
+        } else {
+            1
         };
         self.last_stale_report_ms = now_ms;
         let has_others = self.bootstrap.len().max(self.metadata.brokers().len()) > 1;

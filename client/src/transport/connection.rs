@@ -100,7 +100,7 @@ fn is_loopback(address: &str) -> bool {
     matches!(address.rsplit_once(':'), Some(("localhost", _)))
         || address
             .parse()
-            .is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback())
+            .is_ok_and(|socket_address: std::net::SocketAddr| socket_address.ip().is_loopback())
 }
 
 /// A broker connection with negotiated API versions.

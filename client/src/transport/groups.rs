@@ -291,8 +291,9 @@ impl<R: Runtime> Client<R> {
 
 /// The coordinator's address as `host:port`.
 pub(super) fn coordinator_address(found: &FindCoordinatorResponse) -> String {
-    match found.host.contains(':') {
-        true => format!("[{}]:{}", found.host, found.port),
-        false => format!("{}:{}", found.host, found.port),
+    if found.host.contains(':') {
+        format!("[{}]:{}", found.host, found.port)
+    } else {
+        format!("{}:{}", found.host, found.port)
     }
 }

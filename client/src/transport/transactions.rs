@@ -84,10 +84,10 @@ impl<R: Runtime> Client<R> {
             let response = self.call_broker(broker, &request).await?;
             ClientError::check(|| "listing transactions".to_owned(), response.error_code)?;
             let states = response.transaction_states.iter();
-            listed.extend(states.map(|it| TransactionListing {
-                id: it.transactional_id.to_string(),
-                state: it.transaction_state.to_string(),
-                producer_id: it.producer_id,
+            listed.extend(states.map(|transaction| TransactionListing {
+                id: transaction.transactional_id.to_string(),
+                state: transaction.transaction_state.to_string(),
+                producer_id: transaction.producer_id,
             }));
         }
         listed.sort_by(|left, right| left.id.cmp(&right.id));
@@ -109,11 +109,13 @@ impl<R: Runtime> Client<R> {
             let described = response.transaction_states.pop();
             ClientError::check_outcome(
                 || format!("describing transactional id {id}"),
-                described.as_ref().map(|it| (it.error_code, &None)),
+                described
+                    .as_ref()
+                    .map(|transaction| (transaction.error_code, &None)),
             )?;
             let described = described.unwrap_or_default();
-            let partitions = described.topics.iter().flat_map(|it| {
-                (it.partitions.iter()).map(|partition| (it.topic.to_string(), *partition))
+            let partitions = described.topics.iter().flat_map(|topic| {
+                (topic.partitions.iter()).map(|partition| (topic.topic.to_string(), *partition))
             });
             Ok(TransactionDescription {
                 id: id.to_owned(),
@@ -121,7 +123,8 @@ impl<R: Runtime> Client<R> {
                 producer_id: described.producer_id,
                 producer_epoch: described.producer_epoch,
                 timeout_ms: described.transaction_timeout_ms,
-                started_ms: Some(described.transaction_start_time_ms).filter(|it| *it >= 0),
+                started_ms: Some(described.transaction_start_time_ms)
+                    .filter(|started_ms| *started_ms >= 0),
                 partitions: partitions.collect(),
             })
         })
@@ -161,19 +164,23 @@ impl<R: Runtime> Client<R> {
         }
         let mut owners = Vec::new();
         for listed in self.transactions().await? {
-            if open.iter().any(|it| it.producer_id == listed.producer_id) {
+            if open
+                .iter()
+                .any(|transaction| transaction.producer_id == listed.producer_id)
+            {
                 owners.push(self.describe_transaction(&listed.id).await?);
             }
         }
         // A transaction that has ended meanwhile must not be reported as hanging.
         let remaining = self.describe_producers(topic).await?;
-        open.retain(|it| remaining.contains(it));
+        open.retain(|transaction| remaining.contains(transaction));
         for transaction in &mut open {
             let partition = (topic.to_owned(), transaction.partition);
-            let owner = owners.iter().find(|it| {
-                it.producer_id == transaction.producer_id && it.partitions.contains(&partition)
+            let owner = owners.iter().find(|owner| {
+                owner.producer_id == transaction.producer_id
+                    && owner.partitions.contains(&partition)
             });
-            transaction.id = owner.map(|it| it.id.clone());
+            transaction.id = owner.map(|owner| owner.id.clone());
         }
         Ok(open)
     }
@@ -196,26 +203,26 @@ impl<R: Runtime> Client<R> {
             }];
             let request = DescribeProducersRequest { topics };
             let response = self.call_leader(topic, leader, &request).await?;
-            for result in response.topics.iter().flat_map(|it| &it.partitions) {
+            for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
                 let partition = result.partition_index;
                 ClientError::check_outcome(
                     || format!("describing the producers of {topic}/{partition}"),
                     Some((result.error_code, &result.error_message)),
                 )?;
                 let producers = result.active_producers.iter();
-                let producers = producers.filter(|it| it.current_txn_start_offset >= 0);
-                open.extend(producers.map(|it| OpenTransaction {
+                let producers = producers.filter(|producer| producer.current_txn_start_offset >= 0);
+                open.extend(producers.map(|producer| OpenTransaction {
                     topic: topic.to_owned(),
                     partition,
-                    first_offset: it.current_txn_start_offset,
-                    producer_id: it.producer_id,
-                    producer_epoch: it.producer_epoch.try_into().unwrap_or(-1),
-                    coordinator_epoch: it.coordinator_epoch,
+                    first_offset: producer.current_txn_start_offset,
+                    producer_id: producer.producer_id,
+                    producer_epoch: producer.producer_epoch.try_into().unwrap_or(-1),
+                    coordinator_epoch: producer.coordinator_epoch,
                     id: None,
                 }));
             }
         }
-        open.sort_by_key(|it| (it.partition, it.first_offset));
+        open.sort_by_key(|transaction| (transaction.partition, transaction.first_offset));
         Ok(open)
     }
 
@@ -247,7 +254,7 @@ impl<R: Runtime> Client<R> {
         let result = topics.flat_map(|topic| &topic.partitions).next();
         ClientError::check(
             || format!("aborting a transaction in {topic}/{partition}"),
-            result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |it| it.error_code),
+            result.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |result| result.error_code),
         )
     }
 

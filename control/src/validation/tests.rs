@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use corelog_engine::ids::BrokerId;
+use corelog_base::ids::BrokerId;
 use openraft::Config;
 
 use super::*;

@@ -282,7 +282,7 @@ mod tests {
 
         let (mut filter, mut budget) = (BatchFilter::new(&source, 64 << 20).unwrap(), isize::MAX);
         let Ok(Some(Filtered::Changed(batch))) =
-            filter.advance(&mut budget, |it| it.offset_delta > 0)
+            filter.advance(&mut budget, |record| record.offset_delta > 0)
         else {
             panic!("the batch did not change");
         };

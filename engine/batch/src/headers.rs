@@ -326,7 +326,9 @@ fn is_derived_message_id(id: &[u8]) -> bool {
 
 /// The value of the last header with this name.
 pub fn last<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>, name: &str) -> Option<&'a [u8]> {
-    let matching = headers.into_iter().filter(|it| it.key == name.as_bytes());
+    let matching = headers
+        .into_iter()
+        .filter(|header| header.key == name.as_bytes());
     matching.last()?.value
 }
 

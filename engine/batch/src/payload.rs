@@ -73,7 +73,7 @@ impl PayloadRef {
             size: (fields.next()?.parse().ok()).filter(|size| *size <= PAYLOAD_BYTES_MAX)?,
             sha256: parse_hex(fields.next()?)?,
             encryption: Some(fields.next().unwrap_or_default())
-                .filter(|it| is_valid_encryption(it))?
+                .filter(|encryption| is_valid_encryption(encryption))?
                 .into(),
         })
     }
@@ -147,7 +147,7 @@ pub fn rewrite_for_storage(
         index,
         cause: RecordError::Upload,
     };
-    let is_upload = |it: &HeaderRef<'_>| it.key == UPLOAD_ID.as_bytes();
+    let is_upload = |header: &HeaderRef<'_>| header.key == UPLOAD_ID.as_bytes();
     let mut references = Vec::new();
     for (index, record) in (0..).zip(record_refs(header, body)) {
         let record = record?;
@@ -169,10 +169,13 @@ pub fn rewrite_for_storage(
         {
             return Err(rejected(RecordError::ForwardedReference));
         }
-        let value = stored.as_ref().map(|it| it.0.as_bytes()).or(record.value);
-        let added = stored.as_ref().map(|it| HeaderRef {
+        let value = stored
+            .as_ref()
+            .map(|stored| stored.0.as_bytes())
+            .or(record.value);
+        let added = stored.as_ref().map(|stored| HeaderRef {
             key: OBJECT.as_bytes(),
-            value: Some(it.1.as_bytes()),
+            value: Some(stored.1.as_bytes()),
         });
         let kept = own.filter(|header| !is_upload(header));
         let timestamp_ms = record.timestamp_ms(header);

@@ -38,7 +38,7 @@ impl EndMarker {
         let mut value = vec![0, 0];
         value.extend(
             self.serial
-                .map_or(u32::MAX, |it| (it >> 32) as u32)
+                .map_or(u32::MAX, |serial| (serial >> 32) as u32)
                 .to_be_bytes(),
         );
         value.extend(self.serial.into_iter().flat_map(u64::to_be_bytes));
@@ -60,7 +60,7 @@ impl EndMarker {
         };
         let serial = record
             .value
-            .and_then(|it| it.get(SERIAL_AT..)?.first_chunk());
+            .and_then(|value| value.get(SERIAL_AT..)?.first_chunk());
         Some(Self {
             is_commit: kind == 1,
             serial: serial.copied().map(u64::from_be_bytes),
@@ -87,7 +87,10 @@ impl Visibility {
 
     /// False for control batches and aborted batches. Must be called for every batch of the response, in order.
     pub fn is_visible(&mut self, header: &BatchHeader, batch: &[u8]) -> bool {
-        while let Some((_, id)) = self.upcoming.pop_if(|it| it.0 <= header.last_offset()) {
+        while let Some((_, id)) = self
+            .upcoming
+            .pop_if(|transaction| transaction.0 <= header.last_offset())
+        {
             self.aborting.insert(id);
         }
         if EndMarker::parse(header, batch).is_some() {

@@ -18,7 +18,10 @@ use crate::quota::DiskPressure;
 /// brokers. A log is kept if its partition is unknown, or if a recovery marked every replica as
 /// lost, because it may then be the last copy.
 pub fn is_reassigned(image: &Image, id: PartitionId, broker: BrokerId) -> bool {
-    let mut replicas = image.partition(id).into_iter().flat_map(|it| &it.replicas);
+    let mut replicas = image
+        .partition(id)
+        .into_iter()
+        .flat_map(|partition| &partition.replicas);
     replicas.any(|replica| !replica.marked_lost) && image.replica(id, broker).is_none()
 }
 

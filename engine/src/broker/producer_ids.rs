@@ -11,10 +11,11 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::controller::{RandomId, bump_producer_epoch, grant_producer_ids};
-use crate::ids::{BrokerId, Producer, ProducerEpoch, ProducerId, TenantId};
+use crate::controller::{bump_producer_epoch, grant_producer_ids};
+use crate::ids::{BrokerId, Producer, ProducerEpoch, ProducerId, RandomId, TenantId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
-use crate::metadata::{DetailedRejection, Image, MetadataRecord};
+use crate::metadata::{Image, MetadataRecord};
+use crate::rejection::DetailedRejection;
 
 /// A range of producer ids that one metadata record reserves.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use super::*;
 use crate::ids::{Producer, ProducerEpoch, ProducerId, TenantId, TopicId};
 use crate::limits::PRODUCER_ID_BLOCK;
 use crate::metadata::ApplyError;
-use crate::metadata::tests::{
+use crate::tests::metadata::{
     BROKER, apply_all, create, image_with_broker, request, sequential_ids,
 };
 
@@ -59,7 +59,7 @@ fn rejected_request_keeps_the_marker_of_a_concurrent_deletion() {
     let mut deletions = TopicDeletions::default();
     assert_eq!(deletions.request(&image, topic, 1), Ok(Some(WriteMarker)));
     assert_eq!(deletions.request(&image, topic, 2), Ok(None));
-    let steps = [Finished, Finished, Rejected].map(|it| deletions.complete(topic, it));
+    let steps = [Finished, Finished, Rejected].map(|outcome| deletions.complete(topic, outcome));
     assert_eq!(steps, [Some(Propose(1)), Some(Propose(2)), None]);
     assert!(deletions.request(&image, TopicId::ZERO, 3).is_err());
 }
@@ -69,7 +69,7 @@ fn deletion_by_another_broker_restores_a_removed_marker() {
     let (image, topic) = image_with_topic();
     let mut deletions = TopicDeletions::default();
     deletions.request(&image, topic, ()).unwrap();
-    let steps = [Finished, Rejected].map(|it| deletions.complete(topic, it));
+    let steps = [Finished, Rejected].map(|outcome| deletions.complete(topic, outcome));
     assert_eq!(steps, [Some(Propose(())), Some(RemoveMarker)]);
     assert_eq!(deletions.on_deleted(topic), None);
     let steps: Vec<_> = core::iter::from_fn(|| deletions.complete(topic, Finished)).collect();

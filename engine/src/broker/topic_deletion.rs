@@ -20,8 +20,8 @@ use alloc::format;
 
 use crate::controller::delete_topic;
 use crate::ids::TopicId;
-use crate::metadata::{DetailedRejection, Image};
-use crate::rejection::Rejection;
+use crate::metadata::Image;
+use crate::rejection::{DetailedRejection, Rejection};
 
 /// Maximum queued requests to delete one topic.
 const REQUESTS_PER_TOPIC_MAX: usize = 1_024;
@@ -100,7 +100,10 @@ impl<R> TopicDeletions<R> {
         if let Err(error) = delete_topic(image, topic, None) {
             return Err((request, error));
         }
-        let queued = self.active.get(&topic).map_or(0, |it| it.requests.len());
+        let queued = self
+            .active
+            .get(&topic)
+            .map_or(0, |deletion| deletion.requests.len());
         if queued >= REQUESTS_PER_TOPIC_MAX {
             let detail = format!("{queued} requests to delete the topic are pending; retry later");
             return Err((

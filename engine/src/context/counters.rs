@@ -1,7 +1,7 @@
 //! Per-core counters. They are plain integers because only the owning core writes them.
 
 use super::latency::LatencyHistogram;
-use crate::metadata::placement::PartitionerConflict;
+use crate::partitioner::PartitionerConflict;
 use crate::rejection::Rejection;
 
 /// The counters of one core since it started.

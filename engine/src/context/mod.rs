@@ -6,9 +6,9 @@ mod settings;
 
 use crate::admission::ByteBudget;
 use crate::disk::DiskLevel;
-use crate::effect::{CallId, Effect, Effects, Event, Report};
+use crate::effect::{CallId, Effect, EffectQueue, Effects, Event, Report};
 use crate::ids::{BrokerId, PartitionId};
-use crate::log::{DiskQueue, OperationIds};
+use crate::log::OperationIds;
 use crate::metadata::{Applied, Image};
 use crate::pacer::Pacer;
 use crate::partition::{DeferredLeaders, PeerReadThrottle, Scheduler};
@@ -141,7 +141,7 @@ impl Resources {
             deferred: &mut self.deferred,
             key_sampling: &mut self.key_sampling,
             last_id: &mut self.last_id,
-            queue: DiskQueue {
+            queue: EffectQueue {
                 operations: &mut self.operations,
                 effects,
             },
@@ -162,19 +162,19 @@ pub(crate) struct Context<'a> {
     pub key_sampling: &'a mut Pacer,
     /// The latest id of a call or a store request.
     last_id: &'a mut u64,
-    queue: DiskQueue<'a>,
+    queue: EffectQueue<'a>,
 }
 
 impl<'a> Context<'a> {
     /// Returns the queue for an operation on the partition's log, and schedules a poll of that log.
     /// An operation can complete without disk I/O, and no I/O completion would report it.
-    pub fn disk(&mut self, partition: PartitionId) -> &mut DiskQueue<'a> {
+    pub fn disk(&mut self, partition: PartitionId) -> &mut EffectQueue<'a> {
         self.scheduler.schedule_poll(partition);
         &mut self.queue
     }
 
     /// Like [`Context::disk`], for a caller that collects the log's progress itself.
-    pub fn disk_without_poll(&mut self) -> &mut DiskQueue<'a> {
+    pub fn disk_without_poll(&mut self) -> &mut EffectQueue<'a> {
         &mut self.queue
     }
 

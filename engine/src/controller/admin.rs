@@ -17,10 +17,9 @@ use super::work_queue::WorkQueue;
 use super::{AdminCommand, ControllerEffect, ControllerSettings, reassignment};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX,
-    Replica,
+    FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Replica,
 };
-use crate::rejection::Rejection;
+use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::check_name;
 use crate::time::Monotonic;
 
@@ -207,7 +206,7 @@ impl PendingCommand {
             AdminCommand::SetPool { broker, pool } => view
                 .image
                 .broker(*broker)
-                .is_some_and(|it| it.pool == *pool),
+                .is_some_and(|registered| registered.pool == *pool),
             AdminCommand::Decommission(broker) => view.is_draining(*broker),
             AdminCommand::UnsafeRecover { partition, .. } => {
                 let current = view.image.partition(*partition);

@@ -12,7 +12,6 @@ use super::pools::{Pool, tenant_of};
 use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
-use crate::fairness::has_several_tenants;
 use crate::ids::{BrokerId, LogId, PartitionId, TopicId};
 use crate::metadata::{MetadataRecord, Partition, Replica};
 use crate::time::Monotonic;
@@ -159,7 +158,7 @@ impl<'a> LeaderBalancer<'a> {
         };
         let candidates = partition.replicas.iter().filter(may_lead);
         let targets: Vec<_> = candidates
-            .filter(|it| self.is_improvement(id, [partition.leader, it.broker], view))
+            .filter(|replica| self.is_improvement(id, [partition.leader, replica.broker], view))
             .collect();
         let is_permitted = |to: BrokerId| {
             let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
@@ -168,8 +167,8 @@ impl<'a> LeaderBalancer<'a> {
         };
         let target = targets
             .iter()
-            .filter(|it| is_permitted(it.broker))
-            .min_by_key(|it| (self.totals.get(it.broker, view.image), it.broker))?;
+            .filter(|replica| is_permitted(replica.broker))
+            .min_by_key(|replica| (self.totals.get(replica.broker, view.image), replica.broker))?;
         self.add_move(id, (partition.leader, target.broker), view);
         Some(target.log_id)
     }
@@ -195,10 +194,12 @@ impl<'a> LeaderBalancer<'a> {
         let is_uneven = |[from, to]: [i64; 2]| from - to > 1 + from / IMBALANCE_DIVISOR;
         let is_no_worse = |[from, to]: [i64; 2]| from > to;
         let retry_logs = self.count(Scope::RetryLogs, brokers, view);
-        let totals = [0, 1].map(|it| self.totals.get(brokers[it], view.image) - retry_logs[it]);
-        let of_tenant = match has_several_tenants(view.image) {
-            true => self.count(Scope::Tenant(tenant), brokers, view),
-            false => totals,
+        let totals =
+            [0, 1].map(|index| self.totals.get(brokers[index], view.image) - retry_logs[index]);
+        let of_tenant = if view.image.has_several_tenants() {
+            self.count(Scope::Tenant(tenant), brokers, view)
+        } else {
+            totals
         };
         (is_uneven(of_tenant) || (is_uneven(totals) && is_no_worse(of_tenant)))
             && is_no_worse(self.count(Scope::Topic(id.topic), brokers, view))
@@ -211,7 +212,7 @@ impl<'a> LeaderBalancer<'a> {
                 Scope::Tenant(tenant) => view
                     .image
                     .topics_of(tenant)
-                    .filter(|it| !it.is_retry_topic())
+                    .filter(|topic| !topic.is_retry_topic())
                     .collect(),
                 Scope::RetryLogs => view.image.retry_topics().collect(),
                 Scope::Topic(id) => view.image.topic(id).into_iter().collect(),

@@ -15,10 +15,10 @@ use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataR
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FeatureLevel, FeatureRange, Image,
-    Partition, Replica, STRING_BYTES_MAX, Topic,
+    BROKER_ADDRESSES_MAX, CORES_MAX, FeatureLevel, FeatureRange, Image, Partition, Replica,
+    STRING_BYTES_MAX, Topic,
 };
-use crate::rejection::Rejection;
+use crate::rejection::{DetailedRejection, Rejection};
 
 /// The replication factor of internal topics, given enough zones.
 const INTERNAL_REPLICATION_FACTOR: usize = 3;

@@ -4,12 +4,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::ControllerEffect;
-use super::RandomId;
 use super::placement::BrokerLoads;
 use super::pools::tenant_of;
 use super::retry_logs::source_of;
 use super::view::{LeaderCounts, View};
-use crate::ids::{BrokerId, LeaderEpoch, PartitionId};
+use crate::ids::{BrokerId, LeaderEpoch, PartitionId, RandomId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment};
 use crate::partition::protocol::ControlRequest;
 
@@ -90,7 +89,7 @@ impl<'a> Decisions<'a> {
     pub(super) fn respond(
         &mut self,
         id: u64,
-        result: Result<(), crate::metadata::DetailedRejection>,
+        result: Result<(), crate::rejection::DetailedRejection>,
     ) {
         self.effects.push(ControllerEffect::Respond { id, result });
     }
@@ -115,8 +114,8 @@ impl<'a> Decisions<'a> {
     ) -> Option<ReplicaAssignment> {
         let source = source_of(view.image, id).filter(|_| view.settings.colocate_retry_logs);
         let source_core = source
-            .and_then(|it| view.image.replica(it, broker))
-            .map(|it| it.core);
+            .and_then(|source| view.image.replica(source, broker))
+            .map(|replica| replica.core);
         let core = view.image.partition(id)?.core_on(broker).or(source_core);
         let loads = Self::loads(&mut self.loads, view, id);
         loads.assign(broker, core, self.random_id).ok()

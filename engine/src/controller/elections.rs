@@ -8,9 +8,8 @@
 //!    only fence healthy followers.
 //! 3. Failed elections of a partition are retried with exponential backoff.
 
-use core::cmp::Reverse;
-
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use super::decisions::Decisions;
 use super::reconcile::PartitionReconciler;
@@ -18,7 +17,7 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, Partition, Replica};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 
 /// Number of consecutive elections before the backoff applies.
 const ATTEMPTS_WITHOUT_BACKOFF: u32 = 3;
@@ -64,9 +63,10 @@ impl PartitionReconciler {
         self.quorum_since = None;
         // After a timeout, the next election reverts to the established set. A voter change
         // therefore gets a longer timeout, or it would never succeed when promises are slow.
-        let doublings = match elects_established(partition) {
-            true => 0,
-            false => VOTER_CHANGE_DOUBLINGS,
+        let doublings = if elects_established(partition) {
+            0
+        } else {
+            VOTER_CHANGE_DOUBLINGS
         };
         let timeout_ms = self
             .backoff_ms(view)

@@ -67,14 +67,20 @@ impl LoadBalancer {
         }
         self.next_round = now.plus_ms(WINDOW_MS);
         self.moved.retain(|_, (_, at)| now.ms_since(*at) < PIN_MS);
-        let mut led: BTreeMap<_, _> = self.reports.iter().map(|(id, it)| (*id, it.led)).collect();
+        let mut led: BTreeMap<_, _> = self
+            .reports
+            .iter()
+            .map(|(id, report)| (*id, report.led))
+            .collect();
         self.expected.retain(|id, (load, at)| {
             let age_ms = now.ms_since(*at);
             age_ms < MEASURED_MS || (age_ms < PIN_MS && led.get(id).is_some_and(|led| led < load))
         });
         let mut brokers = Vec::from_iter(led.keys().copied());
         brokers.sort_by_key(|id| Reverse(led[id]));
-        let transfers = queue.iter().filter(|(_, it)| it.handover_target.is_some());
+        let transfers = queue
+            .iter()
+            .filter(|(_, partition)| partition.handover_target.is_some());
         let mut moves_left = view
             .settings
             .leader_moves_max
@@ -94,8 +100,9 @@ impl LoadBalancer {
                 let expected = self.expected.entry(to).or_insert((led[&to], now));
                 expected.0 = expected.0.saturating_add(load / 2);
                 led.entry(from)
-                    .and_modify(|it| *it = it.saturating_sub(load));
-                led.entry(to).and_modify(|it| *it = it.saturating_add(load));
+                    .and_modify(|total| *total = total.saturating_sub(load));
+                led.entry(to)
+                    .and_modify(|total| *total = total.saturating_add(load));
                 moves_left -= 1;
             }
         }
@@ -117,20 +124,24 @@ impl LoadBalancer {
             .leaders
             .iter()
             .filter_map(|&(id, load)| {
-                let partition = view.image.partition(id).filter(|it| {
-                    it.leader == from && view.is_settled(it) && !self.is_pinned(id, it, view)
+                let partition = view.image.partition(id).filter(|partition| {
+                    partition.leader == from
+                        && view.is_settled(partition)
+                        && !self.is_pinned(id, partition, view)
                 })?;
                 let pool = Pool::of_tenant(view.image, tenant_of(view.image, id));
-                let targets = partition.replicas.iter().filter(|it| {
-                    view.accepts_leaders(it.broker)
-                        && pool.fit(it.broker) == pool.fit(from)
+                let targets = partition.replicas.iter().filter(|replica| {
+                    view.accepts_leaders(replica.broker)
+                        && pool.fit(replica.broker) == pool.fit(from)
                         && self
                             .expected
-                            .get(&it.broker)
+                            .get(&replica.broker)
                             .is_none_or(|(_, at)| *at == view.now)
                 });
                 let (low, target) = targets
-                    .filter_map(|it| Some((*led.get(&it.broker)?, (it.broker, it.log_id))))
+                    .filter_map(|replica| {
+                        Some((*led.get(&replica.broker)?, (replica.broker, replica.log_id)))
+                    })
                     .min()?;
                 // The margin keeps measurement noise from justifying the reverse move.
                 let margin = high.checked_sub(low)?.checked_sub(load)?;
@@ -162,13 +173,17 @@ impl LoadBalancer {
         if self.is_pinned(id, partition, view) {
             return false;
         }
-        let load_of = |id, from| self.reports.get(&from).map_or(0, |it| it.of_leader(id));
+        let load_of = |id, from| {
+            self.reports
+                .get(&from)
+                .map_or(0, |report| report.of_leader(id))
+        };
         if load_of(id, partition.leader) == 0 {
             return true;
         }
         let [source, target] = [partition.leader, to].map(|broker| {
             let moves = planned.iter().copied().chain([(id, partition.leader, to)]);
-            let led = self.reports.get(&broker).map_or(0, |it| it.led);
+            let led = self.reports.get(&broker).map_or(0, |report| report.led);
             moves.fold(led, |led, (id, from, to)| match broker {
                 _ if broker == from => led.saturating_sub(load_of(id, from)),
                 _ if broker == to => led.saturating_add(load_of(id, from)),

@@ -60,6 +60,8 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Decoder, Encode, decode};
 
+use crate::ids::RandomId;
+
 pub use brokers::{
     AcceptedLoss, BrokerSettings, BrokerStart, accept_loss, bump_producer_epoch, describe_broker,
     grant_producer_ids, initialize_log, last_replicas, mark_replicas_lost, may_be_last_replica,
@@ -92,13 +94,10 @@ use self::view::{LeaderCounts, View};
 use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
 use crate::load::ClusterLoad;
-use crate::metadata::{Applied, DetailedRejection, Image, MetadataRecord};
+use crate::metadata::{Applied, Image, MetadataRecord};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
+use crate::rejection::DetailedRejection;
 use crate::time::{Monotonic, Now};
-
-/// A source of unique 16-byte ids: the operating system's RNG in a broker, or a seeded RNG in
-/// simulation.
-pub type RandomId<'a> = &'a mut dyn FnMut() -> [u8; 16];
 
 /// An input to [`Controller::step`].
 #[derive(Debug)]
@@ -535,9 +534,10 @@ impl Controller {
     fn on_metadata(&mut self, record: &MetadataRecord, now: Monotonic) {
         let applied = self.image.apply(record);
         if let Ok(Applied::Broker(id) | Applied::BrokerStarted(id)) = &applied {
-            match self.image.broker(*id).is_some_and(|broker| broker.fenced) {
-                true => drop(self.fenced_since.entry(*id).or_insert(now)),
-                false => drop(self.fenced_since.remove(id)),
+            if self.image.broker(*id).is_some_and(|broker| broker.fenced) {
+                self.fenced_since.entry(*id).or_insert(now);
+            } else {
+                self.fenced_since.remove(id);
             }
         }
         let Some(term) = &mut self.term else { return };
@@ -552,7 +552,9 @@ impl Controller {
     fn on_applied(&mut self, applied: Applied, now: Monotonic) {
         let Some(term) = &mut self.term else { return };
         match applied {
-            Applied::Several(parts) => parts.into_iter().for_each(|it| self.on_applied(it, now)),
+            Applied::Several(parts) => parts
+                .into_iter()
+                .for_each(|part| self.on_applied(part, now)),
             Applied::BrokerStarted(id) => {
                 let incarnation = self.image.broker(id).and_then(|broker| broker.incarnation);
                 if let Some(incarnation) = incarnation {

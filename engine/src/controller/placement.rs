@@ -8,15 +8,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::RandomId;
 use super::load_balance::is_uneven;
 use super::pools::{Pool, PoolFit};
-use crate::fairness::has_several_tenants;
-use crate::ids::{BrokerId, CoreIndex, LogId};
+use crate::ids::{BrokerId, CoreIndex, LogId, RandomId};
 use crate::load::ClusterLoad;
+use crate::metadata::Image;
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
-use crate::metadata::{DetailedRejection, Image};
-use crate::rejection::Rejection;
+use crate::rejection::{DetailedRejection, Rejection};
 
 /// Load is ignored for a core with this many replicas, plus a quarter, more than the emptiest core. A
 /// leader stays on its core, whereas the load may be temporary.
@@ -46,7 +44,7 @@ impl TenantLoad {
     fn count(image: &Image, tenant: &str) -> Self {
         let mut load = Self::default();
         // Visiting every partition for each new topic would take quadratic time.
-        if !has_several_tenants(image) {
+        if !image.has_several_tenants() {
             for (id, broker) in image.brokers() {
                 let nonzero = |count: u32| (count > 0).then_some((id, count));
                 load.replicas.extend(nonzero(broker.replica_count()));
@@ -55,7 +53,7 @@ impl TenantLoad {
                     .replicas_per_core()
                     .iter()
                     .zip(0..)
-                    .filter(|it| *it.0 > 0);
+                    .filter(|core| *core.0 > 0);
                 load.cores
                     .extend(cores.map(|(count, core)| ((id, CoreIndex(core)), *count)));
             }
@@ -63,7 +61,11 @@ impl TenantLoad {
         }
         for partition in image.topics_of(tenant).flat_map(|topic| &topic.partitions) {
             *load.leaders.entry(partition.leader).or_default() += 1;
-            for replica in partition.replicas.iter().filter(|it| !it.marked_lost) {
+            for replica in partition
+                .replicas
+                .iter()
+                .filter(|replica| !replica.marked_lost)
+            {
                 load.add_replica(replica.broker, replica.core);
             }
         }
@@ -151,19 +153,27 @@ impl<'a> BrokerLoads<'a> {
     /// uneven. All replicas get the same index, so that partitions share replication links.
     fn choose_core(&self, brokers: &[BrokerId]) -> Option<CoreIndex> {
         let brokers = || brokers.iter().filter_map(|id| self.brokers.get(id));
-        let cores = brokers().find(|it| !it.core_loads.is_empty())?.cores.len();
-        if brokers().any(|it| it.cores.len() != cores) {
+        let cores = brokers()
+            .find(|broker| !broker.core_loads.is_empty())?
+            .cores
+            .len();
+        if brokers().any(|broker| broker.cores.len() != cores) {
             return None;
         }
-        let replicas = |core: usize| brokers().map(|it| it.cores[core]).max().unwrap_or(0);
+        let replicas = |core: usize| {
+            brokers()
+                .map(|broker| broker.cores[core])
+                .max()
+                .unwrap_or(0)
+        };
         let fewest = (0..cores).map(replicas).min()?;
         let limit = fewest + fewest / 4 + CORE_SKEW_REPLICAS;
         let candidates = (0..cores).filter(|core| replicas(*core) < limit);
         let core = candidates.min_by_key(|&core| {
-            let loads = brokers().filter_map(|it| it.core_loads.get(core).copied());
+            let loads = brokers().filter_map(|broker| broker.core_loads.get(core).copied());
             // The load of the new partitions is unknown, and may exceed all present load.
             let placed = brokers()
-                .filter_map(|it| it.new_core_replicas.get(&core))
+                .filter_map(|broker| broker.new_core_replicas.get(&core))
                 .max();
             (placed, loads.fold(0, u64::saturating_add), replicas(core))
         })?;
@@ -211,7 +221,7 @@ impl<'a> BrokerLoads<'a> {
         chosen.sort_by_cached_key(|&(fit, id, load)| {
             // Leaders and cores both rotate. With 3 replicas and 6 cores, 2 cores would get all leaders.
             let core = load.least_loaded_core(*id, tenant);
-            let on_core = core.and_then(|it| load.new_core_leaders.get(&it));
+            let on_core = core.and_then(|core| load.new_core_leaders.get(&core));
             let leaders = (
                 load.new_leaders,
                 on_core,
@@ -312,7 +322,7 @@ impl<'a> BrokerLoads<'a> {
         }
         let tenant = self.tenants.entry(self.tenant).or_default();
         let core = required.or_else(|| load.least_loaded_core(broker, tenant));
-        let Some(core) = core.filter(|it| usize::from(it.0) < load.cores.len()) else {
+        let Some(core) = core.filter(|core| usize::from(core.0) < load.cores.len()) else {
             return Err(DetailedRejection::new(
                 Rejection::InvalidReplicaAssignment,
                 format!("broker {broker} has no such core"),

@@ -43,7 +43,11 @@ impl<'a> Pool<'a> {
     }
 
     pub(super) fn fit(self, broker: BrokerId) -> PoolFit {
-        match self.image.broker(broker).and_then(|it| it.pool.as_deref()) {
+        match self
+            .image
+            .broker(broker)
+            .and_then(|broker| broker.pool.as_deref())
+        {
             pool if pool == self.name => PoolFit::Own,
             None => PoolFit::Shared,
             Some(_) => PoolFit::Foreign,
@@ -62,9 +66,12 @@ pub(super) fn tenant_of(image: &Image, id: PartitionId) -> &str {
 pub fn misplaced_replicas(image: &Image) -> usize {
     let counts = image.topics().map(|topic| {
         let pool = Pool::of_tenant(image, &topic.tenant);
-        let replicas = topic.partitions.iter().flat_map(|it| &it.replicas);
+        let replicas = topic
+            .partitions
+            .iter()
+            .flat_map(|partition| &partition.replicas);
         replicas
-            .filter(|it| pool.fit(it.broker) != PoolFit::Own)
+            .filter(|replica| pool.fit(replica.broker) != PoolFit::Own)
             .count()
     });
     counts.sum()

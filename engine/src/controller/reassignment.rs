@@ -15,10 +15,8 @@ use super::decisions::Decisions;
 use super::replica_sets::{is_obsolete, removal_record};
 use super::view::View;
 use crate::ids::{BrokerId, PartitionId};
-use crate::metadata::{
-    DetailedRejection, Image, MetadataRecord, Partition, REPLICAS_MAX, Replica, Votes,
-};
-use crate::rejection::Rejection;
+use crate::metadata::{Image, MetadataRecord, Partition, REPLICAS_MAX, Replica, Votes};
+use crate::rejection::{DetailedRejection, Rejection};
 
 /// Validates `target` as the replica list of a partition, and returns the partition.
 ///

@@ -22,7 +22,7 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{Leadership, MetadataRecord, Partition, Replica, VoterSet, commit_quorum};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::partition::protocol::{ControlRequest, Promised, ReplicaReport};
 use crate::time::Monotonic;
 
@@ -231,17 +231,18 @@ impl PartitionReconciler {
             replica.is_some_and(|replica| !replica.marked_lost)
         });
         let mut voters = partition.voters(VoterSet::Elected);
-        self.all_voters_stuck = match self.all_voters_stuck {
+        self.all_voters_stuck = if self.all_voters_stuck {
             // Cleared once the stuck reports have stopped for a while.
-            true => {
-                let last = self.stuck.values().max();
-                last.is_some_and(|reported_at| now.ms_since(*reported_at) < STUCK_EXCLUSION_MS)
-            }
-            false => voters.all(|voter| self.is_stuck(voter.log_id)) && !self.stuck.is_empty(),
+
+            let last = self.stuck.values().max();
+            last.is_some_and(|reported_at| now.ms_since(*reported_at) < STUCK_EXCLUSION_MS)
+        } else {
+            voters.all(|voter| self.is_stuck(voter.log_id)) && !self.stuck.is_empty()
         };
-        let exclusion_ms = match self.all_voters_stuck {
-            true => ALL_STUCK_EXCLUSION_MS,
-            false => STUCK_EXCLUSION_MS,
+        let exclusion_ms = if self.all_voters_stuck {
+            ALL_STUCK_EXCLUSION_MS
+        } else {
+            STUCK_EXCLUSION_MS
         };
         self.stuck
             .retain(|_, reported_at| now.ms_since(*reported_at) < exclusion_ms);

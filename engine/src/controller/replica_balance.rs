@@ -58,17 +58,20 @@ impl ReplicaBalancer {
         for (&broker, report) in reports {
             let followers = Vec::from_iter(report.followers.iter().filter_map(|follower| {
                 let id = follower.partition;
-                let partition = view.image.partition(id).filter(|it| {
-                    it.leader != broker
-                        && view.is_settled(it)
-                        && it.replicas.iter().all(|it| view.is_live(it.broker))
+                let partition = view.image.partition(id).filter(|partition| {
+                    partition.leader != broker
+                        && view.is_settled(partition)
+                        && partition
+                            .replicas
+                            .iter()
+                            .all(|replica| view.is_live(replica.broker))
                 })?;
                 (!queue.contains(id) && !self.moved.contains_key(&id))
                     .then_some((follower, partition))
             }));
             let core_moves = followers
                 .iter()
-                .filter_map(|it| core_move(broker, report, *it, view));
+                .filter_map(|follower| core_move(broker, report, *follower, view));
             if let Some((_, id, to)) = core_moves.max() {
                 let since = uneven_cores.get(&broker).copied().unwrap_or(now);
                 match view
@@ -85,8 +88,9 @@ impl ReplicaBalancer {
             }
             let followers = followers
                 .iter()
-                .filter(|it| !is_copying && !self.moved.contains_key(&it.0.partition));
-            let broker_moves = followers.filter_map(|it| broker_move(broker, reports, *it, view));
+                .filter(|follower| !is_copying && !self.moved.contains_key(&follower.0.partition));
+            let broker_moves =
+                followers.filter_map(|follower| broker_move(broker, reports, *follower, view));
             if let Some((_, id, brokers)) = broker_moves.max() {
                 let since = overloaded.get(&broker).copied().unwrap_or(now);
                 if now.ms_since(since) < COPY_DELAY_FACTOR * delay_ms {
@@ -151,7 +155,7 @@ fn broker_move(
             report.cores.iter().copied().fold(0, u64::saturating_add),
         )
     };
-    let zone = |id| view.image.broker(id).map(|it| &it.zone);
+    let zone = |id| view.image.broker(id).map(|broker| &broker.zone);
     let (source, pool) = (
         &reports[&from],
         Pool::of_tenant(view.image, tenant_of(view.image, follower.partition)),
@@ -165,7 +169,7 @@ fn broker_move(
             && pool.fit(to) == pool.fit(from)
     });
     let gains = targets.filter_map(|(&to, target)| {
-        let [removed, added] = [source, target].map(|it| per_core(it, follower.load));
+        let [removed, added] = [source, target].map(|report| per_core(report, follower.load));
         Some((gain(mean(source), mean(target), removed, added)?, to))
     });
     let (gain, to) = gains.max()?;

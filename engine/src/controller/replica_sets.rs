@@ -27,7 +27,7 @@ use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
     ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
 };
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 
 impl PartitionReconciler {
     /// The voters of the next epoch.
@@ -222,7 +222,7 @@ impl PartitionReconciler {
         if !partition
             .replicas
             .iter()
-            .all(|it| self.is_available(it, view))
+            .all(|replica| self.is_available(replica, view))
         {
             return None;
         }

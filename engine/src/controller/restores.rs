@@ -6,17 +6,16 @@ use alloc::vec::Vec;
 
 use siphasher::sip::SipHasher24;
 
-use super::RandomId;
 use super::topics::{TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::encoding::encoded_bytes;
-use crate::ids::{LeaderEpoch, TenantId, TopicId};
+use crate::ids::{LeaderEpoch, RandomId, TenantId, TopicId};
 use crate::metadata::slots::SlotMap;
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, Image, MetadataRecord, Partitioner, RemoteLog, Setting,
-    SizeLimit, TopicRestored, TopicSettings,
+    FeatureLevel, Image, MetadataRecord, Partitioner, RemoteLog, Setting, SizeLimit, TopicRestored,
+    TopicSettings,
 };
-use crate::rejection::Rejection;
+use crate::rejection::{DetailedRejection, Rejection};
 use crate::tier::TopicState;
 
 /// A request to restore a topic.

@@ -11,12 +11,13 @@ use alloc::vec::Vec;
 
 use super::decisions::Decisions;
 use super::placement::BrokerLoads;
+use super::reassignment;
 use super::replica_sets::movable_to_pool;
 use super::view::View;
 use super::work_queue::WorkQueue;
-use super::{RandomId, reassignment};
-use crate::ids::{CoreIndex, PartitionId};
-use crate::metadata::{DetailedRejection, Image, Partition, PartitionAssignment};
+use crate::ids::{CoreIndex, PartitionId, RandomId};
+use crate::metadata::{Image, Partition, PartitionAssignment};
+use crate::rejection::DetailedRejection;
 
 /// Maximum moves of retry logs that one step of the partition scan starts.
 const MOVES_PER_STEP_MAX: usize = 64;
@@ -38,22 +39,24 @@ pub(super) fn place_retry_log(
 ) -> Result<PartitionAssignment, DetailedRejection> {
     // While the source's replicas change, a zone may have two of them.
     let mut brokers = source.target_brokers();
-    brokers.extend(source.replicas.iter().map(|it| it.broker));
+    brokers.extend(source.replicas.iter().map(|replica| replica.broker));
     let mut zones = BTreeSet::new();
-    brokers.retain(|id| zones.insert(image.broker(*id).map(|it| &it.zone)));
+    brokers.retain(|id| zones.insert(image.broker(*id).map(|broker| &broker.zone)));
     brokers.truncate(source.replication_factor().max(1));
     let shift = u16::from(!is_colocated);
     let mut replicas = Vec::new();
     for &broker in &brokers {
-        let cores = image.broker(broker).map_or(1, |it| it.cores().max(1));
+        let cores = image
+            .broker(broker)
+            .map_or(1, |broker| broker.cores().max(1));
         let core = source
             .replica_on(broker)
-            .map(|it| CoreIndex((it.core.0 + shift) % cores));
+            .map(|replica| CoreIndex((replica.core.0 + shift) % cores));
         replicas.push(loads.assign(broker, core, random_id)?);
     }
     let position = brokers
         .iter()
-        .position(|it| *it == source.leader)
+        .position(|broker| *broker == source.leader)
         .unwrap_or(0);
     let leader = brokers.iter().cycle().nth(position + usize::from(shift));
     Ok(PartitionAssignment {
@@ -93,7 +96,7 @@ fn follow_source<'a>(
             && source
                 .replicas
                 .iter()
-                .any(|it| log.replica_on(it.broker).is_none());
+                .any(|replica| log.replica_on(replica.broker).is_none());
     if is_misplaced
         && out.learners_left > 0
         && movable_to_pool(source_id, source, view).next().is_none()

@@ -2,24 +2,22 @@
 //! is empty if there is nothing to change.
 
 use alloc::boxed::Box;
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
-use super::RandomId;
 use super::placement::BrokerLoads;
 use super::retry_logs::place_retry_log;
 use super::topic_changes::replication_factor;
 use super::topics::{TopicDefaults, TopicRequest, check_disk, create_topic, find_topic};
 use crate::disk::DiskLevel;
-use crate::ids::{Offset, TenantId, TopicId};
+use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange,
-    Setting, SubscriptionCreated, Topic,
+    FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
+    SubscriptionCreated, Topic,
 };
-use crate::rejection::Rejection;
+use crate::rejection::{DetailedRejection, Rejection};
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
 
 /// The retention of a default dead-letter topic: 14 days.
@@ -142,7 +140,7 @@ pub fn remove_group(image: &Image, tenant: TenantId, group: &str) -> Vec<Metadat
     let found = image.registry().tenant(tenant).into_iter();
     let mut records = Vec::from_iter(
         found
-            .flat_map(|it| image.retry_topics_of(&it.name, group))
+            .flat_map(|tenant| image.retry_topics_of(&tenant.name, group))
             .map(deletion),
     );
     if !image.group_config(tenant, group).values().is_empty() {
@@ -219,7 +217,7 @@ pub fn create_dead_letter_topic(
 ) -> Plan {
     let source = image
         .subscription(retry_topic)
-        .and_then(|it| image.topic(it.source));
+        .and_then(|subscription| image.topic(subscription.source));
     let Some((source, policy)) = source.zip(image.retry_policy(retry_topic)) else {
         return Ok(Vec::new());
     };

@@ -3,7 +3,8 @@
 use alloc::vec::Vec;
 
 use crate::ids::TenantId;
-use crate::metadata::{DetailedRejection, Image, MetadataRecord};
+use crate::metadata::{Image, MetadataRecord};
+use crate::rejection::DetailedRejection;
 use crate::tenant::{Author, INITIAL_OPERATOR, RegistryChange, Role, ScramCredential, UserPatch};
 
 /// Returns the record for a change to the registry.

@@ -8,24 +8,22 @@ use alloc::vec::Vec;
 
 use corelog_batch::SlotTable;
 
-use super::RandomId;
 use super::placement::BrokerLoads;
 use super::topics::{
     Placement, TopicDefaults, TopicPlan, check_brokers, check_disk, check_expected_tag,
     check_segment_settings, check_settings_size, durability, find_topic, internal_topic_error,
 };
 use crate::disk::DiskLevel;
-use crate::ids::TopicId;
+use crate::ids::{RandomId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::placement::KeyPlacement;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
 use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
 use crate::metadata::slots::{SlotMap, SlotsMirrored, SlotsMoved};
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag, VoterSet,
+    Durability, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag, VoterSet,
 };
-use crate::rejection::Rejection;
-use crate::request::Durability;
+use crate::rejection::{DetailedRejection, Rejection};
 
 /// A request to change a topic. Unspecified properties keep their values.
 #[derive(Clone, Debug, Default)]
@@ -101,7 +99,7 @@ pub fn change_topic(
     check_mirror(topic, &settings, change.mirrored.as_ref(), total)?;
     let is_mirrored = change.mirrored.is_some();
     let mut table = None;
-    let added = match total.filter(|it| !is_mirrored || *it != topic.partition_count()) {
+    let added = match total.filter(|total| !is_mirrored || *total != topic.partition_count()) {
         Some(total) => {
             check_partition_increase(topic, total)?;
             if !is_mirrored {
@@ -136,7 +134,10 @@ pub fn change_topic(
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {
         let (mut expected, settings) = (topic.tag(), settings.clone());
-        let slots = change.mirrored.as_ref().and_then(|it| it.slots.as_deref());
+        let slots = change
+            .mirrored
+            .as_ref()
+            .and_then(|mirrored| mirrored.slots.as_deref());
         // The record with the slot map has no settings.
         if slots.is_some() && settings != topic.settings {
             records.push(MetadataRecord::TopicChanged {
@@ -191,8 +192,10 @@ fn check_mirror(
             Err(Rejection::TopicReadOnly.into())
         }
         (None, _) => Ok(()),
-        (Some(it), Some(total)) if topic.settings.mirror_source() == Some(it.source) => {
-            match (&it.slots, &topic.slot_map) {
+        (Some(mirrored), Some(total))
+            if topic.settings.mirror_source() == Some(mirrored.source) =>
+        {
+            match (&mirrored.slots, &topic.slot_map) {
                 (Some(slots), _) => slots.check_mirrored(topic, total),
                 (None, Some(_)) => Err(Rejection::MirrorConflict.into()),
                 (None, None) => Ok(()),
@@ -252,7 +255,12 @@ fn changed_settings(
             remote.log.delete.on.disable=true, or keep them readable with remote.log.copy.disable=true";
         return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     }
-    let has_remote_records = |it: &Partition| it.remote.as_ref().is_some_and(|it| it.has_records());
+    let has_remote_records = |partition: &Partition| {
+        partition
+            .remote
+            .as_ref()
+            .is_some_and(|remote| remote.has_records())
+    };
     if settings.is_compacted()
         && (topic.settings.is_tiered() || topic.partitions.iter().any(has_remote_records))
     {
@@ -260,7 +268,7 @@ fn changed_settings(
             disable remote.storage.enable first, and retry once they are deleted";
         return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
     }
-    let retains_moved_keys = |it: &SlotMap| it.retained_cutovers().next().is_some();
+    let retains_moved_keys = |slot_map: &SlotMap| slot_map.retained_cutovers().next().is_some();
     if settings.is_compacted() && topic.slot_map.as_deref().is_some_and(retains_moved_keys) {
         let detail = "cleanup.policy cannot include compact while partitions have records of keys that \
             have moved; retry once retention has deleted the records below the cutover offsets";
@@ -272,9 +280,10 @@ fn changed_settings(
         // two voters.
         let is_premature =
             derived == Durability::TwoZones && check_two_zone_durability(image, topic).is_err();
-        settings.durability = match is_premature {
-            true => topic.settings.durability,
-            false => derived,
+        settings.durability = if is_premature {
+            topic.settings.durability
+        } else {
+            derived
         };
     }
     if settings.durability == Durability::TwoZones
@@ -339,8 +348,9 @@ fn check_two_zone_durability(image: &Image, topic: &Topic) -> Result<(), Detaile
             >= 2
     };
     let mut topics = [topic].into_iter().chain(image.retry_topics_on(topic.id));
-    match topics.find_map(|it| {
-        it.partitions
+    match topics.find_map(|topic| {
+        topic
+            .partitions
             .iter()
             .position(|partition| !has_two_voters(&partition))
     }) {
@@ -464,7 +474,7 @@ fn place_new_partitions(
     let placed = placement.place(&mut loads, random_id)?;
     // Each subscription gets retry logs on the same brokers, which must have capacity for them.
     for _ in image.retry_topics_on(topic.id) {
-        for replica in placed.iter().flat_map(|it| &it.replicas) {
+        for replica in placed.iter().flat_map(|partition| &partition.replicas) {
             loads.allocate_core(replica.broker, Some(replica.core))?;
         }
     }

@@ -5,11 +5,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::RandomId;
 use super::placement::BrokerLoads;
 use super::pools::{Pool, PoolFit};
 use crate::disk::DiskLevel;
-use crate::ids::{BrokerId, TenantId, TopicId};
+use crate::ids::{BrokerId, RandomId, TenantId, TopicId};
 use crate::limits::{
     BROKER_PARTITIONS_MAX, METADATA_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION,
     TOPIC_PARTITIONS_MAX, TOPICS_MAX,
@@ -18,10 +17,9 @@ use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated}
 use crate::metadata::settings::{Partitioner, Setting, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{
-    DetailedRejection, FeatureLevel, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
+    Durability, FeatureLevel, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
 };
-use crate::rejection::Rejection;
-use crate::request::Durability;
+use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
 
 /// The defaults for new topics.
@@ -257,14 +255,19 @@ pub fn delete_topic(
         return Err(internal_topic_error(&existing.name));
     }
     check_expected_tag(existing, expected)?;
-    let retry_topics = Vec::from_iter(image.retry_topics_on(topic).map(|it| it.id));
-    let record = match retry_topics.is_empty() {
-        true => MetadataRecord::TopicDeleted { topic, expected },
-        false => MetadataRecord::SubscribedTopicDeleted {
+    let retry_topics = Vec::from_iter(
+        image
+            .retry_topics_on(topic)
+            .map(|retry_topic| retry_topic.id),
+    );
+    let record = if retry_topics.is_empty() {
+        MetadataRecord::TopicDeleted { topic, expected }
+    } else {
+        MetadataRecord::SubscribedTopicDeleted {
             topic,
             expected,
             retry_topics,
-        },
+        }
     };
     Ok(alloc::vec![record])
 }
@@ -318,8 +321,9 @@ pub fn ensure_objects_topic(
         return Ok(Vec::new());
     }
     let supported = image.require_feature_level(crate::metadata::FeatureLevel::OBJECTS);
-    supported
-        .map_err(|it| DetailedRejection::new(Rejection::UnsupportedVersion, it.to_string()))?;
+    supported.map_err(|error| {
+        DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
+    })?;
     let shape = (
         crate::metadata::OBJECTS_TOPIC,
         crate::objects::CATALOG_PARTITIONS,
@@ -341,8 +345,9 @@ pub fn ensure_transactions_topic(
         return Ok(Vec::new());
     }
     let supported = image.require_feature_level(crate::metadata::FeatureLevel::TRANSACTIONS);
-    supported
-        .map_err(|it| DetailedRejection::new(Rejection::UnsupportedVersion, it.to_string()))?;
+    supported.map_err(|error| {
+        DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
+    })?;
     let partitions = crate::transaction::COORDINATOR_PARTITIONS;
     let shape = (
         crate::metadata::TRANSACTIONS_TOPIC,
@@ -511,13 +516,15 @@ pub(super) fn check_segment_settings(
 ) -> Result<(), DetailedRejection> {
     const BYTES_MIN: u64 = 1 << 20;
     const AGE_MS_MIN: u64 = 600_000;
-    let age_ms = |it: &TopicSettings| {
-        it.roll_ms()
-            .saturating_sub(it.integer(Setting::SegmentJitterMs) as u64)
+    let age_ms = |settings: &TopicSettings| {
+        settings
+            .roll_ms()
+            .saturating_sub(settings.integer(Setting::SegmentJitterMs) as u64)
     };
-    let age_name = match settings.roll_ms() < settings.segment_ms {
-        true => "max.compaction.lag.ms minus segment.jitter.ms",
-        false => "segment.ms minus segment.jitter.ms",
+    let age_name = if settings.roll_ms() < settings.segment_ms {
+        "max.compaction.lag.ms minus segment.jitter.ms"
+    } else {
+        "segment.ms minus segment.jitter.ms"
     };
     for (name, value, min) in [
         (

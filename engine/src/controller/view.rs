@@ -58,7 +58,7 @@ impl<'a> View<'a> {
     /// Whether balancing may move leaders to the broker.
     pub(super) fn accepts_leaders(&self, broker: BrokerId) -> bool {
         let since = self.sessions.live_since(broker);
-        since.is_some_and(|it| self.now.ms_since(it) >= self.settings.balance_after_ms)
+        since.is_some_and(|since| self.now.ms_since(since) >= self.settings.balance_after_ms)
             && self.accepts_replicas(broker)
     }
 

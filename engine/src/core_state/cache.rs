@@ -55,9 +55,10 @@ impl Queue {
     }
 
     fn pop_above(&mut self, bytes_max: usize) -> Option<Entry> {
-        match self.bytes > bytes_max {
-            true => self.pop(),
-            false => None,
+        if self.bytes > bytes_max {
+            self.pop()
+        } else {
+            None
         }
     }
 
@@ -95,9 +96,10 @@ impl Cache {
         let probation_bytes = cache_bytes / PROBATION_DIVISOR;
         while let Some(entry) = self.probation.pop_above(probation_bytes) {
             let replica = partitions.get(entry.partition);
-            match replica.is_some_and(|it| it.expects_reads(entry.end, cx.env)) {
-                true => self.protected.push(entry),
-                false => entry.evict(partitions, cx.memory),
+            if replica.is_some_and(|replica| replica.expects_reads(entry.end, cx.env)) {
+                self.protected.push(entry)
+            } else {
+                entry.evict(partitions, cx.memory)
             }
         }
         while let Some(entry) = self.protected.pop_above(cache_bytes - probation_bytes) {

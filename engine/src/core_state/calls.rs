@@ -120,6 +120,6 @@ pub(super) fn fetched_batches(result: RequestResult) -> Result<Vec<Bytes>, Rejec
     };
     let fetched = partitions.pop().ok_or(Rejection::NotLeader)?.result;
     fetched
-        .map(|it| it.batches)
+        .map(|fetched| fetched.batches)
         .map_err(|error| error.rejection)
 }

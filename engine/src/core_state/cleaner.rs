@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::context::Context;
-use crate::fairness::{FairQueue, Share};
+use crate::fairness::FairQueue;
 use crate::ids::PartitionId;
 use crate::log::{BatchChunks, LogError, ReadId};
 use crate::pacer::Pacer;
@@ -65,7 +65,7 @@ impl Cleaner {
     pub fn enqueue(&mut self, id: PartitionId, cx: &Context) {
         if self.queued.insert(id) {
             self.queue.push_back(
-                Share::of_topic(&cx.env.image, id.topic).tenant,
+                cx.env.image.share_of_topic(id.topic).tenant,
                 Turn::Start(id),
             );
         }
@@ -100,7 +100,7 @@ impl Cleaner {
                     let pass = self.end_turn(id, cx).expect("no pass is running");
                     self.paused.insert(id, pass);
                     self.queue.push_front(
-                        Share::of_topic(&cx.env.image, id.topic).tenant,
+                        cx.env.image.share_of_topic(id.topic).tenant,
                         Turn::Resume(id),
                     );
                 }
@@ -153,7 +153,7 @@ impl Cleaner {
     fn end_turn(&mut self, id: PartitionId, cx: &Context) -> Option<Box<Pass>> {
         let (pass, bytes) = self.pass.take_if(|(pass, _)| pass.partition() == id)?;
         self.queue
-            .charge(Share::of_topic(&cx.env.image, id.topic), bytes);
+            .charge(cx.env.image.share_of_topic(id.topic), bytes);
         Some(pass)
     }
 

@@ -97,14 +97,14 @@ impl Coordinators {
             return Err(Rejection::CoordinatorLoading);
         }
         let tenant = env.image.registry().tenant(request.tenant());
-        if let Some(&limit) = tenant.and_then(|it| it.quotas.get(&Quota::Groups))
+        if let Some(&limit) = tenant.and_then(|tenant| tenant.quotas.get(&Quota::Groups))
             && state.coordinator.creates_group(&request)
         {
             let local = self
                 .groups_by_tenant()
-                .filter(|it| it.0 == request.tenant());
+                .filter(|usage| usage.0 == request.tenant());
             let remote = self.remote_groups.get(&request.tenant()).unwrap_or(&0);
-            let used = remote.saturating_add(local.map(|it| it.1 as u64).sum());
+            let used = remote.saturating_add(local.map(|usage| usage.1 as u64).sum());
             if used >= limit {
                 return Err(Rejection::quota_exceeded(Quota::Groups, limit, used));
             }
@@ -112,7 +112,7 @@ impl Coordinators {
         let foreign = self
             .states
             .values()
-            .map(|it| it.coordinator.foreign_load(request.tenant()))
+            .map(|state| state.coordinator.foreign_load(request.tenant()))
             .sum();
         let metadata = GroupMetadata {
             image: &env.image,
@@ -129,7 +129,7 @@ impl Coordinators {
     pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
         self.states
             .values()
-            .flat_map(|it| it.coordinator.groups_by_tenant())
+            .flat_map(|state| state.coordinator.groups_by_tenant())
     }
 
     pub fn set_remote_groups(&mut self, groups: BTreeMap<TenantId, u64>) {
@@ -157,7 +157,9 @@ impl Coordinators {
         let now = cx.env.now;
         let is_due = |wake| wake <= now.monotonic;
         for id in self.select(|state| state.coordinator.next_wake().is_some_and(is_due)) {
-            self.run(id, partitions, cx, |it, effects| it.tick(now, effects));
+            self.run(id, partitions, cx, |coordinator, effects| {
+                coordinator.tick(now, effects)
+            });
         }
     }
 
@@ -199,7 +201,9 @@ impl Coordinators {
 
     pub fn next_deadline(&self) -> Option<Monotonic> {
         let states = self.states.values();
-        states.filter_map(|it| it.coordinator.next_wake()).min()
+        states
+            .filter_map(|state| state.coordinator.next_wake())
+            .min()
     }
 
     /// Cancels the request of a caller that has disconnected. A response is still required, because
@@ -220,7 +224,7 @@ impl Coordinators {
             for state in self.states.values_mut() {
                 state
                     .coordinator
-                    .release_deleted_tenants(|it| it == *id, env.now);
+                    .release_deleted_tenants(|tenant| tenant == *id, env.now);
             }
         }
         if matches!(
@@ -278,7 +282,9 @@ impl Coordinators {
                     }
                     GroupEffect::Append { token, records } => {
                         let leader = replica.as_mut().ok_or(Rejection::NotLeader);
-                        if let Err(error) = leader.and_then(|it| append(it, token, &records, cx)) {
+                        if let Err(error) =
+                            leader.and_then(|leader| append(leader, token, &records, cx))
+                        {
                             coordinator.complete_append(
                                 token,
                                 Err(error),
@@ -298,9 +304,10 @@ impl Coordinators {
                     GroupEffect::AdvanceLogStart(offset) => {
                         if let Some(replica) = &mut replica {
                             // Only committed records may be deleted.
-                            let offset = match replica.is_unreplicated() {
-                                true => offset,
-                                false => offset.min(replica.high_watermark()),
+                            let offset = if replica.is_unreplicated() {
+                                offset
+                            } else {
+                                offset.min(replica.high_watermark())
                             };
                             replica.store.delete_before(offset, cx);
                         }
@@ -323,7 +330,9 @@ impl Coordinators {
         if topic.is_some_and(|topic| topic.internal && topic.name == OFFSETS_TOPIC)
             && !cx.env.is_stopping
             && !self.states.contains_key(&id)
-            && let Some(replica) = partitions.get(id).filter(|it| it.is_ready_leader())
+            && let Some(replica) = partitions
+                .get(id)
+                .filter(|replica| replica.is_ready_leader())
         {
             let state = CoordinatorState {
                 coordinator: Coordinator::new(cx.env.settings.group.clone(), cx.env.now),
@@ -339,9 +348,10 @@ impl Coordinators {
         let (state, replica, env) = (self.state(id), partitions.expect_open(id), cx.env);
         // Recovered records are durable, and with a single voter they are therefore committed,
         // even before the metadata marks the log as initialized.
-        let up_to = match replica.is_unreplicated() {
-            true => replica.log().durable_end(),
-            false => replica.high_watermark(),
+        let up_to = if replica.is_unreplicated() {
+            replica.log().durable_end()
+        } else {
+            replica.high_watermark()
         };
         while let (Status::Loading(from), None) = (state.status, state.read) {
             if from >= up_to {
@@ -368,7 +378,9 @@ impl Coordinators {
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
-        self.states.get(&id).is_some_and(|it| it.read == Some(read))
+        self.states
+            .get(&id)
+            .is_some_and(|state| state.read == Some(read))
     }
 
     pub fn on_read(
@@ -398,7 +410,7 @@ impl Coordinators {
         partitions: &mut Partitions,
         cx: &mut Context,
     ) {
-        if self.states.get(&id).is_some_and(|it| it.has_failed()) {
+        if self.states.get(&id).is_some_and(|state| state.has_failed()) {
             self.unload(id, cx);
             self.load(id, partitions, cx);
         }

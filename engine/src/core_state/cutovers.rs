@@ -17,7 +17,7 @@ use crate::log::LogPhase;
 use crate::metadata::placement::Verdict;
 use crate::metadata::slots::SlotMap;
 use crate::metadata::{Image, MetadataRecord, Topic};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica};
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
@@ -63,7 +63,7 @@ impl Cutovers {
                 topic: topic.id,
                 partition: PartitionIndex(source),
             };
-            let Some(leader) = partitions.get(id).filter(|it| is_ready(it)) else {
+            let Some(leader) = partitions.get(id).filter(|replica| is_ready(replica)) else {
                 continue;
             };
             match offset {
@@ -72,13 +72,13 @@ impl Cutovers {
                 None => {
                     let (leader_epoch, end) = (leader.epoch(), leader.log().end());
                     let earlier = previous.get(&id);
-                    let earlier = earlier.filter(|it| {
-                        (it.slot_epoch, it.leader_epoch) == (slot_epoch, leader_epoch)
+                    let earlier = earlier.filter(|fence| {
+                        (fence.slot_epoch, fence.leader_epoch) == (slot_epoch, leader_epoch)
                     });
                     let fence = Fence {
                         slot_epoch,
                         leader_epoch,
-                        end: earlier.map_or(end, |it| it.end.min(end)),
+                        end: earlier.map_or(end, |earlier| earlier.end.min(end)),
                     };
                     self.waiting.insert(id, fence);
                     self.on_high_watermark(id, partitions, cx);
@@ -94,7 +94,7 @@ impl Cutovers {
         cx: &mut Context,
     ) {
         if let Some(&fence) = self.waiting.get(&id)
-            && let Some(leader) = partitions.get(id).filter(|it| is_ready(it))
+            && let Some(leader) = partitions.get(id).filter(|replica| is_ready(replica))
             && leader.epoch() == fence.leader_epoch
             && leader.high_watermark() >= fence.end
         {

@@ -23,7 +23,6 @@ use super::state_logs::StateLogs;
 use super::verification::Verifications;
 use crate::context::{Context, Environment};
 use crate::effect::{CallId, Event};
-use crate::fairness::has_several_tenants;
 use crate::ids::PartitionId;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journal, LogProgress};
@@ -435,7 +434,10 @@ impl Subsystems {
         self.scrubber.advance(partitions, cx);
         self.cleaner.advance(partitions, cx);
         self.lookups.advance_search(partitions, tier, cx);
-        if tier.next_deadline().is_some_and(|it| it <= cx.now) {
+        if tier
+            .next_deadline()
+            .is_some_and(|deadline| deadline <= cx.now)
+        {
             tier.advance(partitions, cx);
         }
         if cx.now >= self.next_timeout_check {
@@ -474,7 +476,7 @@ impl Subsystems {
     fn finish_step(&mut self, mut first: usize, cx: &mut Context) {
         let (now, env) = (cx.now, cx.env);
         let is_enabled = !env.is_stopping && env.image.feature_level() >= FeatureLevel::SCALE;
-        let is_shared = has_several_tenants(&env.image);
+        let is_shared = env.image.has_several_tenants();
         let mut completion = self.journal.next_completion(now);
         loop {
             if let Some((operation, result)) = completion

@@ -17,17 +17,17 @@ use bytes::Bytes;
 
 use super::cache::Cache;
 use crate::context::{Context, CoreSettings};
-use crate::fairness::{Share, SharedLimit, has_several_tenants};
+use crate::fairness::{Share, SharedLimit};
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
+use crate::metadata::Isolation;
 use crate::partition::gaps::Scanner;
 use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, RequestId, Response};
 use crate::tier::{Miss, Tier};
 use crate::time::Monotonic;
-use crate::transaction::Isolation;
 
 /// How long a fetch without data may wait for the remote tier, even beyond its own deadline, in milliseconds.
 const REMOTE_WAIT_MS: u64 = 5_000;
@@ -144,8 +144,8 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
-        let topic = fetch.partitions.first().map(|it| it.partition.topic);
-        let share = topic.map(|topic| Share::of_topic(&cx.env.image, topic));
+        let topic = fetch.partitions.first().map(|first| first.partition.topic);
+        let share = topic.map(|topic| cx.env.image.share_of_topic(topic));
         let tenant = share.unwrap_or(Share::SYSTEM).tenant;
         if !self.pending_limit.fits(tenant, 1) {
             return Err(Rejection::Overloaded);
@@ -269,7 +269,7 @@ impl Fetches {
         let reserved_bytes = bytes_max.min(reservation_max);
         let is_within_share = self.read_limit.used(state.tenant) == 0
             || self.read_limit.fits(state.tenant, reserved_bytes)
-            || !has_several_tenants(&cx.env.image);
+            || !cx.env.image.has_several_tenants();
         if is_within_share {
             cache.evict_for(reserved_bytes, partitions, cx.memory);
         }
@@ -373,9 +373,10 @@ impl Fetches {
     ) {
         if state.pending_reads == 0 {
             let is_due = cx.now >= state.fetch.wait_until;
-            state.deadline = match is_due && state.is_loading && state.response_bytes() == 0 {
-                true => state.fetch.wait_until.max(state.remote_deadline),
-                false => state.fetch.wait_until,
+            state.deadline = if is_due && state.is_loading && state.response_bytes() == 0 {
+                state.fetch.wait_until.max(state.remote_deadline)
+            } else {
+                state.fetch.wait_until
             };
             if state.is_complete(cx.now) {
                 self.pending_limit.release(state.tenant, 1);
@@ -506,7 +507,7 @@ impl Fetches {
 
 impl PendingFetch {
     fn partitions(&self) -> impl Iterator<Item = PartitionId> {
-        self.fetch.partitions.iter().map(|it| it.partition)
+        self.fetch.partitions.iter().map(|wanted| wanted.partition)
     }
 
     /// The result for batches from the local log.
@@ -526,7 +527,7 @@ impl PendingFetch {
 
     fn response_bytes(&self) -> usize {
         let fetched = self.slots.iter().flatten().flatten();
-        fetched.map(|it| total_bytes(&it.batches)).sum()
+        fetched.map(|fetched| total_bytes(&fetched.batches)).sum()
     }
 
     /// Whether the slots before `index` are known to contain no batches.
@@ -547,8 +548,8 @@ impl PendingFetch {
             || self.slots.iter().flatten().any(|result| match result {
                 Ok(fetched) => fetched.diverging.is_some() || fetched.preferred_replica.is_some(),
                 // Returning these at once would make the client repeat its fetch in a tight loop.
-                Err(it) => !matches!(
-                    it.rejection,
+                Err(rejected) => !matches!(
+                    rejected.rejection,
                     Rejection::ObjectStoreUnavailable | Rejection::ObjectLost
                 ),
             })

@@ -11,10 +11,10 @@ use crate::fairness::{FairQueue, Share, SharedLimit};
 use crate::ids::{Offset, PartitionId};
 use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
 use crate::log::{FoundRecord, ReadId, ReadStatus, TimeQuery};
-use crate::metadata::Topic;
+use crate::metadata::{OffsetQuery, Topic};
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
-use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, Response};
+use crate::request::{FindOffset, FoundOffset, RequestId, Response};
 use crate::tier::{Miss, Searches, Tier};
 
 /// The pending timestamp lookups of one core.
@@ -109,11 +109,11 @@ impl Lookups {
                     .store
                     .tiering()
                     .remote
-                    .filter(|it| it.start < it.end);
+                    .filter(|remote| remote.start < remote.end);
                 return Ok(Some(FoundOffset {
-                    offset: remote.map(|it| Offset(it.end.0 - 1)),
+                    offset: remote.map(|remote| Offset(remote.end.0 - 1)),
                     timestamp_ms: None,
-                    leader_epoch: remote.and_then(|it| it.end_epoch),
+                    leader_epoch: remote.and_then(|remote| remote.end_epoch),
                 }));
             }
             OffsetQuery::Latest if end < replica.high_watermark() => {
@@ -169,7 +169,7 @@ impl Lookups {
 
     /// Takes a place in one of the queues.
     fn reserve(&mut self, partition: PartitionId, cx: &Context) -> Result<Share, Rejection> {
-        let share = Share::of_topic(&cx.env.image, partition.topic);
+        let share = cx.env.image.share_of_topic(partition.topic);
         if !self.queue_limit.fits(share.tenant, 1) {
             return Err(Rejection::Overloaded);
         }
@@ -270,9 +270,9 @@ impl Lookups {
 
 impl Lookup {
     fn result(&self, found: Option<FoundRecord>) -> Result<FoundOffset, Rejection> {
-        let is_newer = |it: &FoundRecord| {
+        let is_newer = |record: &FoundRecord| {
             self.remote
-                .is_none_or(|old| it.timestamp_ms > old.timestamp_ms)
+                .is_none_or(|old| record.timestamp_ms > old.timestamp_ms)
         };
         let found = found.filter(is_newer).or(self.remote);
         if found.is_none() && self.is_partial {

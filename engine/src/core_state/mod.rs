@@ -189,7 +189,9 @@ impl CoreState {
 
     /// The health of this core and of the partitions it leads, as of the last step.
     pub fn health(&self) -> BrokerHealth {
-        let degraded = self.replicas().filter_map(|it| it.degradation(&self.env));
+        let degraded = self
+            .replicas()
+            .filter_map(|replica| replica.degradation(&self.env));
         BrokerHealth {
             disk_level: self.env.disk_level,
             has_stalled_core: false,
@@ -206,14 +208,14 @@ impl CoreState {
 
     /// The write load of this core.
     pub fn load(&self) -> BrokerLoad {
-        let followers = self.replicas().filter(|it| {
-            let topic = self.image().topic(it.partition().topic);
-            it.check_leader().is_err() && topic.is_some_and(|topic| !topic.internal)
+        let followers = self.replicas().filter(|replica| {
+            let topic = self.image().topic(replica.partition().topic);
+            replica.check_leader().is_err() && topic.is_some_and(|topic| !topic.internal)
         });
-        let followers = followers.map(|it| FollowerLoad {
-            partition: it.partition(),
-            load: it.store.meter.load(),
-            bytes: it.log().bytes(),
+        let followers = followers.map(|replica| FollowerLoad {
+            partition: replica.partition(),
+            load: replica.store.meter.load(),
+            bytes: replica.log().bytes(),
         });
         BrokerLoad::of_core(self.replicas().map(|replica| {
             let (id, load) = (replica.partition(), replica.store.meter.load());
@@ -227,7 +229,9 @@ impl CoreState {
 
     /// The topic and the traffic per second of each hot key in the partitions that this core leads.
     pub fn hot_key_rates(&self) -> impl Iterator<Item = (TopicId, Traffic)> {
-        let leaders = self.replicas().filter(|it| it.check_leader().is_ok());
+        let leaders = self
+            .replicas()
+            .filter(|replica| replica.check_leader().is_ok());
         leaders.flat_map(|leader| {
             let keys = leader.store.meter.hot_keys().iter();
             keys.map(|key| (leader.partition().topic, key.rate))
@@ -237,12 +241,17 @@ impl CoreState {
     /// The partitions, stored bytes and groups of each tenant that this core leads.
     pub fn tenant_amounts(&self) -> UsageTable {
         let (mut table, image) = (UsageTable::default(), self.image());
-        for replica in self.replicas().filter(|it| it.check_leader().is_ok()) {
+        for replica in self
+            .replicas()
+            .filter(|replica| replica.check_leader().is_ok())
+        {
             let topic = image
                 .topic(replica.partition().topic)
-                .filter(|it| !it.is_cluster_wide());
-            if let Some(tenant) = topic.and_then(|it| image.registry().tenant_named(&it.tenant)) {
-                if topic.is_some_and(|it| !it.internal) {
+                .filter(|topic| !topic.is_cluster_wide());
+            if let Some(tenant) =
+                topic.and_then(|topic| image.registry().tenant_named(&topic.tenant))
+            {
+                if topic.is_some_and(|topic| !topic.internal) {
                     table.add_used(tenant.id, Quota::Partitions, 1);
                 }
                 table.add_used(
@@ -254,7 +263,7 @@ impl CoreState {
                 table.add_used(
                     tenant.id,
                     Quota::TieredBytes,
-                    remote.map_or(0, |it| it.bytes()),
+                    remote.map_or(0, |remote| remote.bytes()),
                 );
             }
         }

@@ -13,14 +13,14 @@ use super::calls::Calls;
 use super::producers::ProducerAdmission;
 use crate::context::{Context, CoreSettings};
 use crate::effect::{CallId, Effect};
-use crate::fairness::{Share, SharedLimit};
+use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, ProducerId, TenantId};
+use crate::mutations::{Rule, holds};
 use crate::objects::{
     CompactionBounds, ObjectAction, ObjectId, PinObject, ReferenceBounds, SettlePin, Ticket,
     catalog_of,
 };
 use crate::partition::Partitions;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, RequestResult};
@@ -84,25 +84,28 @@ impl Pins {
     ) -> Result<(), Rejection> {
         let partition = publish.partition;
         let follows = |held: &VecDeque<Held>| {
-            let mut earlier = held.iter().filter_map(|it| producer_of(&it.publish));
-            earlier.any(|it| Some(it) == producer_of(&publish))
+            let mut earlier = held.iter().filter_map(|held| producer_of(&held.publish));
+            earlier.any(|producer| Some(producer) == producer_of(&publish))
         };
         let count = self.held.get(&partition).map_or(0, VecDeque::len);
         let has_references = !publish.batches.references().is_empty();
         if !has_references && !self.held.get(&partition).is_some_and(follows) {
             return to.producers.publish(id, publish, to.partitions, cx);
         }
-        let tenant = Share::of_topic(&cx.env.image, partition.topic).tenant;
-        let admitted = to.partitions.resolve(partition, cx.env).and_then(|it| {
-            it.check_publish(&publish, cx.env)?;
+        let tenant = cx.env.image.share_of_topic(partition.topic).tenant;
+        let admitted = to.partitions.resolve(partition, cx.env).and_then(|leader| {
+            leader.check_publish(&publish, cx.env)?;
             let fits = self.limit.used(tenant) == 0 || self.limit.fits(tenant, cost(&publish));
-            match fits && count < HELD_MAX {
-                true => Ok((it.epoch(), it.log().end())),
-                false => Err(Rejection::Overloaded),
+            if fits && count < HELD_MAX {
+                Ok((leader.epoch(), leader.log().end()))
+            } else {
+                Err(Rejection::Overloaded)
             }
         });
-        let (epoch, from) =
-            admitted.inspect_err(|it| to.producers.on_publish_rejected(&publish, *it, cx.now))?;
+        let (epoch, from) = admitted.inspect_err(|rejection| {
+            to.producers
+                .on_publish_rejected(&publish, *rejection, cx.now)
+        })?;
         self.limit.add(tenant, cost(&publish));
         let sequence = self.next_sequence;
         self.next_sequence += 1;
@@ -124,7 +127,7 @@ impl Pins {
     /// Whether a publish of the producer to the partition is held.
     pub fn holds(&self, partition: PartitionId, producer: ProducerId) -> bool {
         let mut held = self.held.get(&partition).into_iter().flatten();
-        held.any(|it| producer_of(&it.publish) == Some(producer))
+        held.any(|held| producer_of(&held.publish) == Some(producer))
     }
 
     fn request_pin(calls: &mut Calls, held: &mut Held, index: usize, cx: &mut Context) {
@@ -159,7 +162,7 @@ impl Pins {
             return;
         };
         let mut held = self.held.get_mut(&partition).into_iter().flatten();
-        if let Some(held) = held.find(|it| it.ticket.sequence == sequence) {
+        if let Some(held) = held.find(|held| held.ticket.sequence == sequence) {
             held.pinned += 1;
             let error = result.as_ref().err().map(|error| match *error {
                 // The client would take any other retriable error to be about its own partition.
@@ -192,7 +195,7 @@ impl Pins {
                 held.error.get_or_insert(Rejection::CatalogUnavailable);
             }
             let is_pinned = held.pinned == count || !holds(Rule::PinnedBeforeAppend);
-            let is_next = producer.is_none_or(|it| !blocked.contains(&it));
+            let is_next = producer.is_none_or(|producer| !blocked.contains(&producer));
             if !is_next || (held.error.is_none() && !is_pinned) {
                 blocked.extend(producer);
                 waiting.push_back(held);
@@ -228,11 +231,11 @@ impl Pins {
         leader.check_high_watermark()?;
         let oldest = self.held.get(&partition).and_then(VecDeque::front);
         let topic = cx.env.image.topic(partition.topic);
-        let is_compacted = topic.is_some_and(|it| it.settings.is_compacted());
+        let is_compacted = topic.is_some_and(|topic| topic.settings.is_compacted());
         Ok(ReferenceBounds {
             oldest_ticket: Ticket {
                 epoch: leader.epoch(),
-                sequence: oldest.map_or(self.next_sequence, |it| it.ticket.sequence),
+                sequence: oldest.map_or(self.next_sequence, |oldest| oldest.ticket.sequence),
             },
             start: leader.replicated_start(),
             end: leader.log().end(),
@@ -249,9 +252,11 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
     let (mut publish, ticket) = (held.publish, held.ticket);
     let partition = publish.partition;
     let references = publish.batches.references()[..held.requested].iter();
-    let ids: Vec<ObjectId> = references.map(|it| it.id).collect();
-    let end = |partitions: &Partitions| partitions.get(partition).map(|it| it.log().end());
-    let is_current = (to.partitions.get(partition)).is_some_and(|it| it.epoch() == ticket.epoch);
+    let ids: Vec<ObjectId> = references.map(|reference| reference.id).collect();
+    let end =
+        |partitions: &Partitions| partitions.get(partition).map(|replica| replica.log().end());
+    let is_current =
+        (to.partitions.get(partition)).is_some_and(|replica| replica.epoch() == ticket.epoch);
     let first = end(to.partitions);
     let error = held
         .error
@@ -270,7 +275,9 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
     if let Err(rejection) = result {
         cx.reply(held.id, Err(rejection));
     }
-    let offsets = first.zip(end(to.partitions)).filter(|it| it.0 < it.1);
+    let offsets = first
+        .zip(end(to.partitions))
+        .filter(|range| range.0 < range.1);
     for id in ids {
         let Some(catalog) = catalog_of(&cx.env.image, id) else {
             return;
@@ -303,7 +310,7 @@ fn is_duplicate(publish: &Publish, partitions: &Partitions) -> bool {
 }
 
 fn producer_of(publish: &Publish) -> Option<ProducerId> {
-    publish.batches.start().map(|it| it.producer.id)
+    publish.batches.start().map(|start| start.producer.id)
 }
 
 fn cost(publish: &Publish) -> usize {

@@ -9,14 +9,15 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::cutovers::judge_keys;
-use crate::batch_validation::VerifiedBatch;
 use crate::context::{Context, CoreSettings};
 use crate::effect::{Effect, Report};
-use crate::fairness::{Share, SharedLimit};
+use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId, TopicId};
+use crate::log::VerifiedBatch;
 use crate::metadata::TopicTag;
-use crate::metadata::placement::{PartitionerConflict, RecentConflict, Verdict};
+use crate::metadata::placement::{RecentConflict, Verdict};
 use crate::partition::{Partitions, Replica};
+use crate::partitioner::PartitionerConflict;
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
 use crate::request::{Publish, RequestId};
@@ -90,7 +91,7 @@ impl Placements {
                 rejection: None,
             });
         }
-        let tenant = Share::of_topic(&cx.env.image, partition.topic).tenant;
+        let tenant = cx.env.image.share_of_topic(partition.topic).tenant;
         if self.limit.used(tenant) > 0 && !self.limit.fits(tenant, cost(&publish)) {
             return Some(Released {
                 id,

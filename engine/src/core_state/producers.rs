@@ -2,7 +2,6 @@
 
 use crate::admission::{RequestClass, admit};
 use crate::context::Context;
-use crate::fairness::has_several_tenants;
 use crate::ids::{LeaderEpoch, PartitionId, ProducerId, Sequence};
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
@@ -38,9 +37,10 @@ impl ProducerAdmission {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         let (partition, start) = (publish.partition, publish.batches.start());
-        let waiter = match publish.ignores_min_insync {
-            true => Waiter::Request(id),
-            false => Waiter::InSyncRequest(id),
+        let waiter = if publish.ignores_min_insync {
+            Waiter::Request(id)
+        } else {
+            Waiter::InSyncRequest(id)
         };
         let result = self.admit(&publish, partitions, cx).and_then(|replica| {
             replica.append_as_leader(publish.batches, waiter, publish.deadline, cx)?;
@@ -131,18 +131,21 @@ impl ProducerAdmission {
             cx.counters.producers_evicted += 1;
             self.track(replica);
         }
-        match self.budget.admits(replica.producers(), replica_count) {
-            true => Ok(()),
-            false => Err(Rejection::TooManyProducers),
+        if self.budget.admits(replica.producers(), replica_count) {
+            Ok(())
+        } else {
+            Err(Rejection::TooManyProducers)
         }
     }
 
     /// Whether the partition's tenant is below its share of the budget.
     fn admits_tenant(&self, image: &Image, id: PartitionId) -> bool {
-        let topic = image.topic(id.topic).filter(|_| has_several_tenants(image));
-        let tenant = topic.and_then(|it| image.registry().tenant_named(&it.tenant));
-        tenant.is_none_or(|it| {
-            (self.budget).admits_tenant(image.topics_of(&it.name).map(|topic| topic.id))
+        let topic = image
+            .topic(id.topic)
+            .filter(|_| image.has_several_tenants());
+        let tenant = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant));
+        tenant.is_none_or(|tenant| {
+            (self.budget).admits_tenant(image.topics_of(&tenant.name).map(|topic| topic.id))
         })
     }
 
@@ -229,5 +232,5 @@ fn may_have_changed_leader(image: &Image, id: PartitionId) -> bool {
     image.brokers().nth(1).is_some()
         && image
             .partition(id)
-            .is_some_and(|it| it.leader_epoch > LeaderEpoch::ZERO)
+            .is_some_and(|partition| partition.leader_epoch > LeaderEpoch::ZERO)
 }

@@ -57,7 +57,7 @@ impl Readahead {
         }
         self.entries
             .remove(&key)
-            .map(|it| (it.status, it.bytes_max))
+            .map(|entry| (entry.status, entry.bytes_max))
     }
 
     /// Reads the range that follows `served`, if it is not cached and the budget allows.
@@ -98,7 +98,7 @@ impl Readahead {
 
     pub fn owns_read(&self, partition: PartitionId, read: ReadId) -> bool {
         let mut entries = self.entries.iter();
-        entries.any(|(key, it)| key.0 == partition && it.status == ReadStatus::Pending(read))
+        entries.any(|(key, entry)| key.0 == partition && entry.status == ReadStatus::Pending(read))
     }
 
     /// Handles a completed readahead. Errors are dropped, since a fetch of the range will hit and
@@ -112,7 +112,7 @@ impl Readahead {
     ) {
         let mut entries = self.entries.iter_mut();
         let (&key, entry) = entries
-            .find(|(key, it)| key.0 == partition && it.status == ReadStatus::Pending(read))
+            .find(|(key, entry)| key.0 == partition && entry.status == ReadStatus::Pending(read))
             .expect("unknown readahead");
         match result {
             Ok(chunks) if !chunks.is_empty() => entry.status = ReadStatus::Ready(chunks),
@@ -147,7 +147,10 @@ impl Readahead {
     }
 
     fn evict_if(&mut self, memory: &mut Memory, matches: impl Fn(Key, &Entry) -> bool) {
-        for (_, entry) in self.entries.extract_if(.., |key, it| matches(*key, it)) {
+        for (_, entry) in self
+            .entries
+            .extract_if(.., |key, entry| matches(*key, entry))
+        {
             memory.budget.release(entry.bytes_max);
         }
     }

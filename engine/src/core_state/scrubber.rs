@@ -49,7 +49,7 @@ impl Scrubber {
             let random = usize::from(cx.env.settings.incarnation.0[0]);
             let skipped = usize::from(is_first) * partitions.iter().len() * random / 256;
             let first = partitions.iter().nth(skipped);
-            self.cursor = first.map(|it| (it.partition(), Offset::ZERO));
+            self.cursor = first.map(|replica| (replica.partition(), Offset::ZERO));
             let interval_ms = if skipped > 0 {
                 0
             } else {
@@ -64,7 +64,10 @@ impl Scrubber {
             self.pacer
                 .charge(VISIT_BYTES, settings.scrub_bytes_per_s, cx.now);
             // A log repairs one segment at a time, and would ignore another corrupt one.
-            if partitions.get(id).is_some_and(|it| it.is_repairing()) {
+            if partitions
+                .get(id)
+                .is_some_and(|replica| replica.is_repairing())
+            {
                 return self.pacer.charge(1, 1, cx.now);
             }
             if self.read(id, offset, partitions, cx).is_none() {
@@ -96,7 +99,8 @@ impl Scrubber {
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
-        self.cursor.is_some_and(|it| it.0 == id) && self.reading.is_some_and(|it| it.0 == read)
+        self.cursor.is_some_and(|cursor| cursor.0 == id)
+            && self.reading.is_some_and(|reading| reading.0 == read)
     }
 
     /// After an error, the pass continues with the next segment, because a repair checks the rest of this one.
@@ -109,21 +113,21 @@ impl Scrubber {
             cx.report(Report::ScrubFailed(*id, error.to_string()));
         }
         let chunks = result.unwrap_or_default();
-        let bytes = chunks.iter().map(|it| it.len()).sum();
+        let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
         let batches = chunks
             .last()
             .cloned()
             .into_iter()
             .flat_map(corelog_batch::batches);
         let last = batches.map_while(Result::ok).last();
-        *cursor = (last.and_then(|it| Offset::from_wire(it.0.next_offset()))).unwrap_or(end);
+        *cursor = (last.and_then(|batch| Offset::from_wire(batch.0.next_offset()))).unwrap_or(end);
         cx.counters.store.bytes_scrubbed += bytes as u64;
         let rate = cx.env.settings.store.scrub_bytes_per_s;
         self.pacer.charge(bytes, rate, cx.now);
     }
 
     pub fn on_closed(&mut self, id: PartitionId) {
-        if self.cursor.is_some_and(|it| it.0 == id) {
+        if self.cursor.is_some_and(|cursor| cursor.0 == id) {
             self.reading = None;
         }
     }

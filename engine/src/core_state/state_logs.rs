@@ -54,18 +54,21 @@ enum Phase {
 impl StateLogs {
     /// Starts the replay if `id` is a state log that this core leads.
     pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        let is_catalog = cx.env.image.objects_topic().map(|it| it.id) == Some(id.topic);
-        let is_usable = |it: &&Replica| it.is_ready_leader() && !it.store.has_failed();
-        let is_coordinator = cx.env.image.transactions_topic().map(|it| it.id) == Some(id.topic);
+        let is_catalog = cx.env.image.objects_topic().map(|topic| topic.id) == Some(id.topic);
+        let is_usable =
+            |replica: &&Replica| replica.is_ready_leader() && !replica.store.has_failed();
+        let is_coordinator =
+            cx.env.image.transactions_topic().map(|topic| topic.id) == Some(id.topic);
         if (is_catalog || is_coordinator)
             && !cx.env.is_stopping
             && let Some(replica) = partitions.get(id).filter(is_usable)
         {
             self.logs.entry(id).or_insert_with(|| StateLog {
                 phase: Phase::Replaying(replica.log().start()),
-                machine: match is_catalog {
-                    true => Box::new(Catalog::new(&cx.env.settings.store)),
-                    false => Box::new(Coordinator::new()),
+                machine: if is_catalog {
+                    Box::new(Catalog::new(&cx.env.settings.store))
+                } else {
+                    Box::new(Coordinator::new())
                 },
                 writer: Writer::new(replica.log().end()),
             });
@@ -79,10 +82,13 @@ impl StateLogs {
             return;
         };
         self.calls.cancel_all_of(id);
-        let replies = log.writer.into_withheld().filter_map(|it| match it {
-            StateEffect::Reply(request, _) => Some(request),
-            _ => None,
-        });
+        let replies = log
+            .writer
+            .into_withheld()
+            .filter_map(|effect| match effect {
+                StateEffect::Reply(request, _) => Some(request),
+                _ => None,
+            });
         for request in replies.chain(log.machine.close()) {
             cx.reply(request, Err(rejection));
         }
@@ -104,7 +110,7 @@ impl StateLogs {
                 let read = replay_read(replica, next, cx.now);
                 self.calls.send(id, CallToken(0), id, read, cx);
             }
-            self.run(id, partitions, cx, |it, cx| it.start(cx));
+            self.run(id, partitions, cx, |machine, cx| machine.start(cx));
         }
     }
 
@@ -118,15 +124,15 @@ impl StateLogs {
         // Consumers must be able to read payloads while the catalog lacks replicas for a write.
         let writes = match &request {
             Request::Object(_, action) => !matches!(**action, ObjectAction::Find(_)),
-            Request::Transaction(_, it) => !matches!(
-                it.action,
+            Request::Transaction(_, transaction) => !matches!(
+                transaction.action,
                 TransactionAction::Describe | TransactionAction::List(_)
             ),
             _ => true,
         };
         self.check_active(id, writes, partitions, cx.env)?;
-        self.run(id, partitions, cx, |it, cx| {
-            it.handle(request_id, request, cx)
+        self.run(id, partitions, cx, |machine, cx| {
+            machine.handle(request_id, request, cx)
         });
         Ok(())
     }
@@ -162,7 +168,7 @@ impl StateLogs {
         let log = self
             .logs
             .get_mut(&id)
-            .filter(|it| it.phase == Phase::Active);
+            .filter(|log| log.phase == Phase::Active);
         let Some((log, replica)) = log.zip(partitions.get_mut(id)) else {
             return;
         };
@@ -197,7 +203,7 @@ impl StateLogs {
             .chain(core::iter::from_fn(|| log.writer.release()))
         {
             match effect {
-                StateEffect::Reply(request, it) => cx.reply(request, it),
+                StateEffect::Reply(request, result) => cx.reply(request, result),
                 StateEffect::Immediate(_) => unreachable!("an immediate effect is nested"),
                 StateEffect::Call(token, target, request) => {
                     self.calls.send(id, CallToken(token), target, request, cx)
@@ -248,12 +254,12 @@ impl StateLogs {
         let Some((id, CallToken(token))) = self.calls.finish(call) else {
             return;
         };
-        let Some((log, Phase::Reading(from))) = self.logs.get_mut(&id).map(|it| {
-            let phase = it.phase;
-            (it, phase)
+        let Some((log, Phase::Reading(from))) = self.logs.get_mut(&id).map(|log| {
+            let phase = log.phase;
+            (log, phase)
         }) else {
-            return self.run(id, partitions, cx, |it, cx| {
-                it.on_response(token, result, cx)
+            return self.run(id, partitions, cx, |machine, cx| {
+                machine.on_response(token, result, cx)
             });
         };
         log.phase = Phase::Replaying(from);
@@ -268,7 +274,7 @@ impl StateLogs {
         };
         for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
             let replayed = batch
-                .map_err(|it| it.to_string())
+                .map_err(|error| error.to_string())
                 .and_then(|(header, bytes)| {
                     log.machine.replay(&header, &bytes)?;
                     Ok(Offset::from_wire(header.next_offset()).unwrap_or_default())
@@ -297,7 +303,9 @@ impl StateLogs {
         cx: &mut Context,
     ) {
         if let Some((id, token)) = self.requests.remove(&request) {
-            self.run(id, partitions, cx, |it, cx| it.on_store(token, result, cx));
+            self.run(id, partitions, cx, |machine, cx| {
+                machine.on_store(token, result, cx)
+            });
         }
     }
 
@@ -312,9 +320,9 @@ impl StateLogs {
             }
             self.replay_next(id, partitions, cx);
             let is_active = self.check_active(id, true, partitions, cx.env).is_ok();
-            self.run(id, partitions, cx, |it, cx| {
+            self.run(id, partitions, cx, |machine, cx| {
                 if is_active {
-                    it.maintain(cx);
+                    machine.maintain(cx);
                 }
             });
         }
@@ -322,20 +330,22 @@ impl StateLogs {
 
     /// The size of sessions and payloads in bytes, once for each catalog and tenant.
     pub fn usage(&self) -> impl Iterator<Item = (TenantId, u64)> {
-        self.logs.values().flat_map(|it| it.machine.object_usage())
+        self.logs
+            .values()
+            .flat_map(|log| log.machine.object_usage())
     }
 
     /// See [`StateMachine::open_transactions`].
     pub fn open_transactions(&self, now: Now) -> impl Iterator<Item = (TenantId, u64)> {
         self.logs
             .values()
-            .flat_map(move |it| it.machine.open_transactions(now))
+            .flat_map(move |log| log.machine.open_transactions(now))
     }
 
     pub fn next_deadline(&self) -> Option<Monotonic> {
         self.logs
             .values()
-            .filter_map(|it| it.machine.next_deadline())
+            .filter_map(|log| log.machine.next_deadline())
             .min()
     }
 
@@ -343,9 +353,9 @@ impl StateLogs {
         let due = self
             .logs
             .iter()
-            .filter(|it| it.1.machine.next_deadline().is_some_and(|at| at <= cx.now));
-        for id in Vec::from_iter(due.map(|it| *it.0)) {
-            self.run(id, partitions, cx, |it, cx| it.tick(cx));
+            .filter(|log| log.1.machine.next_deadline().is_some_and(|at| at <= cx.now));
+        for id in Vec::from_iter(due.map(|log| *log.0)) {
+            self.run(id, partitions, cx, |machine, cx| machine.tick(cx));
         }
     }
 }

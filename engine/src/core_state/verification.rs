@@ -13,10 +13,10 @@ use alloc::vec::Vec;
 use super::calls::Calls;
 use crate::context::{Context, CoreSettings};
 use crate::effect::CallId;
-use crate::fairness::{Share, SharedLimit};
+use crate::fairness::SharedLimit;
 use crate::ids::{LeaderEpoch, PartitionId, Producer, ProducerId, TenantId, TransactionSerial};
+use crate::mutations::{Rule, holds};
 use crate::partition::Partitions;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{GroupAction, Request, RequestId, RequestResult, Response};
 use crate::share::CallToken;
@@ -96,10 +96,10 @@ impl Verifications {
         // The subsystem that handles the request reports why it cannot be served.
         let leader = partitions
             .get(partition)
-            .filter(|it| it.check_leader().is_ok() && !cx.env.is_stopping);
-        let leader = leader.filter(|it| match &request {
+            .filter(|replica| replica.check_leader().is_ok() && !cx.env.is_stopping);
+        let leader = leader.filter(|leader| match &request {
             Request::Publish(publish) => {
-                it.opens_transaction(publish).is_some() && holds(Rule::WriteVerified)
+                leader.opens_transaction(publish).is_some() && holds(Rule::WriteVerified)
             }
             _ => true,
         });
@@ -108,14 +108,14 @@ impl Verifications {
         }
         let tenant = match &request {
             Request::Group(group) => group.tenant(),
-            _ => Share::of_topic(&cx.env.image, partition.topic).tenant,
+            _ => cx.env.image.share_of_topic(partition.topic).tenant,
         };
         let bytes = cost(&request);
         let fits = (self.limit.used(tenant) == 0 || self.limit.fits(tenant, bytes))
             && self
                 .queues
                 .get(&key)
-                .is_none_or(|it| it.held.len() < HELD_MAX);
+                .is_none_or(|queue| queue.held.len() < HELD_MAX);
         if is_first && !is_valid_id(&transaction.id) {
             return Err((request.into(), Rejection::InvalidRequest));
         }
@@ -124,7 +124,7 @@ impl Verifications {
             return Err((request.into(), rejection));
         }
         if is_first {
-            let Some(epoch) = leader.map(|it| it.epoch()) else {
+            let Some(epoch) = leader.map(|leader| leader.epoch()) else {
                 return Err((request.into(), Rejection::NotCoordinator));
             };
             let Some(coordinator) = coordinator_of(&cx.env.image, tenant, &transaction.id) else {
@@ -194,7 +194,7 @@ impl Verifications {
         let is_current = |serial| {
             let is_same_epoch = partitions
                 .get(partition)
-                .is_some_and(|it| it.epoch() == queue.epoch);
+                .is_some_and(|replica| replica.epoch() == queue.epoch);
             (is_same_epoch && queue.ended < Some(serial)) || !holds(Rule::LateWriteRejected)
         };
         let result = match result {

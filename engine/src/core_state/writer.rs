@@ -87,7 +87,7 @@ impl<T> Writer<T> {
 
     pub fn on_committed(&mut self, end: Offset, now: Monotonic) {
         self.committed = self.committed.max(end);
-        while let Some((_, bytes)) = self.uncommitted.pop_front_if(|it| it.0 <= end) {
+        while let Some((_, bytes)) = self.uncommitted.pop_front_if(|append| append.0 <= end) {
             self.uncommitted_bytes -= bytes;
         }
         self.waiting_since = self.uncommitted.front().map(|_| now);
@@ -95,7 +95,9 @@ impl<T> Writer<T> {
 
     /// The next output whose transitions are committed.
     pub fn release(&mut self) -> Option<T> {
-        let released = self.withheld.pop_front_if(|it| it.0 <= self.committed);
+        let released = self
+            .withheld
+            .pop_front_if(|output| output.0 <= self.committed);
         released.map(|(_, output)| output)
     }
 

@@ -3,9 +3,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::GroupType;
 use super::state::Group;
 use crate::ids::Generation;
+use crate::metadata::GroupType;
 use crate::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
 
 /// The description of a group that does not exist.
@@ -31,7 +31,7 @@ impl Group {
             group_type: self
                 .incremental
                 .as_ref()
-                .map_or(GroupType::Classic, |it| it.group_type()),
+                .map_or(GroupType::Classic, |group| group.group_type()),
         }
     }
 

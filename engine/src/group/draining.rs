@@ -14,14 +14,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::GroupType;
 use super::incremental::{decode_assignment, replace_partitions, subscribed_topics};
 use super::pending::Context;
 use super::rebalance::Phase;
 use super::state::{Group, Member};
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
-use crate::metadata::{Image, Topic};
+use crate::metadata::{GroupType, Image, Topic};
 use crate::request::{CommittedOffset, GroupAction};
 
 /// Partition indexes by topic.
@@ -72,7 +71,7 @@ impl Group {
                     image.topic(*id).is_some_and(|topic| {
                         let undrained = self.positions().undrained(topic);
                         let mut known = indexes.range(..topic.partition_count());
-                        known.any(|it| !undrained.contains(it))
+                        known.any(|index| !undrained.contains(index))
                     })
                 });
                 let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
@@ -153,7 +152,10 @@ impl Group {
             };
             let mut has_changed = false;
             for (name, indexes) in &mut topics {
-                let Some(topic) = self.topic(name, image).filter(|it| it.keeps_key_order()) else {
+                let Some(topic) = self
+                    .topic(name, image)
+                    .filter(|topic| topic.keeps_key_order())
+                else {
                     continue;
                 };
                 let undrained = by_topic
@@ -161,14 +163,14 @@ impl Group {
                     .or_insert_with(|| self.positions().undrained(topic));
                 // The group's leader may have newer metadata than this core.
                 let unknown = topic.partition_count()..TOPIC_PARTITIONS_MAX;
-                for index in
-                    indexes.extract_if(.., |it| unknown.contains(it) || undrained.contains(it))
-                {
+                for index in indexes.extract_if(.., |index| {
+                    unknown.contains(index) || undrained.contains(index)
+                }) {
                     removed.entry(topic.id).or_default().insert(index);
                     has_changed = true;
                 }
             }
-            topics.retain(|it| !it.1.is_empty());
+            topics.retain(|topic| !topic.1.is_empty());
             if has_changed {
                 *assignment = replace_partitions(assignment, &topics);
             }
@@ -181,7 +183,7 @@ impl Group {
         let mut unassigned = Withheld::new();
         self.for_each_subscribed_topic(image, |topic| {
             if let Some(map) = &topic.slot_map {
-                let added = (0..topic.partition_count()).filter(|it| map.epoch_of(*it) > 0);
+                let added = (0..topic.partition_count()).filter(|index| map.epoch_of(*index) > 0);
                 unassigned
                     .entry(topic.id)
                     .or_insert_with(|| added.collect());
@@ -190,12 +192,14 @@ impl Group {
         for member in self.consumers() {
             for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default().0 {
                 let topic = self.topic(&name, image);
-                if let Some(unassigned) = topic.and_then(|it| unassigned.get_mut(&it.id)) {
-                    indexes.iter().for_each(|it| _ = unassigned.remove(it));
+                if let Some(unassigned) = topic.and_then(|topic| unassigned.get_mut(&topic.id)) {
+                    indexes
+                        .iter()
+                        .for_each(|index| _ = unassigned.remove(index));
                 }
             }
         }
-        unassigned.retain(|_, it| !it.is_empty());
+        unassigned.retain(|_, indexes| !indexes.is_empty());
         unassigned
     }
 

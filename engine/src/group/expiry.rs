@@ -117,7 +117,10 @@ impl Group {
     /// Removes the expired offsets of an empty group, and the group itself when no offsets remain.
     fn expire_offsets(&mut self, ctx: &mut Context<'_>) {
         if self.phase != Phase::Empty
-            || self.incremental.as_ref().is_some_and(|it| !it.may_expire())
+            || self
+                .incremental
+                .as_ref()
+                .is_some_and(|group| !group.may_expire())
             || self.is_busy()
             || self.pending_offsets.is_unstable(None)
             || !self.pending_members.is_empty()
@@ -197,11 +200,19 @@ impl Group {
         let mut next: Option<Monotonic> =
             sessions.chain(self.pending_members.values().copied()).min();
         let mut consider = |at: Monotonic| next = Some(next.map_or(at, |next| next.min(at)));
-        if let Some(at) = self.incremental.as_ref().and_then(|it| it.next_wake()) {
+        if let Some(at) = self
+            .incremental
+            .as_ref()
+            .and_then(|group| group.next_wake())
+        {
             consider(at);
         }
         match self.phase {
-            Phase::Empty if self.incremental.as_ref().is_some_and(|it| !it.may_expire()) => {}
+            Phase::Empty
+                if self
+                    .incremental
+                    .as_ref()
+                    .is_some_and(|group| !group.may_expire()) => {}
             Phase::Empty => consider(now.plus_ms(self.next_expiry_ms(ctx))),
             Phase::PreparingRebalance { deadline, .. } => consider(deadline),
             Phase::CompletingRebalance | Phase::Stable => {}

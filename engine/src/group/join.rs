@@ -285,7 +285,7 @@ impl Group {
         let recorded = self
             .recorded
             .as_ref()
-            .filter(|it| !it.starts_with(&INCREMENTAL_HEADER))?;
+            .filter(|recorded| !recorded.starts_with(&INCREMENTAL_HEADER))?;
         let group = RecordedGroup::decode(recorded);
         // `recorded` only holds values that this coordinator has encoded or replayed.
         assert!(group.is_ok(), "failed to decode the stored group record");

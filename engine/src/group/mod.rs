@@ -58,7 +58,7 @@ pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceE
 pub use incremental::{GroupMetadata, Pattern};
 pub use load::GroupLoad;
 pub use progress::{GroupProgress, Probe, WithheldPartition};
-pub use protocol::{GroupType, MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
+pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::{HTTP_USER_DATA_PREFIX, Settings};
 
@@ -562,7 +562,9 @@ impl Coordinator {
     ) -> Option<Result<GroupResponse, Rejection>> {
         Some(match action {
             GroupAction::ClaimShareGroup => return None,
-            GroupAction::MemberHeartbeat(it) if it.member_epoch == MemberHeartbeat::JOIN => {
+            GroupAction::MemberHeartbeat(heartbeat)
+                if heartbeat.member_epoch == MemberHeartbeat::JOIN =>
+            {
                 return None;
             }
             GroupAction::Join(join) | GroupAction::JoinIncrementally(join)
@@ -670,7 +672,9 @@ impl Coordinator {
             GroupAction::ClaimShareGroup | GroupAction::MemberHeartbeat(_) => {
                 ctx.reject(id, Rejection::WrongGroupType)
             }
-            GroupAction::CommitInTransaction(it) => group.commit_in_transaction(id, *it, ctx),
+            GroupAction::CommitInTransaction(commit) => {
+                group.commit_in_transaction(id, *commit, ctx)
+            }
             GroupAction::EndTransaction(marker) => group.end_transaction(id, marker, ctx),
             GroupAction::Delete => group.delete(Some(id), ctx),
             GroupAction::DeleteOffsets(partitions) => {

@@ -154,7 +154,7 @@ impl Group {
             records.push(self.record(value.clone()));
             (recorded, emptied) = (Some(value), Some(self.generation));
         }
-        let partitions = offsets.iter().map(|it| it.0);
+        let partitions = offsets.iter().map(|commit| commit.0);
         let mut changes = self.pending_offsets.superseded_by(partitions);
         changes.committed = offsets;
         records.extend(changes.records(&self.id));

@@ -191,7 +191,7 @@ impl PendingOperations {
     /// Whether an offset commit is in flight.
     pub(super) fn has_commits(&self) -> bool {
         let mut changes = self.appends.values().map(|append| &append.change);
-        changes.any(|it| matches!(it, Change::Offsets { .. } | Change::Transaction { .. }))
+        changes.any(|change| matches!(change, Change::Offsets { .. } | Change::Transaction { .. }))
     }
 
     /// The changes of an in-flight append to offsets.

@@ -31,16 +31,15 @@ use super::record::StoredOffset;
 use super::start_record::StartRecord;
 use super::state::Group;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
-use crate::metadata::{FeatureLevel, Image, Topic};
+use crate::metadata::{FeatureLevel, Image, Isolation, OffsetQuery, Topic};
+use crate::mutations::{Rule, holds};
 use crate::partition::gaps::{NextRecord, search_read};
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition::query::{Query, QueryResponse};
 use crate::partition::readers::{ReaderId, RecentStarts};
 use crate::request::{
-    FetchPartition, FindOffset, OffsetQuery, OffsetToCommit, Request, RequestResult, Response,
+    FetchPartition, FindOffset, OffsetToCommit, Request, RequestResult, Response,
 };
 use crate::time::Monotonic;
-use crate::transaction::Isolation;
 
 const PROBES_IN_FLIGHT_MAX: usize = 16;
 

@@ -8,37 +8,8 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use crate::ids::{Generation, PartitionId, TopicId};
+use crate::metadata::GroupType;
 use crate::tenant::Principal;
-
-/// The membership protocol of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum GroupType {
-    /// One of the members assigns the partitions, or the group only stores offsets.
-    #[default]
-    #[n(0)]
-    Classic,
-    /// The coordinator assigns each partition to one member (KIP-848).
-    #[n(1)]
-    Consumer,
-    /// Members lease individual messages (KIP-932).
-    #[n(2)]
-    Share,
-}
-
-impl GroupType {
-    /// The name on the wire.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Classic => "classic",
-            Self::Consumer => "consumer",
-            Self::Share => "share",
-        }
-    }
-
-    pub(crate) fn is_classic(&self) -> bool {
-        *self == Self::Classic
-    }
-}
 
 /// A ConsumerGroupHeartbeat or ShareGroupHeartbeat request. An optional field is `None` if it has
 /// not changed since the member's previous heartbeat.

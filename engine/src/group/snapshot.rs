@@ -279,17 +279,17 @@ impl Part {
     fn add_offsets(&mut self, group: &Group, after: Option<OffsetKey>) -> Option<OffsetKey> {
         let (committed_from, pending_from) = match after {
             None => (Some(Bound::Unbounded), Bound::Unbounded),
-            Some(OffsetKey::Committed(it)) => (Some(Bound::Excluded(it)), Bound::Unbounded),
-            Some(OffsetKey::Pending(it)) => (None, Bound::Excluded(it)),
+            Some(OffsetKey::Committed(last)) => (Some(Bound::Excluded(last)), Bound::Unbounded),
+            Some(OffsetKey::Pending(last)) => (None, Bound::Excluded(last)),
         };
         let committed = committed_from
             .into_iter()
             .flat_map(|from| group.offsets.range((from, Bound::Unbounded)))
-            .map(|(key, it)| (OffsetKey::Committed(*key), it.encode()));
+            .map(|(key, offset)| (OffsetKey::Committed(*key), offset.encode()));
         let pending = &group.pending_offsets.stored;
         let pending = pending
             .range((pending_from, Bound::Unbounded))
-            .map(|(key, it)| (OffsetKey::Pending(*key), it.encode()));
+            .map(|(key, offset)| (OffsetKey::Pending(*key), offset.encode()));
         let mut last = None;
         for (position, value) in committed.chain(pending) {
             if last.is_some() && self.bytes >= self.bytes_max {

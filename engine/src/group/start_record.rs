@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::pending::{Change, Context};
 use super::record::{Key, encode_starts};
 use super::state::Group;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 
 /// Maximum number of starts in the record. It then has at most 512 KiB, and fits in a snapshot part with the group record.
 const STARTS_MAX: usize = 16_384;

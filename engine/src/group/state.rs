@@ -274,7 +274,7 @@ impl Group {
             Phase::Stable => self
                 .incremental
                 .as_ref()
-                .map_or(GroupState::Stable, |it| it.state()),
+                .map_or(GroupState::Stable, |group| group.state()),
         }
     }
 
@@ -523,7 +523,7 @@ impl Group {
         let offsets: usize = self.offsets.values().map(offset_bytes).sum();
         let in_transactions = self.pending_offsets.stored.values();
         let in_transactions: usize = in_transactions
-            .map(|it| super::transactions::pending_bytes(&self.id, &it.offset))
+            .map(|pending| super::transactions::pending_bytes(&self.id, &pending.offset))
             .sum();
         let recorded = self.recorded.as_ref().map_or(0, Bytes::len);
         let pending: usize = self
@@ -538,7 +538,7 @@ impl Group {
             + in_transactions
             + recorded
             + pending
-            + self.incremental.as_ref().map_or(0, |it| it.bytes())
+            + self.incremental.as_ref().map_or(0, |group| group.bytes())
             + self.replacement_bytes
             + self
                 .withheld

@@ -23,7 +23,7 @@ use super::pending::{Change, Context};
 use super::record::{Key, PendingOffset, StoredOffset};
 use super::state::Group;
 use crate::ids::{PartitionId, ProducerId, TopicId};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, MemberFence, RequestId};
 use crate::transaction::{Marker, Outcome, TransactionalCommit};
@@ -54,8 +54,14 @@ pub(super) struct OffsetChanges {
 impl PendingOffsets {
     /// The keys of a partition that are stored or being added.
     fn keys_of(&self, partition: PartitionId) -> impl Iterator<Item = PendingKey> {
-        let adding = self.adding.range(keys_of(partition)).map(|it| *it.0);
-        let stored = self.stored.range(keys_of(partition)).map(|it| *it.0);
+        let adding = self
+            .adding
+            .range(keys_of(partition))
+            .map(|pending| *pending.0);
+        let stored = self
+            .stored
+            .range(keys_of(partition))
+            .map(|pending| *pending.0);
         stored.chain(adding.filter(|key| !self.stored.contains_key(key)))
     }
 
@@ -65,7 +71,7 @@ impl PendingOffsets {
             None => !self.stored.is_empty() || !self.adding.is_empty(),
             Some(partitions) => partitions
                 .iter()
-                .any(|it| self.keys_of(*it).next().is_some()),
+                .any(|partition| self.keys_of(*partition).next().is_some()),
         }
     }
 
@@ -80,7 +86,7 @@ impl PendingOffsets {
             let partitions = BTreeSet::from_iter(partitions);
             changes.removed = partitions
                 .into_iter()
-                .flat_map(|it| self.keys_of(it))
+                .flat_map(|partition| self.keys_of(partition))
                 .collect();
         }
         changes
@@ -113,13 +119,13 @@ impl OffsetChanges {
         group: &'a GroupId,
     ) -> impl Iterator<Item = GroupRecord> + 'a {
         let added = self.added.iter();
-        let added =
-            added.map(|(key, it)| Key::Pending(group.clone(), *key).with_value(it.encode()));
+        let added = added
+            .map(|(key, offset)| Key::Pending(group.clone(), *key).with_value(offset.encode()));
         let removed = self.removed.iter();
         let removed = removed.map(|key| Key::Pending(group.clone(), *key).without_value());
         let committed = self.committed.iter();
-        let committed =
-            committed.map(|(key, it)| Key::Offset(group.clone(), *key).with_value(it.encode()));
+        let committed = committed
+            .map(|(key, offset)| Key::Offset(group.clone(), *key).with_value(offset.encode()));
         added.chain(removed).chain(committed)
     }
 }
@@ -139,7 +145,7 @@ impl Group {
         let is_current = |serial: &_| {
             self.pending_offsets
                 .of_producer(producer)
-                .all(|it| it.1.serial <= *serial)
+                .all(|pending| pending.1.serial <= *serial)
         };
         let Some(serial) = request.serial.filter(is_current) else {
             return ctx.reject(id, Rejection::InvalidTxnState);
@@ -177,7 +183,7 @@ impl Group {
             results.push((partition, result));
         }
         results.truncate(requested);
-        if results.iter().all(|it| it.1.is_err()) {
+        if results.iter().all(|result| result.1.is_err()) {
             return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
         keep_last(&mut changes.added, |((partition, _), _)| *partition);
@@ -216,8 +222,8 @@ impl Group {
                 let earlier = pending
                     .stored
                     .range(keys_of(key.0))
-                    .filter(|it| it.1.order < own.order);
-                changes.removed.extend(earlier.map(|it| *it.0));
+                    .filter(|pending| pending.1.order < own.order);
+                changes.removed.extend(earlier.map(|pending| *pending.0));
                 changes.committed.push((key.0, own.offset.clone()));
             }
         }

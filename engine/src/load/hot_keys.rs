@@ -18,7 +18,7 @@ use corelog_batch::{
 use minicbor::{Decode, Encode};
 
 use super::{Traffic, scale};
-use crate::batch_validation::VerifiedBatch;
+use crate::log::VerifiedBatch;
 
 /// The sampling budget of a core, in bytes decompressed or equivalent work: 1 to 2% of its time with gzip.
 pub(super) const WORK_BYTES_PER_S: u64 = 4_000_000;
@@ -130,7 +130,7 @@ impl KeySketch {
     /// `body` may end within a record.
     fn count_records(&mut self, header: &BatchHeader, body: &[u8], batch: Traffic) -> usize {
         let records = record_refs(header, body).map_while(Result::ok);
-        let records = records.map(|it| (it.key, 1 + it.content_bytes() as u64));
+        let records = records.map(|record| (record.key, 1 + record.content_bytes() as u64));
         let parsed = Vec::from_iter(records.take(PARSED_RECORDS_MAX));
         let step = parsed.len().div_ceil(EXAMINED_RECORDS_MAX).max(1);
         let first = (self.phase >> 16) as usize % step;
@@ -157,12 +157,13 @@ impl KeySketch {
     fn count_key(&mut self, key: &[u8], traffic: Traffic) {
         let fingerprint = (crc32c::crc32c(key), key.len());
         let prefix = &key[..key.len().min(KEY_PREFIX_BYTES_MAX)];
-        let is_same = |it: &Counter| it.fingerprint == fingerprint && it.prefix == prefix;
+        let is_same =
+            |counter: &Counter| counter.fingerprint == fingerprint && counter.prefix == prefix;
         if self.counters.len() < COUNTERS_MAX && !self.counters.iter().any(is_same) {
             self.counters.push(Counter::default());
         }
         let counters = self.counters.iter_mut();
-        let Some(counter) = counters.min_by_key(|it| (!is_same(it), it.rank)) else {
+        let Some(counter) = counters.min_by_key(|counter| (!is_same(counter), counter.rank)) else {
             return;
         };
         if !is_same(counter) {
@@ -197,7 +198,7 @@ impl KeySketch {
             })
         });
         let mut hot = Vec::from_iter(hot);
-        hot.sort_by_key(|it| Reverse(it.rate.load()));
+        hot.sort_by_key(|hot_key| Reverse(hot_key.rate.load()));
         hot
     }
 }

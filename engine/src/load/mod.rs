@@ -139,12 +139,12 @@ impl LoadMeter {
 
     /// The load per second in the last complete window.
     pub fn load(&self) -> u64 {
-        self.0.as_ref().map_or(0, |it| it.rate.load())
+        self.0.as_ref().map_or(0, |meter| meter.rate.load())
     }
 
     /// The hot keys of the last complete window, the hottest first.
     pub fn hot_keys(&self) -> &[HotKey] {
-        self.0.as_ref().map_or(&[], |it| &it.hot_keys)
+        self.0.as_ref().map_or(&[], |meter| &meter.hot_keys)
     }
 }
 
@@ -209,7 +209,7 @@ impl BrokerLoad {
     /// Adds those of a core's followers that are worth a move.
     pub fn with_followers(mut self, followers: impl Iterator<Item = FollowerLoad>) -> Self {
         self.followers
-            .extend(followers.filter(|it| it.load >= REPORTED_LOAD_MIN));
+            .extend(followers.filter(|follower| follower.load >= REPORTED_LOAD_MIN));
         self.keep_busiest();
         self
     }
@@ -228,7 +228,7 @@ impl BrokerLoad {
         self.leaders.sort_by_key(|&(id, load)| (Reverse(load), id));
         self.leaders.truncate(LEADERS_REPORTED_MAX);
         self.followers
-            .sort_by_key(|it| (Reverse(it.load), it.partition));
+            .sort_by_key(|follower| (Reverse(follower.load), follower.partition));
         self.followers.truncate(LEADERS_REPORTED_MAX);
     }
 

@@ -103,7 +103,7 @@ fn uniform_absent_and_slow_keys_are_not_hot() {
         batch(
             Codec::None,
             1_000,
-            (at * 10..).take(10).map(|it| key(it % 37)),
+            (at * 10..).take(10).map(|index| key(index % 37)),
         )
     };
     assert_eq!(measure(2_000, uniform).hot_keys(), []);
@@ -161,7 +161,7 @@ fn report_lists_the_busiest_leaders_and_bounds_the_others() {
     assert_eq!(report.cores, [70_005, report.led - 5]);
     assert_eq!(report.leaders.len(), LEADERS_REPORTED_MAX);
     assert_eq!(
-        [299, 0].map(|it| report.of_leader(id(it))),
+        [299, 0].map(|index| report.of_leader(id(index))),
         [10_299, 10_044]
     );
 }

@@ -17,7 +17,7 @@ use super::{
     issuing_epoch, new_id, payload_path,
 };
 use crate::ids::{LeaderEpoch, Offset, TenantId, TopicId};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Request, RequestId, RequestResult, Response};
 use crate::state_log::{StateContext, StateEffect, StateMachine};
@@ -35,7 +35,7 @@ impl StateContext<'_> {
     /// The error is retriable, because the sender's metadata may be ahead of this core's.
     fn tenant_of(&self, topic: TopicId) -> Result<TenantId, Rejection> {
         let topic = self.image.topic(topic);
-        let tenant = topic.and_then(|it| self.image.registry().tenant_named(&it.tenant));
+        let tenant = topic.and_then(|topic| self.image.registry().tenant_named(&topic.tenant));
         Ok(tenant.ok_or(Rejection::UnknownTopicOrPartition)?.id)
     }
 }
@@ -195,11 +195,12 @@ impl Catalog {
         let (tenant, object) = (cx.tenant_of(topic)?, self.table.get(id));
         // This leader may have been deposed. A forged id must not delay its sender for long, so the
         // epoch must be plausible.
-        let is_newer = |it: LeaderEpoch| (1..=1_000).contains(&it.0.saturating_sub(cx.epoch.0));
+        let is_newer =
+            |epoch: LeaderEpoch| (1..=1_000).contains(&epoch.0.saturating_sub(cx.epoch.0));
         if object.is_none() && issuing_epoch(id, cx.log).is_some_and(is_newer) {
             return Err(Rejection::NotLeader);
         }
-        Ok(object.filter(|it| it.tenant == tenant))
+        Ok(object.filter(|object| object.tenant == tenant))
     }
 
     /// Looks up the session of a client's upload.
@@ -209,14 +210,16 @@ impl Catalog {
         topic: TopicId,
         cx: &StateContext,
     ) -> Result<&Object, Rejection> {
-        let object = self.object(id, topic, cx)?.filter(|it| it.topic == topic);
+        let object = self
+            .object(id, topic, cx)?
+            .filter(|object| object.topic == topic);
         let object = object.ok_or(Rejection::UnknownUpload)?;
         // A producer may retry a stored publish after the expiry.
         let is_expired = object.state == ObjectState::Open && cx.now.wall.0 >= object.expires_at_ms;
-        match is_expired || object.is_deleted() {
-            true if holds(Rule::DeletionIsFinal) => Err(Rejection::UploadExpired),
-            _ => Ok(object),
+        if (is_expired || object.is_deleted()) && holds(Rule::DeletionIsFinal) {
+            return Err(Rejection::UploadExpired);
         }
+        Ok(object)
     }
 
     fn finish(&mut self, finish: &FinishUpload, cx: &StateContext) -> Result<(), Rejection> {
@@ -237,7 +240,7 @@ impl Catalog {
             let mut pins = object.pins.iter();
             !object.is_deleted()
                 && object.matches(&find.reference)
-                && pins.any(|it| it.partition.topic == find.topic)
+                && pins.any(|pin| pin.partition.topic == find.topic)
         };
         let object = self.object(find.reference.id, find.topic, cx)?;
         // The path of the object still derives from the tenant of the topic.
@@ -267,14 +270,18 @@ impl Catalog {
         let (id, topic) = (pin.reference.id, pin.partition.topic);
         if pin.is_copy {
             let object = self.object(id, topic, cx)?;
-            return Ok(object.filter(|it| !it.is_deleted() && !it.pins.is_empty()));
+            return Ok(object.filter(|object| !object.is_deleted() && !object.pins.is_empty()));
         }
         let object = self.session(id, topic, cx)?;
         if !object.matches(&pin.reference) {
             return Err(Rejection::UnknownUpload);
         }
         let others = object.pins.iter();
-        if others.filter(|it| it.partition != pin.partition).count() >= UPLOAD_PINS_MAX {
+        if others
+            .filter(|other| other.partition != pin.partition)
+            .count()
+            >= UPLOAD_PINS_MAX
+        {
             return Err(Rejection::InvalidRecord);
         }
         Ok(Some(object))
@@ -285,7 +292,7 @@ impl Catalog {
             return Ok(());
         };
         let mut pins = object.pins.iter_mut();
-        match pins.find(|it| it.partition == request.partition) {
+        match pins.find(|pin| pin.partition == request.partition) {
             Some(pin) => {
                 // A delayed request of an earlier attempt cannot be settled by the report of the latest one.
                 pin.has_several_pending |= request.ticket < pin.ticket
@@ -316,8 +323,10 @@ impl Catalog {
             .ok_or(Rejection::CatalogUnavailable)?;
         let mut object = match self.table.get(reference.id) {
             // The collector is about to remove the entry.
-            Some(it) if it.is_deleted() => return Err(Rejection::CatalogUnavailable),
-            Some(it) if it.tenant == adopt.tenant && it.matches(reference) => it.clone(),
+            Some(existing) if existing.is_deleted() => return Err(Rejection::CatalogUnavailable),
+            Some(existing) if existing.tenant == adopt.tenant && existing.matches(reference) => {
+                existing.clone()
+            }
             Some(_) => return Err(Rejection::PayloadMismatch),
             None if !self.table.has_capacity(adopt.tenant) => {
                 return Err(Rejection::TooManyObjects);
@@ -340,7 +349,11 @@ impl Catalog {
             adopt.offset,
             Offset(adopt.offset.0.saturating_add(1).min(i64::MAX as u64)),
         );
-        match object.pins.iter_mut().find(|it| it.partition == partition) {
+        match object
+            .pins
+            .iter_mut()
+            .find(|pin| pin.partition == partition)
+        {
             Some(pin) => {
                 let known = pin.offsets.unwrap_or((first, end));
                 pin.offsets = Some((known.0.min(first), known.1.max(end)));
@@ -366,9 +379,10 @@ impl Catalog {
                 && !pin.has_several_pending
         };
         let object = self.table.get(settle.id);
-        if object.is_some_and(|it| it.pins.iter().any(is_only_attempt)) {
-            self.table
-                .update(settle.id, |it| it.settle(settle.partition, settle.offsets));
+        if object.is_some_and(|object| object.pins.iter().any(is_only_attempt)) {
+            self.table.update(settle.id, |object| {
+                object.settle(settle.partition, settle.offsets)
+            });
         }
     }
 }

@@ -12,7 +12,7 @@ use super::probes::Probes;
 use super::table::{Object, Pin, Table};
 use super::{ObjectId, ObjectState, ReferenceBounds, issuing_epoch, payload_path, payload_prefix};
 use crate::ids::{Offset, PartitionId};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
 use crate::share::{ShareAction, ShareResponse};
 use crate::state_log::{StateContext, StateEffect};
@@ -81,14 +81,20 @@ impl Collector {
                 return;
             }
             self.next_pass = now.plus_ms((settings.grace_ms / 4).min(PASS_INTERVAL_MS_MAX));
-            self.bounds.retain(|_, it| core::mem::take(&mut it.1));
+            self.bounds
+                .retain(|_, cached| core::mem::take(&mut cached.1));
             self.probes.start_pass();
             let live = table.len() as u64;
             let obsolete = (cx.log_end.0.saturating_sub(cx.log_start.0)).saturating_sub(live);
             let is_due = obsolete >= settings.compaction_entries.max(live);
             self.compacting_from = is_due.then_some(cx.log_end);
         }
-        let ids = Vec::from_iter(table.after(self.cursor).map(|it| it.0).take(VISITS_MAX));
+        let ids = Vec::from_iter(
+            table
+                .after(self.cursor)
+                .map(|entry| entry.0)
+                .take(VISITS_MAX),
+        );
         let mut deleted = Vec::new();
         for &id in &ids {
             if deleted.len().max(self.check.objects.len()) == PATHS_MAX {
@@ -99,8 +105,10 @@ impl Collector {
                 table.update(id, |_| {});
             }
             self.visit(id, table, cx);
-            let object = table.get(id).filter(|it| it.state == ObjectState::Deleting);
-            deleted.extend(object.map(|it| (id, payload_path(it.tenant, id))));
+            let object = table
+                .get(id)
+                .filter(|object| object.state == ObjectState::Deleting);
+            deleted.extend(object.map(|object| (id, payload_path(object.tenant, id))));
         }
         if table.after(self.cursor).next().is_none() {
             self.cursor = None;
@@ -114,10 +122,10 @@ impl Collector {
     }
 
     fn visit(&mut self, id: ObjectId, table: &mut Table, cx: &mut StateContext) {
-        let is_abandoned = |it: &Object| cx.image.registry().tenant(it.tenant).is_none();
+        let is_abandoned = |object: &Object| cx.image.registry().tenant(object.tenant).is_none();
         let Some(object) = table
             .get(id)
-            .filter(|it| !may_have_lost_pins(id, cx) || is_abandoned(it))
+            .filter(|object| !may_have_lost_pins(id, cx) || is_abandoned(object))
         else {
             return;
         };
@@ -125,25 +133,28 @@ impl Collector {
         match object.state {
             ObjectState::Open if now_ms >= object.expires_at_ms => {
                 cx.counters.store.sessions_expired += 1;
-                table.update(id, |it| it.state = ObjectState::Deleting);
+                table.update(id, |object| object.state = ObjectState::Deleting);
             }
             ObjectState::Expired if now_ms >= object.expires_at_ms.saturating_add(grace_ms) => {
-                table.update(id, |it| it.state = ObjectState::Deleting);
+                table.update(id, |object| object.state = ObjectState::Deleting);
             }
             ObjectState::Unpinned(since_ms) if now_ms < since_ms.saturating_add(grace_ms) => {}
-            ObjectState::Pinned if object.pins.iter().any(|it| it.awaits_topic) => {
+            ObjectState::Pinned if object.pins.iter().any(|pin| pin.awaits_topic) => {
                 let is_abandoned = cx.image.registry().tenant(object.tenant).is_none();
                 let has_ended = |pin: &Pin| {
                     let (image, topic) = (cx.image, pin.partition.topic);
                     let is_known = image.topic(topic).is_some()
-                        || image.deleted_remote_topics().any(|it| it == topic);
+                        || image
+                            .deleted_remote_topics()
+                            .any(|deleted| deleted == topic);
                     pin.awaits_topic && (is_known || is_abandoned)
                 };
                 if object.pins.iter().any(has_ended) {
-                    table.update(id, |it| {
-                        it.pins
+                    table.update(id, |object| {
+                        object
+                            .pins
                             .iter_mut()
-                            .for_each(|it| it.awaits_topic &= !has_ended(it))
+                            .for_each(|pin| pin.awaits_topic &= !has_ended(pin))
                     });
                 }
             }
@@ -156,17 +167,18 @@ impl Collector {
                     }
                     // Offsets of an earlier epoch may have been assigned again after an accepted loss.
                     let bounds = self.bounds_of(pin.partition);
-                    let bounds = bounds.filter(|it| it.oldest_ticket.epoch >= pin.ticket.epoch);
-                    is_released &= bounds.is_some_and(|it| {
-                        is_deleted(pin, &it) || self.probes.is_removed(id, pin, &it)
+                    let bounds =
+                        bounds.filter(|bounds| bounds.oldest_ticket.epoch >= pin.ticket.epoch);
+                    is_released &= bounds.is_some_and(|bounds| {
+                        is_deleted(pin, &bounds) || self.probes.is_removed(id, pin, &bounds)
                     });
                     // Truncated offsets must not remain in the pin: a retry log that waits for new messages there
                     // would appear to hold the object.
-                    if let Some(bounds) = bounds.filter(|it| is_deleted(pin, it))
-                        && pin.offsets.is_some_and(|it| it.1 > bounds.start)
+                    if let Some(bounds) = bounds.filter(|bounds| is_deleted(pin, bounds))
+                        && pin.offsets.is_some_and(|offsets| offsets.1 > bounds.start)
                     {
                         let partition = pin.partition;
-                        return table.update(id, |it| it.truncate(partition, bounds.start));
+                        return table.update(id, |object| object.truncate(partition, bounds.start));
                     }
                     if let Some((from, bounds)) = pin.pending_from.zip(bounds)
                         && (bounds.oldest_ticket > pin.ticket || !holds(Rule::PinOutlivesAttempt))
@@ -178,7 +190,7 @@ impl Collector {
                     }
                 }
                 if let Some((partition, offsets)) = settled {
-                    table.update(id, |it| it.settle(partition, offsets));
+                    table.update(id, |object| object.settle(partition, offsets));
                 } else if is_released {
                     self.check.add(id, object, cx);
                 }
@@ -200,7 +212,7 @@ impl Collector {
         while self.polls.len() < CALLS_MAX
             && let Some(partition) = self.unpolled.pop_first()
         {
-            if !self.polls.values().any(|it| *it == partition) {
+            if !self.polls.values().any(|polled| *polled == partition) {
                 let token = cx.call(partition, Request::ReferenceBounds(partition));
                 self.polls.insert(token, partition);
             }
@@ -236,7 +248,7 @@ impl Collector {
         table: &mut Table,
         cx: &mut StateContext,
     ) {
-        let Some((_, ids)) = self.deletion.take_if(|it| it.0 == token) else {
+        let Some((_, ids)) = self.deletion.take_if(|deletion| deletion.0 == token) else {
             return self.sweep.on_store(token, result, table, cx);
         };
         // After a failure, the next pass repeats the deletion.
@@ -247,8 +259,8 @@ impl Collector {
             cx.counters.store.payloads_deleted += u64::from(!object.pins.is_empty());
             let last_upload_ms = object.expires_at_ms.saturating_add(cx.settings.grace_ms);
             if cx.now.wall.0 < last_upload_ms {
-                table.update(id, |it| {
-                    (it.state, it.pins) = (ObjectState::Expired, Vec::new())
+                table.update(id, |object| {
+                    (object.state, object.pins) = (ObjectState::Expired, Vec::new())
                 });
             } else {
                 table.write(id, None);
@@ -269,7 +281,10 @@ fn is_deleted(pin: &Pin, bounds: &ReferenceBounds) -> bool {
 
 /// Whether an unsafe recovery of the catalog may have removed entries of the object.
 pub(super) fn may_have_lost_pins(id: ObjectId, cx: &StateContext) -> bool {
-    let loss_epoch = cx.image.partition(cx.log).and_then(|it| it.loss_epoch);
+    let loss_epoch = cx
+        .image
+        .partition(cx.log)
+        .and_then(|partition| partition.loss_epoch);
     issuing_epoch(id, cx.log) < loss_epoch
 }
 
@@ -325,7 +340,7 @@ impl Check {
             };
             // A pin during the check invalidates it.
             if state != checked.state && table.get(id) == Some(&checked) {
-                table.update(id, |it| it.state = state);
+                table.update(id, |object| object.state = state);
             }
         }
     }
@@ -347,7 +362,7 @@ impl Sweep {
 
     fn on_store(&mut self, token: u64, result: StoreResult, table: &Table, cx: &mut StateContext) {
         let now = cx.now.monotonic;
-        if self.request.take_if(|it| *it == token).is_none() {
+        if self.request.take_if(|request| *request == token).is_none() {
             return;
         }
         let mut paths = match result {
@@ -368,7 +383,9 @@ impl Sweep {
                 && !may_have_lost_pins(id, cx)
                 && table.get(id).is_none()
         };
-        paths.retain(|it| (it.rsplit('/').next().and_then(ObjectId::parse)).is_some_and(is_orphan));
+        paths.retain(|path| {
+            (path.rsplit('/').next().and_then(ObjectId::parse)).is_some_and(is_orphan)
+        });
         if !paths.is_empty() && holds(Rule::OrphansSwept) {
             cx.counters.store.orphans_deleted += paths.len() as u64;
             self.request = Some(cx.store(StoreRequest::Delete { paths }));

@@ -18,9 +18,9 @@ use corelog_batch::{batches, decompress, record_refs};
 use super::table::Pin;
 use super::{ObjectId, PayloadRef, ReferenceBounds};
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::metadata::Isolation;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::state_log::StateContext;
-use crate::transaction::Isolation;
 
 const READS_PER_S: usize = 64;
 /// The size of a read, and the decompressed size after which its remaining batches are ignored.
@@ -66,7 +66,7 @@ impl Probes {
     /// Drops the probes that the previous pass has not visited.
     pub fn start_pass(&mut self) {
         self.probes
-            .retain(|_, it| core::mem::take(&mut it.is_visited));
+            .retain(|_, probe| core::mem::take(&mut probe.is_visited));
     }
 
     /// Whether compaction has removed all references of the pin from all replicas. If unknown, schedules a probe.
@@ -81,7 +81,7 @@ impl Probes {
             compaction.horizon,
             bounds.oldest_ticket.epoch,
         );
-        if self.probes.get(&key).is_some_and(|it| it.pin != *pin) {
+        if self.probes.get(&key).is_some_and(|probe| probe.pin != *pin) {
             self.probes.remove(&key);
         }
         if first >= horizon {
@@ -118,7 +118,7 @@ impl Probes {
             self.last.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
         );
-        let Some((&key, probe)) = self.probes.range(later).find(|it| it.1.is_due()) else {
+        let Some((&key, probe)) = self.probes.range(later).find(|entry| entry.1.is_due()) else {
             // The next round starts in the next second.
             self.last = None;
             return;
@@ -147,7 +147,7 @@ impl Probes {
     }
 
     pub fn owns(&self, token: u64) -> bool {
-        self.call.is_some_and(|it| it.0 == token)
+        self.call.is_some_and(|call| call.0 == token)
     }
 
     /// After an error, the probe is repeated in the next round.
@@ -159,8 +159,8 @@ impl Probes {
             (Some(probe), Step::Read(horizon, epoch), Ok(Response::Fetched(mut parts))) => {
                 let chunks = parts
                     .pop()
-                    .and_then(|it| it.result.ok())
-                    .map(|it| it.batches);
+                    .and_then(|part| part.result.ok())
+                    .map(|fetched| fetched.batches);
                 let (end, is_found) =
                     scan(&chunks.unwrap_or_default(), key.1, probe.unchecked.clone());
                 if end > probe.unchecked.start {
@@ -208,9 +208,11 @@ fn scan(chunks: &[Bytes], id: ObjectId, offsets: Range<Offset>) -> (Offset, bool
             };
             let mut records = record_refs(&header, &body);
             let is_found = records.any(|record| {
-                record.map_or(true, |it| {
-                    Offset::from_wire(it.offset(&header)).is_some_and(|it| offsets.contains(&it))
-                        && PayloadRef::from_headers(it.headers).is_some_and(|it| it.id == id)
+                record.map_or(true, |record| {
+                    Offset::from_wire(record.offset(&header))
+                        .is_some_and(|offset| offsets.contains(&offset))
+                        && PayloadRef::from_headers(record.headers)
+                            .is_some_and(|reference| reference.id == id)
                 })
             });
             if is_found {

@@ -83,13 +83,17 @@ impl Object {
 
     /// Ends the unsettled attempts of a pin, which have appended at `offsets`.
     pub fn settle(&mut self, partition: PartitionId, offsets: Option<(Offset, Offset)>) {
-        for pin in self.pins.iter_mut().filter(|it| it.partition == partition) {
+        for pin in self
+            .pins
+            .iter_mut()
+            .filter(|pin| pin.partition == partition)
+        {
             let ranges = pin.offsets.into_iter().chain(offsets);
             pin.offsets = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
             (pin.pending_from, pin.has_several_pending) = (None, false);
         }
         self.pins
-            .retain(|it| it.offsets.is_some() || it.pending_from.is_some());
+            .retain(|pin| pin.offsets.is_some() || pin.pending_from.is_some());
         if self.pins.is_empty() {
             self.state = ObjectState::Open;
         }
@@ -97,8 +101,14 @@ impl Object {
 
     /// Removes the offsets at and above `end` from a pin.
     pub fn truncate(&mut self, partition: PartitionId, end: Offset) {
-        for pin in self.pins.iter_mut().filter(|it| it.partition == partition) {
-            pin.offsets = pin.offsets.map(|it| (it.0.min(end), it.1.min(end)));
+        for pin in self
+            .pins
+            .iter_mut()
+            .filter(|pin| pin.partition == partition)
+        {
+            pin.offsets = pin
+                .offsets
+                .map(|offsets| (offsets.0.min(end), offsets.1.min(end)));
         }
     }
 

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::disk::{DiskRequest, OperationId};
 use crate::effect::Effect;
 use crate::ids::{CoreIndex, PartitionId};
-use crate::log::LogPhase;
+use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::record::CoreMoved;
 use crate::metadata::{FeatureLevel, Leadership, MetadataRecord};
 
@@ -65,8 +65,8 @@ impl CoreMove {
             Phase::Stopping if replica.store.log.phase() == LogPhase::Stopped => {
                 // A listing waits for the journal to cancel its records, and closes the core's files.
                 let request = DiskRequest::List { partition };
-                self.phase =
-                    Phase::Releasing(cx.disk_without_poll().push(partition, request, false));
+                let queue: &mut dyn DiskQueue = cx.disk_without_poll();
+                self.phase = Phase::Releasing(queue.push(partition, request, false));
             }
             Phase::Released => cx.emit(Effect::Propose(MetadataRecord::CoreMoved(CoreMoved {
                 partition,
@@ -77,7 +77,7 @@ impl CoreMove {
                     .env
                     .image
                     .broker(settings.broker)
-                    .and_then(|it| it.last_core_move),
+                    .and_then(|broker| broker.last_core_move),
             }))),
             Phase::Stopping | Phase::Releasing(_) => {}
         }
@@ -107,6 +107,7 @@ impl CoreMove {
     pub fn is_complete(&self, cx: &Context) -> bool {
         let settings = &cx.env.settings;
         let assigned = cx.env.image.replica(self.partition, settings.broker);
-        self.phase == Phase::Released && assigned.is_some_and(|it| it.core != settings.core)
+        self.phase == Phase::Released
+            && assigned.is_some_and(|replica| replica.core != settings.core)
     }
 }

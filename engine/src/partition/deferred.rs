@@ -31,7 +31,7 @@ pub(crate) struct DeferredLeaders {
 impl DeferredLeaders {
     /// Ends the start of a leader whose epoch entry is committed.
     pub(super) fn on_started(&mut self, id: PartitionId) {
-        self.starting.retain(|it| it.0 != id);
+        self.starting.retain(|start| start.0 != id);
     }
 }
 
@@ -44,7 +44,8 @@ pub(super) fn start_queued(
 ) {
     let (now, limit) = (cx.now, cx.env.settings.replication.background_starts_max);
     let is_over = |(id, until): &mut (PartitionId, Monotonic)| {
-        *until <= now || replicas.get(id).and_then(|it| it.startup()) != Some(Startup::Starting)
+        *until <= now
+            || replicas.get(id).and_then(|replica| replica.startup()) != Some(Startup::Starting)
     };
     while cx.deferred.starting.pop_front_if(is_over).is_some() {}
     while cx.deferred.starting.len() < limit
@@ -60,7 +61,9 @@ pub(super) fn start_queued(
 
 /// Whether the topic has had a cutover, which waits for the commits of its sources.
 pub(super) fn has_cutover(topic: TopicId, env: &Environment) -> bool {
-    env.image.slot_map(topic).is_some_and(|it| it.epoch() > 0)
+    env.image
+        .slot_map(topic)
+        .is_some_and(|slot_map| slot_map.epoch() > 0)
 }
 
 impl Replica {
@@ -75,12 +78,16 @@ impl Replica {
     fn may_defer(&self, env: &Environment) -> bool {
         let (partition, settings) = (self.store.metadata(env), &env.settings.replication);
         let topic = env.image.topic(self.partition().topic);
-        topic.is_some_and(|it| !it.internal && it.partition_count() > settings.eager_partitions_max)
-            && self.store.epoch == LeaderEpoch::ZERO
+        topic.is_some_and(|topic| {
+            !topic.internal && topic.partition_count() > settings.eager_partitions_max
+        }) && self.store.epoch == LeaderEpoch::ZERO
             && self.role.leads_other_voters()
             && partition.remote.is_none()
             && !has_cutover(self.partition().topic, env)
-            && partition.replicas.iter().all(|it| !it.initialized)
+            && partition
+                .replicas
+                .iter()
+                .all(|replica| !replica.initialized)
     }
 
     /// Creates the files of a new leader's log, or queues their creation.
@@ -98,7 +105,7 @@ impl Replica {
     /// Starts a deferred leader, regardless of the core's limit. A rejected first write could be overtaken by a later one.
     pub(super) fn start_if_deferred(&mut self, cx: &mut Context) {
         let (id, leader) = (self.partition(), self.role.leader_mut());
-        let Some(leader) = leader.filter(|it| it.startup == Startup::Deferred) else {
+        let Some(leader) = leader.filter(|leader| leader.startup == Startup::Deferred) else {
             return;
         };
         leader.start(cx.now);

@@ -61,7 +61,7 @@ impl Deletions {
     /// Advances the log start offset to the highest requested value, and responds to completed and
     /// expired requests.
     pub fn advance(&mut self, store: &mut Store, role: &mut Role, cx: &mut Context) {
-        let Some(target) = self.pending.iter().map(|it| it.start).max() else {
+        let Some(target) = self.pending.iter().map(|deletion| deletion.start).max() else {
             return;
         };
         match store.tiering().governing() {
@@ -71,24 +71,30 @@ impl Deletions {
             _ => store.advance_log_start(target, cx),
         }
         let (start, env) = (store.log.start().min(store.log_start()), cx.env);
-        let is_exempt =
-            |it: &FollowerProgress| !it.is_voter || store.live_broker_of(it.log_id, env).is_none();
+        let is_exempt = |follower: &FollowerProgress| {
+            !follower.is_voter || store.live_broker_of(follower.log_id, env).is_none()
+        };
         for mut deletion in core::mem::take(&mut self.pending) {
             let mut followers = role.followers().iter();
             // A follower does not advance its log start offset past its own high watermark.
             if deletion.start <= start
                 && deletion.announced_at.is_none()
-                && followers.all(|it| it.match_offset() >= Some(deletion.start) || is_exempt(it))
+                && followers.all(|follower| {
+                    follower.match_offset() >= Some(deletion.start) || is_exempt(follower)
+                })
             {
                 let leader = role.leader_mut();
-                deletion.announced_at = Some(leader.map_or(cx.now, |it| it.heartbeat_all(cx.now)));
+                deletion.announced_at =
+                    Some(leader.map_or(cx.now, |leader| leader.heartbeat_all(cx.now)));
                 cx.scheduler.mark_dirty(store.partition);
             }
             let mut followers = role.followers().iter();
             let voters_responded = |since| match role.leader() {
                 Some(leader) => {
                     leader.has_quorum_contact_since(since)
-                        && followers.all(|it| it.has_responded_since(since) || is_exempt(it))
+                        && followers.all(|follower| {
+                            follower.has_responded_since(since) || is_exempt(follower)
+                        })
                 }
                 None => matches!(role, Role::Unreplicated),
             };

@@ -8,12 +8,12 @@ use alloc::boxed::Box;
 use super::follower::FollowerState;
 use super::leader::LeaderState;
 use super::protocol::Promised;
-use super::protocol::mutations::{Rule, holds};
 use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::{Leadership, Partition};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 
 /// Leadership state that must survive reopening a log.
@@ -63,9 +63,10 @@ impl TargetRole {
                 let mut others = partition.replicas.iter().filter(|other| !other.marked_lost);
                 let has_others = others.any(|other| other.log_id != log_id);
                 let was_elected = epochs.elected == Some(partition.leader_epoch);
-                match is_only_voter && !has_others && !was_elected {
-                    true => Self::LeadUnreplicated,
-                    false => Self::Lead,
+                if is_only_voter && !has_others && !was_elected {
+                    Self::LeadUnreplicated
+                } else {
+                    Self::Lead
                 }
             }
             _ => Self::Follow,
@@ -124,7 +125,10 @@ impl Replica {
             (Some(TargetRole::Follow), _) => {
                 self.election_epoch.take_if(|election| *election <= epoch);
                 // Queued appends from older epochs are dropped, just as new ones are rejected.
-                let stale = self.role.follower_mut().filter(|it| it.epoch() < epoch);
+                let stale = self
+                    .role
+                    .follower_mut()
+                    .filter(|follower| follower.epoch() < epoch);
                 if let Some(follower) = stale.filter(|_| holds(Rule::RecordedPromise)) {
                     follower.clear_queue();
                 }
@@ -163,7 +167,7 @@ impl Replica {
         if !self.store.is_initialized() {
             self.store.make_promise(epoch, queue);
             let replicas = &self.store.metadata(env).replicas;
-            if replicas.iter().any(|it| it.initialized) {
+            if replicas.iter().any(|replica| replica.initialized) {
                 self.store.log.initialize(queue);
             }
             return None;
@@ -174,13 +178,15 @@ impl Replica {
         }
         self.store.make_promise(epoch, queue);
         let (promised, _) = self.store.durable_state();
-        let history_epoch = match holds(Rule::EntryInResponse) {
-            true => self.store.log.durable_epoch(),
-            false => self.store.log.last_record_epoch(),
+        let history_epoch = if holds(Rule::EntryInResponse) {
+            self.store.log.durable_epoch()
+        } else {
+            self.store.log.last_record_epoch()
         };
-        let durable_end = match holds(Rule::EndInResponse) {
-            true => self.store.log.durable_end(),
-            false => Offset::ZERO,
+        let durable_end = if holds(Rule::EndInResponse) {
+            self.store.log.durable_end()
+        } else {
+            Offset::ZERO
         };
         // Report a newer promise too, because only an election above it can succeed.
         (promised >= epoch).then_some(Promised {
@@ -246,9 +252,13 @@ impl Replica {
     }
 
     /// Promises and follows `epoch`. The match offset is zero in a new epoch.
-    pub(super) fn follow_epoch(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
+    pub(super) fn follow_epoch(&mut self, epoch: LeaderEpoch, queue: &mut dyn DiskQueue) {
         self.election_epoch.take_if(|election| *election <= epoch);
-        if self.role.follower().is_none_or(|it| it.epoch() < epoch) {
+        if self
+            .role
+            .follower()
+            .is_none_or(|follower| follower.epoch() < epoch)
+        {
             self.set_role(Role::Follower(Box::new(FollowerState::new(epoch))));
         }
         self.store.epoch = self.store.epoch.max(epoch);

@@ -3,7 +3,6 @@
 use alloc::collections::VecDeque;
 
 use super::protocol::follower::{Step, next_step};
-use super::protocol::mutations::{Rule, holds};
 use super::protocol::validation::LeaderMessage;
 use super::protocol::{Acknowledge, Diverge, PeerBody};
 use super::reports::Reporter;
@@ -12,6 +11,7 @@ use crate::context::Context;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::limits::{APPENDS_WAITING_BYTES_MAX, APPENDS_WAITING_MAX, HISTORY_ENTRIES_MAX};
 use crate::log::LogPhase;
+use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
 /// Maximum number of steps before an append adds a batch. Each epoch entry is added or removed once,
@@ -161,7 +161,9 @@ impl FollowerState {
                 }
                 (Step::Diverge, _) => {
                     let preceding = message.preceding.epoch;
-                    let (epoch, end) = preceding.and_then(|it| store.log.end_of_epoch(it)).unzip();
+                    let (epoch, end) = preceding
+                        .and_then(|epoch| store.log.end_of_epoch(epoch))
+                        .unzip();
                     store.send(from, diverge(epoch, end.unwrap_or(store.log.start())), cx);
                 }
                 (Step::Reject, _) => {
@@ -187,7 +189,8 @@ impl FollowerState {
                     store.log.remove_epochs(&epochs, cx.disk(id));
                     // The log retains the entry for the record before the log start.
                     let mut history = store.log.history();
-                    message.stale_epochs_removed = history.any(|it| epochs.contains(&it.epoch));
+                    message.stale_epochs_removed =
+                        history.any(|entry| epochs.contains(&entry.epoch));
                     self.queue.push_front(message);
                 }
                 (Step::AddEpoch(entry), _) => {
@@ -197,7 +200,7 @@ impl FollowerState {
                 (Step::Append(count), _) => {
                     let batches = message.take_batches(count);
                     message.steps = 0;
-                    self.match_offset = batches.last().map_or(self.match_offset, |it| it.end);
+                    self.match_offset = batches.last().map_or(self.match_offset, |batch| batch.end);
                     cached_bytes += store.append_as_follower(batches, message.append_time_ms, cx);
                     self.queue.push_front(message);
                 }
@@ -241,9 +244,10 @@ impl FollowerState {
         if promised != self.epoch || is_stale {
             return;
         }
-        let end = match holds(Rule::MatchedAcknowledgement) {
-            true => durable_end.min(self.match_offset),
-            false => durable_end,
+        let end = if holds(Rule::MatchedAcknowledgement) {
+            durable_end.min(self.match_offset)
+        } else {
+            durable_end
         };
         let position = Some((history_epoch, end));
         let is_due = core::mem::take(&mut self.is_ack_due);

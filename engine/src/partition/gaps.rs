@@ -17,9 +17,9 @@ use corelog_batch::{BatchHeader, batches, decompress, record_refs};
 use minicbor::{Decode, Encode};
 
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::metadata::Isolation;
 use crate::request::{Fetch, FetchPartition, Fetched};
 use crate::time::Monotonic;
-use crate::transaction::Isolation;
 
 /// Maximum number of bytes that one search reads from all its partitions. Only its first batch may be larger.
 pub const SEARCH_BYTES_MAX: usize = 1 << 20;
@@ -200,7 +200,7 @@ mod tests {
 
     use super::*;
     use crate::ids::{PartitionIndex, TopicId};
-    use crate::transaction::Isolation::{ReadCommitted, ReadUncommitted};
+    use crate::metadata::Isolation::{ReadCommitted, ReadUncommitted};
     use crate::transaction::aborted_in;
 
     /// Scans one batch per character, from offset 5 of a log that ends at 9: a record, an aborted record or a marker.

@@ -13,7 +13,6 @@ use alloc::vec::Vec;
 
 use super::Role;
 use super::peer_reads::PeerReads;
-use super::protocol::mutations::{Rule, holds};
 use super::protocol::progress::{FollowerProgress, LeaderOffsets};
 use super::protocol::{Acknowledge, Diverge, ReplicaReport, ReplicationSettings};
 use super::reports::Reporter;
@@ -24,6 +23,7 @@ use crate::disk::DiskLevel;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::metadata::{Partition, VoterSet, commit_quorum};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -94,10 +94,15 @@ impl LeaderState {
         let (log_id, end) = (store.log.log_id(), store.log.end());
         self.voters = partition.voters(VoterSet::Elected).count();
         self.quorum = commit_quorum(self.voters);
-        let replicas = || partition.replicas.iter().filter(|it| !it.marked_lost);
-        let is_listed = |log_id| replicas().any(|it| it.log_id == log_id);
-        self.followers.retain(|it| is_listed(it.log_id));
-        for replica in replicas().filter(|it| it.log_id != log_id) {
+        let replicas = || {
+            partition
+                .replicas
+                .iter()
+                .filter(|replica| !replica.marked_lost)
+        };
+        let is_listed = |log_id| replicas().any(|replica| replica.log_id == log_id);
+        self.followers.retain(|follower| is_listed(follower.log_id));
+        for replica in replicas().filter(|replica| replica.log_id != log_id) {
             let (id, is_voter) = (replica.log_id, replica.votes.elected);
             match self.follower_mut(id) {
                 Some(follower) => follower.is_voter = is_voter,
@@ -110,7 +115,9 @@ impl LeaderState {
 
     /// The progress of the follower with this log ID.
     pub fn follower_mut(&mut self, log_id: LogId) -> Option<&mut FollowerProgress> {
-        self.followers.iter_mut().find(|it| it.log_id == log_id)
+        self.followers
+            .iter_mut()
+            .find(|follower| follower.log_id == log_id)
     }
 
     /// The number of voters that `min_insync` requires, if that is more than a quorum. As in Kafka, the setting is capped
@@ -120,13 +127,14 @@ impl LeaderState {
     }
 
     fn voting(&self) -> impl Iterator<Item = &FollowerProgress> + Clone {
-        self.followers.iter().filter(|it| it.is_voter)
+        self.followers.iter().filter(|follower| follower.is_voter)
     }
 
     /// The voting followers that lag by at most [`REPLICA_LAG_MS_MAX`]. A new leader assumes that none lags.
     pub fn in_sync_followers(&self, now: Monotonic) -> impl Iterator<Item = &FollowerProgress> {
         let is_new = self.is_new(now);
-        self.voting().filter(move |it| is_new || it.is_in_sync(now))
+        self.voting()
+            .filter(move |follower| is_new || follower.is_in_sync(now))
     }
 
     /// The offset up to which the log is durable on this many voters, or `None` until they have the
@@ -146,7 +154,9 @@ impl LeaderState {
 
     /// Whether a quorum, including the leader, responded to a message sent at or after `earliest`.
     pub fn has_quorum_contact_since(&self, earliest: Monotonic) -> bool {
-        let responded = self.voting().filter(|it| it.has_responded_since(earliest));
+        let responded = self
+            .voting()
+            .filter(|follower| follower.has_responded_since(earliest));
         responded.count() + 1 >= self.quorum
     }
 
@@ -163,7 +173,8 @@ impl LeaderState {
 
     /// Whether a handover currently blocks publishes.
     pub fn is_handing_over(&self, now: Monotonic) -> bool {
-        self.handover.is_some_and(|it| now < it.deadline)
+        self.handover
+            .is_some_and(|handover| now < handover.deadline)
     }
 
     pub(super) fn is_entry_committed(&self) -> bool {
@@ -210,9 +221,11 @@ impl LeaderState {
         reply: &Diverge,
         now: Monotonic,
     ) {
-        let local_epoch_end = reply.last_epoch.and_then(|it| store.log.end_of_epoch(it));
+        let local_epoch_end = reply
+            .last_epoch
+            .and_then(|epoch| store.log.end_of_epoch(epoch));
         let (start, oldest) = (store.log.start(), store.log.history().next());
-        let history_start = oldest.map_or(start, |it| it.first_offset);
+        let history_start = oldest.map_or(start, |oldest| oldest.first_offset);
         if let Some(follower) = self.follower_mut(from) {
             follower.on_diverge(reply, local_epoch_end, start, history_start, now);
         }
@@ -221,7 +234,7 @@ impl LeaderState {
     /// Advances the high watermark to the offset that is durable on a quorum. Returns whether it
     /// advanced or the epoch entry became committed. Also cancels an expired handover.
     pub(super) fn advance_high_watermark(&mut self, store: &mut Store, now: Monotonic) -> bool {
-        self.handover.take_if(|it| it.deadline <= now);
+        self.handover.take_if(|handover| handover.deadline <= now);
         let quorum_end = self.end_replicated_to(self.quorum, store.local_match_offset());
         let is_fenced = store.log.promised() > store.epoch && holds(Rule::FencedLeader);
         let (committed, end) = (store.committed(), store.log.end());
@@ -244,7 +257,8 @@ impl LeaderState {
         let (now, settings) = (env.now.monotonic, &env.settings.replication);
         let log = store.leader_offsets();
         let next = self.follower_mut(to);
-        if next.is_some_and(|it| it.is_nearly_caught_up(&log, settings)) && self.handover.is_none()
+        if next.is_some_and(|follower| follower.is_nearly_caught_up(&log, settings))
+            && self.handover.is_none()
         {
             let deadline = now.plus_ms(settings.handover_ms);
             self.handover = Some(Handover { to, deadline });
@@ -282,7 +296,8 @@ impl LeaderState {
                 reports.push(ReplicaReport::CaughtUp { epoch, learner });
             }
         }
-        if let Some(Handover { to, .. }) = self.handover.filter(|it| now < it.deadline) {
+        if let Some(Handover { to, .. }) = self.handover.filter(|handover| now < handover.deadline)
+        {
             let mut followers = self.followers.iter();
             let successor = followers.find(|follower| follower.log_id == to);
             if successor.is_some_and(|successor| successor.match_offset() == Some(target.end)) {
@@ -359,7 +374,7 @@ impl Role {
 
     /// The leader state, if the replica leads `epoch`.
     pub(super) fn leader_of(&mut self, epoch: LeaderEpoch) -> Option<&mut LeaderState> {
-        self.leader_mut().filter(|it| it.epoch == epoch)
+        self.leader_mut().filter(|leader| leader.epoch == epoch)
     }
 
     /// The progress of the other replicas. Empty unless this replica is the leader.
@@ -385,13 +400,15 @@ impl Role {
     pub(super) fn check_control_lease(&self, env: &Environment) -> Result<(), Rejection> {
         self.check_lease(env)?;
         let elapsed_ms = env.now.monotonic.ms_since(env.controller_responded_at);
-        match self.leads_other_voters() && elapsed_ms > env.settings.replication.control_lease_ms {
-            true => Err(Rejection::NotLeader),
-            false => Ok(()),
+        if self.leads_other_voters() && elapsed_ms > env.settings.replication.control_lease_ms {
+            Err(Rejection::NotLeader)
+        } else {
+            Ok(())
         }
     }
 
     pub(super) fn leads_other_voters(&self) -> bool {
-        self.leader().is_some_and(|it| it.has_other_voters())
+        self.leader()
+            .is_some_and(|leader| leader.has_other_voters())
     }
 }

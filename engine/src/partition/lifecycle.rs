@@ -107,9 +107,10 @@ impl Replica {
     /// Handles the metadata record that marks one of the partition's logs as initialized.
     pub(super) fn on_log_initialized(&mut self, cx: &mut Context) {
         self.store.refresh_initialized(cx.env);
-        match self.is_unreplicated() {
-            true => self.on_high_watermark(cx),
-            false => self.invalidate_role(cx),
+        if self.is_unreplicated() {
+            self.on_high_watermark(cx)
+        } else {
+            self.invalidate_role(cx)
         }
     }
 
@@ -121,9 +122,12 @@ impl Replica {
             return false;
         }
         let assigned = self.store.metadata(env).replica_of(log.log_id());
-        let creator = assigned.filter(|it| it.initialized).map(|it| it.creator);
+        let creator = assigned
+            .filter(|replica| replica.initialized)
+            .map(|replica| replica.creator);
         let is_known = |creator| creator != IncarnationId::ZERO;
-        is_known(log.creator()) && creator.is_some_and(|it| is_known(it) && it != log.creator())
+        is_known(log.creator())
+            && creator.is_some_and(|creator| is_known(creator) && creator != log.creator())
     }
 
     /// Whether the log is corrupt and other replicas have its data. An I/O error does not qualify,
@@ -211,7 +215,11 @@ impl Replica {
 
     /// Handles a completed read, or forwards it if another subsystem started it.
     fn on_read(&mut self, read: ReadId, result: Result<BatchChunks, LogError>, cx: &mut Context) {
-        if let Some(repair) = self.segment_repair.as_mut().filter(|it| it.owns_read(read)) {
+        if let Some(repair) = self
+            .segment_repair
+            .as_mut()
+            .filter(|repair| repair.owns_read(read))
+        {
             return repair.on_read(result);
         }
         let Some(purpose) = self.peer_reads.finish(read, cx) else {
@@ -222,7 +230,7 @@ impl Replica {
             PeerRead::CatchUp { to, epoch } => {
                 // The leadership or the replica set may have changed during the read.
                 let leader = self.role.leader_of(epoch);
-                if let Some(follower) = leader.and_then(|it| it.follower_mut(to)) {
+                if let Some(follower) = leader.and_then(|leader| leader.follower_mut(to)) {
                     follower.is_reading = false;
                     match result {
                         Ok(chunks) => _ = Sender::new(follower, store).send_batches(chunks, cx),

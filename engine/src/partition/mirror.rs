@@ -59,9 +59,10 @@ impl Replica {
         if source.is_none() && claimed.is_none() {
             return Ok(());
         }
-        let first = batches.batches().first().map(|it| &it.header);
+        let first = batches.batches().first().map(|batch| &batch.header);
         if claimed.is_some() {
-            let is_next = first.is_some_and(|it| it.base_offset == self.log().end().to_wire());
+            let is_next =
+                first.is_some_and(|header| header.base_offset == self.log().end().to_wire());
             // Placeholders are small, so the limit on staged bytes does not bound the segments that they open.
             let uncommitted = self
                 .log()
@@ -81,7 +82,7 @@ impl Replica {
         self.check_high_watermark()
             .map_err(|_| Rejection::NotLeader)?;
         // These results append nothing, and tell a producer whether its earlier attempt is stored.
-        match first.map(|it| self.producers().check(it)) {
+        match first.map(|header| self.producers().check(header)) {
             Some(
                 SequenceCheck::Duplicate(_)
                 | SequenceCheck::OldDuplicate { .. }

@@ -54,15 +54,6 @@ mod transactions;
 use alloc::boxed::Box;
 
 use bytes::Bytes;
-
-use crate::context::Context;
-use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
-use crate::log::{BatchChunks, Log, LogError, LogSettings};
-use crate::metadata::{Setting, TopicSettings};
-use crate::producer::{ProducerTable, SnapshotFormat};
-use crate::rejection::Rejection;
-use crate::request::PartitionDescription;
-use crate::time::Monotonic;
 use compaction::{Compaction, SegmentRepair};
 use delete_records::Deletions;
 use election::{LeadershipEpochs, TargetRole};
@@ -70,10 +61,19 @@ use follower::FollowerState;
 use leader::LeaderState;
 use peer_reads::PeerReads;
 use produce::Publishes;
-use protocol::mutations::{Rule, holds};
 use repair::Repair;
 use reports::Reporter;
 use store::Store;
+
+use crate::context::Context;
+use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
+use crate::log::{BatchChunks, Log, LogError, LogSettings};
+use crate::metadata::{Setting, TopicSettings};
+use crate::mutations::{Rule, holds};
+use crate::producer::{ProducerTable, SnapshotFormat};
+use crate::rejection::Rejection;
+use crate::request::PartitionDescription;
+use crate::time::Monotonic;
 
 pub(crate) use deferred::DeferredLeaders;
 pub(crate) use peer_reads::PeerReadThrottle;
@@ -178,19 +178,21 @@ impl Replica {
         let is_unreplicated =
             matches!(target, Some(TargetRole::LeadUnreplicated)) && !may_be_behind;
         let settings = log_settings(&topic.settings, topic.internal, base);
-        let role = match is_unreplicated {
-            true => Role::Unreplicated,
-            false => Role::Follower(Box::default()),
+        let role = if is_unreplicated {
+            Role::Unreplicated
+        } else {
+            Role::Follower(Box::default())
         };
         // The creator check does not apply to the only replica.
         let creator = Some(replica.creator)
             .filter(|creator| *creator != IncarnationId::ZERO && !is_unreplicated);
         let (log_id, disk) = (replica.log_id, cx.disk(partition));
         let log = Log::open(partition, log_id, replica.initialized, settings, disk);
-        let floor = env
-            .settings
-            .floors
-            .required_end(partition, metadata, replica);
+        let floor = env.settings.floors.required_end(
+            partition,
+            replica.initialized.then_some(log_id),
+            metadata.loss_epoch,
+        );
         let log = log
             .with_creators(env.settings.incarnation, creator)
             .with_floor(floor);
@@ -330,9 +332,10 @@ impl Replica {
 
 /// Encodes a producer table. An empty table yields no bytes.
 fn encode_producers(producers: &ProducerTable, form: SnapshotFormat) -> Bytes {
-    match producers.is_empty() {
-        true => Bytes::new(),
-        false => producers.snapshot(form),
+    if producers.is_empty() {
+        Bytes::new()
+    } else {
+        producers.snapshot(form)
     }
 }
 

@@ -48,9 +48,10 @@ impl PeerReadThrottle {
         now: Monotonic,
         settings: &ReplicationSettings,
     ) -> usize {
-        match now.ms_since(self.last_publish_at) < PUBLISH_ACTIVITY_WINDOW_MS {
-            true => settings.catch_up_window_bytes.min(settings.append_bytes),
-            false => settings.catch_up_window_bytes,
+        if now.ms_since(self.last_publish_at) < PUBLISH_ACTIVITY_WINDOW_MS {
+            settings.catch_up_window_bytes.min(settings.append_bytes)
+        } else {
+            settings.catch_up_window_bytes
         }
     }
 

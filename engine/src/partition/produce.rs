@@ -7,7 +7,6 @@
 use alloc::collections::VecDeque;
 
 use super::leader::LeaderState;
-use super::protocol::mutations::{Rule, holds};
 use super::store::Store;
 use super::{PartitionEvent, Role};
 use crate::batch_validation::VerifiedBatches;
@@ -15,10 +14,11 @@ use crate::context::{Context, Environment};
 use crate::group::AppendToken;
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
-use crate::metadata::{Setting, TimestampType, TopicSettings};
+use crate::metadata::{Durability, Setting, TimestampType, TopicSettings};
+use crate::mutations::{Rule, holds};
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
 use crate::rejection::{Rejection, ReplicaCount};
-use crate::request::{Durability, Published, RequestId, Response};
+use crate::request::{Published, RequestId, Response};
 use crate::time::Monotonic;
 
 /// The recipient of a publish's result.
@@ -142,7 +142,7 @@ impl Publishes {
     pub fn has_committed_waiting(&self, store: &Store) -> bool {
         self.pending
             .front()
-            .is_some_and(|it| it.end <= store.high_watermark())
+            .is_some_and(|publish| publish.end <= store.high_watermark())
     }
 
     /// The number of replicas that `min.insync.replicas` requires, if a commit requires fewer.
@@ -192,12 +192,12 @@ impl Publishes {
                 store.append(batches, self.timestamp_type, cx)
             }
         };
-        let end = original.map_or(store.log.end(), |it| it.end_offset());
+        let end = original.map_or(store.log.end(), |original| original.end_offset());
         let published = Published {
             first_offset,
             log_start_offset: store.log_start(),
             append_time_ms,
-            leader_epoch: original.map_or(store.epoch, |it| it.leader_epoch),
+            leader_epoch: original.map_or(store.epoch, |original| original.leader_epoch),
             durability: self.durability,
             is_duplicate: original.is_some(),
         };
@@ -209,7 +209,7 @@ impl Publishes {
             start,
             published,
         };
-        let index = self.pending.partition_point(|it| it.end <= end);
+        let index = self.pending.partition_point(|publish| publish.end <= end);
         self.pending.insert(index, pending);
         Ok(())
     }
@@ -225,7 +225,7 @@ impl Publishes {
             None => Some(end),
         };
         let mut index = 0;
-        while let Some(pending) = self.pending.get(index).filter(|it| it.end <= end) {
+        while let Some(pending) = self.pending.get(index).filter(|publish| publish.end <= end) {
             if pending.needs_min_insync() && Some(pending.end) > replicated {
                 index += 1;
             } else {
@@ -246,7 +246,7 @@ impl Publishes {
     /// Fails the publishes whose deadline has passed.
     pub fn expire(&mut self, store: &Store, cx: &mut Context) {
         let (now, pending) = (cx.now, self.pending.len());
-        let is_expired = |it: &PendingPublish| it.deadline <= now;
+        let is_expired = |publish: &PendingPublish| publish.deadline <= now;
         self.reject(store, is_expired, Rejection::RequestTimedOut, cx);
         cx.counters.publish_timeouts += (pending - self.pending.len()) as u64;
     }
@@ -258,10 +258,10 @@ impl Publishes {
         rejection: Rejection,
         cx: &mut Context,
     ) {
-        for pending in self.pending.iter().filter(|it| matches(it)) {
+        for pending in self.pending.iter().filter(|publish| matches(publish)) {
             pending.complete(store.partition, Err(rejection), cx);
         }
-        self.pending.retain(|it| !matches(it));
+        self.pending.retain(|publish| !matches(publish));
     }
 }
 
@@ -274,7 +274,10 @@ fn check_sequence(
 ) -> Result<Option<BatchMetadata>, Rejection> {
     let [only] = batches.batches() else {
         let anonymous = |header| store.producers().check(header) == SequenceCheck::NoProducerId;
-        let is_valid = batches.batches().iter().all(|it| anonymous(&it.header));
+        let is_valid = batches
+            .batches()
+            .iter()
+            .all(|batch| anonymous(&batch.header));
         return is_valid.then_some(None).ok_or(Rejection::InvalidRecord);
     };
     match store.producers().check(&only.header) {

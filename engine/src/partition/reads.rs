@@ -131,7 +131,7 @@ impl Store {
         &mut self,
         query: TimeQuery,
         up_to: Offset,
-        disk: &mut DiskQueue<'_>,
+        disk: &mut dyn DiskQueue,
     ) -> ReadStatus<Option<FoundRecord>> {
         self.log.find_by_timestamp(query, up_to, disk)
     }
@@ -148,7 +148,7 @@ impl Replica {
     pub fn follower_lag(&self) -> u64 {
         let (start, end) = (self.store.log.start(), self.store.high_watermark());
         let followers = self.role.followers().iter();
-        let matched = followers.map(|it| it.match_offset().unwrap_or(start).max(start));
+        let matched = followers.map(|follower| follower.match_offset().unwrap_or(start).max(start));
         end.get().saturating_sub(matched.min().unwrap_or(end).get())
     }
 
@@ -235,13 +235,14 @@ impl Replica {
         env: &Environment,
     ) -> Option<BrokerId> {
         let zone = client_zone.filter(|zone| env.zone_of(env.settings.broker) != Some(zone))?;
-        let log = Some(self.store.leader_offsets()).filter(|it| it.start <= offset)?;
+        let log = Some(self.store.leader_offsets()).filter(|log| log.start <= offset)?;
         let caught_up = self.role.followers().iter().filter(|follower| {
             follower.match_offset() >= Some(offset)
                 && follower.has_responded_since(env.lease_window_start())
                 && follower.is_nearly_caught_up(&log, &env.settings.replication)
         });
-        let mut brokers = caught_up.filter_map(|it| self.store.live_broker_of(it.log_id, env));
+        let mut brokers =
+            caught_up.filter_map(|follower| self.store.live_broker_of(follower.log_id, env));
         brokers.find(|broker| env.zone_of(*broker) == Some(zone))
     }
 
@@ -256,7 +257,9 @@ impl Replica {
         let earliest = env.lease_window_start();
         let mut followers = self.role.followers().iter();
         self.has_consumers(env.now.monotonic)
-            || followers.any(|it| it.has_responded_since(earliest) && it.match_offset() < Some(end))
+            || followers.any(|follower| {
+                follower.has_responded_since(earliest) && follower.match_offset() < Some(end)
+            })
     }
 
     /// An offset below which no replica serves records again, even after an election.
@@ -267,10 +270,12 @@ impl Replica {
         // timestamps that were advanced to keep them distinct.
         let since = store.start_changed_at.plus_ms(10);
         let mut followers = self.role.followers().iter();
-        match followers.all(|it| it.match_offset() >= Some(start) && it.has_responded_since(since))
-        {
-            true => start,
-            false => recorded,
+        if followers.all(|follower| {
+            follower.match_offset() >= Some(start) && follower.has_responded_since(since)
+        }) {
+            start
+        } else {
+            recorded
         }
     }
 
@@ -279,7 +284,7 @@ impl Replica {
         self.check_leader()?;
         let local = (self.store.log.log_id(), Some(self.store.log.durable_end()));
         let followers = self.role.followers().iter();
-        let ends = followers.map(|it| (it.log_id, it.match_offset()));
+        let ends = followers.map(|follower| (follower.log_id, follower.match_offset()));
         Ok(core::iter::once(local).chain(ends).collect())
     }
 
@@ -292,17 +297,21 @@ impl Replica {
         let mut is_available = !self.store.has_failed();
         let mut lagging = Vec::new();
         // The followers of a new partition are still creating their logs, and nothing is committed.
-        let is_starting = |it: &LeaderState| {
-            it.is_new(now) && (it.is_provisional() || self.log().end() == Offset::ZERO)
+        let is_starting = |leader: &LeaderState| {
+            leader.is_new(now) && (leader.is_provisional() || self.log().end() == Offset::ZERO)
         };
         if self
             .role
             .leader()
-            .is_some_and(|it| it.is_provisional() || !is_starting(it))
+            .is_some_and(|leader| leader.is_provisional() || !is_starting(leader))
         {
             is_available &= self.role.check_control_lease(env).is_ok();
         }
-        if self.role.leader().is_some_and(|it| !is_starting(it)) {
+        if self
+            .role
+            .leader()
+            .is_some_and(|leader| !is_starting(leader))
+        {
             let behind = self.role.followers().iter();
             let behind = behind.filter(|follower| !follower.is_in_sync(now));
             lagging.extend(behind.map(|follower| follower.log_id));

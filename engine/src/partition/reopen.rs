@@ -87,8 +87,9 @@ impl FailedLogs {
             if state.due.is_none_or(|due| now < due) {
                 return true;
             }
-            let has_failed =
-                |it: &&Replica| it.store.log.log_id() == state.log_id && it.store.has_failed();
+            let has_failed = |replica: &&Replica| {
+                replica.store.log.log_id() == state.log_id && replica.store.has_failed()
+            };
             let Some(replica) = replicas.get(id).map(Box::as_ref).filter(has_failed) else {
                 // The log was discarded or deleted.
                 return false;

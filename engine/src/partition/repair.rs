@@ -45,7 +45,7 @@ impl Replica {
         let copy = self
             .segment_repair
             .as_ref()
-            .and_then(|it| it.awaited_offset());
+            .and_then(|repair| repair.awaited_offset());
         let corrupt = copy.or(store.log.batch_to_repair());
         let corrupt = corrupt.filter(|offset| *offset < store.high_watermark());
         request.take_if(|(offset, ..)| Some(*offset) != corrupt);
@@ -64,7 +64,8 @@ impl Replica {
         }
         *request = Some((offset, cx.now, retries));
         let replicas = store.metadata(cx.env).replicas.iter();
-        let peers = replicas.filter(|it| it.log_id != store.log.log_id() && !it.marked_lost);
+        let peers =
+            replicas.filter(|replica| replica.log_id != store.log.log_id() && !replica.marked_lost);
         if let Some(peer) = peers.cycle().nth(retries as usize) {
             let body = match copy {
                 Some(_) => PeerBody::CopyRequest { offset },

@@ -10,7 +10,6 @@
 use alloc::vec::Vec;
 
 use super::follower::FollowerState;
-use super::protocol::mutations::{Rule, holds};
 use super::protocol::validation::{LeaderMessage, MalformedMessage};
 use super::protocol::{PeerBody, PeerMessage, ReplicaReport};
 use super::repair::{apply_repair, serve_copy_request, serve_repair_request};
@@ -19,6 +18,7 @@ use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId};
 use crate::log::LogPhase;
 use crate::metadata::Leadership;
+use crate::mutations::{Rule, holds};
 
 /// Replica timers are rounded up to a multiple of this many milliseconds. This batches the messages
 /// to each peer core and their responses, and bounds the wakeup rate of a core with thousands of
@@ -45,24 +45,29 @@ impl Replica {
             return;
         }
         let partition = self.store.metadata(cx.env);
-        let promised = match holds(Rule::RecordedPromise) {
-            true => self.store.log.promised().max(partition.leader_epoch),
-            false => self.store.log.promised(),
+        let promised = if holds(Rule::RecordedPromise) {
+            self.store.log.promised().max(partition.leader_epoch)
+        } else {
+            self.store.log.promised()
         };
         if epoch < promised && holds(Rule::KeptPromise) {
             return self.store.send(from, PeerBody::StaleEpoch { promised }, cx);
         }
         let is_wrong_leader = matches!(partition.leadership, Leadership::Held { log_id, .. }
             if partition.leader_epoch == epoch && log_id != from);
-        let validated = match is_wrong_leader || self.role.leader_of(epoch).is_some() {
-            true => Err(MalformedMessage("the sender does not lead the epoch")),
-            false => validate(),
+        let validated = if is_wrong_leader || self.role.leader_of(epoch).is_some() {
+            Err(MalformedMessage("the sender does not lead the epoch"))
+        } else {
+            validate()
         };
         let message = match validated {
             Ok(message) => message,
             Err(error) => return self.reporter.reject(&self.store, from, error.0, cx),
         };
-        let is_new = self.role.follower().is_none_or(|it| it.epoch() < epoch);
+        let is_new = self
+            .role
+            .follower()
+            .is_none_or(|follower| follower.epoch() < epoch);
         if is_new || self.election_epoch.is_some() || !self.store.log.is_initialized() {
             self.step_down(cx);
             self.follow_epoch(epoch, cx.disk(self.store.partition));
@@ -208,10 +213,13 @@ impl Replica {
             return from;
         }
         let partition = self.store.metadata(env);
-        let broker = partition.replica_of(from).map(|it| it.broker);
-        let mut voters = partition.replicas.iter().filter(|it| it.votes.elected);
-        let voter = voters.find(|it| Some(it.broker) == broker);
-        voter.map_or(from, |it| it.log_id)
+        let broker = partition.replica_of(from).map(|replica| replica.broker);
+        let mut voters = partition
+            .replicas
+            .iter()
+            .filter(|replica| replica.votes.elected);
+        let voter = voters.find(|voter| Some(voter.broker) == broker);
+        voter.map_or(from, |voter| voter.log_id)
     }
 
     /// Starts handing the leadership of `epoch` to the replica `to`.
@@ -230,7 +238,8 @@ impl Replica {
         let sent = reported_at.into_iter().chain(self.repair.requested_at());
         let retries = sent.map(|sent_at| sent_at.plus_ms(settings.report_retry_ms));
         let leader = self.role.leader();
-        let due = leader.and_then(|it| it.next_deadline(&self.store, &self.reporter, settings));
+        let due =
+            leader.and_then(|leader| leader.next_deadline(&self.store, &self.reporter, settings));
         let due = match retries.chain(due).min() {
             None => return,
             Some(due) if due > cx.now => due,

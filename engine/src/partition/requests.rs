@@ -1,12 +1,12 @@
 //! Admits the requests that modify a partition, and passes them to `Publishes` and `Deletions`.
 
 use super::produce::Waiter;
-use super::protocol::mutations::{Rule, holds};
 use super::{PartitionEvent, Replica};
 use crate::batch_validation::VerifiedBatches;
 use crate::context::{Context, Environment};
 use crate::ids::Offset;
 use crate::log::LogPhase;
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Publish, RequestId};
 use crate::time::Monotonic;

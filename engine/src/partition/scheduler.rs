@@ -106,9 +106,10 @@ impl Scheduler {
     }
 
     pub(super) fn set_waiting(&mut self, id: PartitionId, is_waiting: bool) {
-        match is_waiting {
-            true => self.waiting.insert(id),
-            false => self.waiting.remove(&id),
+        if is_waiting {
+            self.waiting.insert(id)
+        } else {
+            self.waiting.remove(&id)
         };
     }
 

@@ -5,11 +5,11 @@
 
 use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::progress::{FollowerProgress, NextMessage};
-use super::protocol::{Append, PeerBody, Preceding, Reset};
+use super::protocol::{Append, PeerBody, Reset};
 use super::store::Store;
 use crate::context::Context;
 use crate::ids::{LeaderEpoch, Offset};
-use crate::log::{BatchChunks, ReadStatus};
+use crate::log::{BatchChunks, Preceding, ReadStatus};
 use crate::producer::SnapshotFormat;
 use crate::time::Monotonic;
 
@@ -43,9 +43,10 @@ impl<'a> Sender<'a> {
                 return self.read(reads, Offset(next.get() - 1), cx);
             }
         }
-        let window = match self.store.tail().covers(next) {
-            true => settings.window_bytes,
-            false => cx.peer_reads.catch_up_window_bytes(now, settings),
+        let window = if self.store.tail().covers(next) {
+            settings.window_bytes
+        } else {
+            cx.peer_reads.catch_up_window_bytes(now, settings)
         };
         let body = match self.follower.next_message(&log, now, window, settings) {
             NextMessage::Nothing => return false,
@@ -144,7 +145,7 @@ impl<'a> Sender<'a> {
         // A follower that has the current epoch entry also has all earlier entries.
         let history_start = self.follower.match_offset().and(preceding.epoch);
         let history = self.store.log.history();
-        let history = history.filter(|it| Some(it.epoch) >= history_start);
+        let history = history.filter(|entry| Some(entry.epoch) >= history_start);
         Append {
             epoch: self.store.epoch,
             preceding,
@@ -161,7 +162,7 @@ impl<'a> Sender<'a> {
         let high_watermark = self.store.high_watermark();
         let sent_at = self.follower.next_timestamp(high_watermark, now);
         let history = self.store.log.history();
-        let below = history.filter(|it| it.first_offset <= offset);
+        let below = history.filter(|entry| entry.first_offset <= offset);
         let producers = self.store.producers().as_of(offset);
         PeerBody::Reset(Reset {
             epoch: self.store.epoch,

@@ -8,10 +8,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
 
-use super::protocol::mutations::{Rule, holds};
 use super::protocol::progress::LeaderOffsets;
 use super::protocol::validation::{LeaderMessage, StoredBatch};
-use super::protocol::{EpochStart, PeerBody, PeerMessage, Preceding};
+use super::protocol::{PeerBody, PeerMessage};
 use super::tail_cache::TailCache;
 use super::tiering::Tiering;
 use super::{NOT_IN_METADATA, PartitionEvent, encode_producers};
@@ -21,8 +20,11 @@ use crate::disk::{DiskResult, OperationId};
 use crate::effect::Effect;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::load::{LoadMeter, Traffic};
-use crate::log::{DiskQueue, Log, LogFloor, LogPhase, LogProgress, Recovered};
+use crate::log::{
+    DiskQueue, EpochStart, Log, LogFloor, LogPhase, LogProgress, Preceding, Recovered,
+};
 use crate::metadata::{Leadership, Partition, RemoteLog, TimestampType};
+use crate::mutations::{Rule, holds};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
 use crate::time::Monotonic;
 use crate::transaction::TransactionTable;
@@ -176,11 +178,13 @@ impl Store {
 
     /// The offset below which every record is committed, as far as this replica knows.
     pub fn high_watermark(&self) -> Offset {
-        match self.is_unreplicated {
-            true if self.is_initialized => self.log.durable_end(),
-            true => self.log.start(),
+        if !self.is_unreplicated {
             // A reset empties the log before it completes and updates `committed`.
-            false => self.committed.min(self.log.end()).max(self.log.start()),
+            self.committed.min(self.log.end()).max(self.log.start())
+        } else if self.is_initialized {
+            self.log.durable_end()
+        } else {
+            self.log.start()
         }
     }
 
@@ -211,9 +215,10 @@ impl Store {
     /// Advances the high watermark of a follower to the minimum of the leader's high watermark, the
     /// durable end offset and the match offset.
     pub(super) fn commit_matched(&mut self, leader: Offset, matched: Offset, epoch: LeaderEpoch) {
-        let limit = match holds(Rule::MatchedHighWatermark) {
-            true => leader.min(matched),
-            false => leader,
+        let limit = if holds(Rule::MatchedHighWatermark) {
+            leader.min(matched)
+        } else {
+            leader
         };
         self.committed = self.committed.max(limit.min(self.log.durable_end()));
         self.truncation_floor.advance(leader.min(matched), epoch);
@@ -249,13 +254,15 @@ impl Store {
 
     /// The durable promised epoch and the durable end offset.
     pub(super) fn durable_state(&self) -> (LeaderEpoch, Offset) {
-        let promised = match holds(Rule::DurablePromise) {
-            true => self.log.durable_promise(),
-            false => self.log.promised(),
+        let promised = if holds(Rule::DurablePromise) {
+            self.log.durable_promise()
+        } else {
+            self.log.promised()
         };
-        let end = match holds(Rule::DurableAcknowledgement) {
-            true => self.log.durable_end(),
-            false => self.log.end(),
+        let end = if holds(Rule::DurableAcknowledgement) {
+            self.log.durable_end()
+        } else {
+            self.log.end()
         };
         (promised, end)
     }
@@ -269,7 +276,7 @@ impl Store {
 
     /// Promises `epoch`. A log without files keeps the promise in memory, which is safe because it
     /// reports nothing until it is initialized.
-    pub(super) fn make_promise(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
+    pub(super) fn make_promise(&mut self, epoch: LeaderEpoch, queue: &mut dyn DiskQueue) {
         self.log.adopt_promise(epoch);
         if self.log.promised() < epoch {
             self.log.promise(epoch, queue);
@@ -311,7 +318,7 @@ impl Store {
         self.ingress.add(Traffic { records, bytes });
         let (meter, image, topic) = (&mut self.meter, &cx.env.image, self.partition.topic);
         meter.record(batches.record_count(), batches.bytes().len(), cx.now);
-        let has_user_keys = || image.topic(topic).is_some_and(|it| !it.internal);
+        let has_user_keys = || image.topic(topic).is_some_and(|topic| !topic.internal);
         meter.sample_keys(&batches, has_user_keys, cx.key_sampling, cx.now);
         let (now, queue) = (cx.env.now, cx.disk(self.partition));
         if self.log.epoch() != Some(self.epoch) {
@@ -333,7 +340,9 @@ impl Store {
                 .record(&batch.header, bytes, first);
             first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
         }
-        let appended = self.log.append(batches, self.epoch, now, queue);
+        let appended = self
+            .log
+            .append(batches.into_buffer(), self.epoch, now, queue);
         assert_eq!(
             appended.end_offset, first,
             "the log and the producer table assigned different offsets"
@@ -424,10 +433,12 @@ impl Store {
             return TruncationDecision::Defer;
         }
         let is_loss_accepted = metadata.loss_epoch > Some(self.truncation_floor.epoch);
-        match is_loss_accepted && !is_matched {
-            true if is_above_start => TruncationDecision::Truncate,
-            true => TruncationDecision::Reset,
-            false => TruncationDecision::Forbidden,
+        if !is_loss_accepted || is_matched {
+            TruncationDecision::Forbidden
+        } else if is_above_start {
+            TruncationDecision::Truncate
+        } else {
+            TruncationDecision::Reset
         }
     }
 
@@ -452,7 +463,7 @@ impl Store {
         self.tail.truncate(end, memory);
     }
 
-    pub(super) fn reset_log(&mut self, message: &LeaderMessage, queue: &mut DiskQueue<'_>) {
+    pub(super) fn reset_log(&mut self, message: &LeaderMessage, queue: &mut dyn DiskQueue) {
         let producers = message.reset.clone().unwrap_or_default();
         let snapshot = encode_producers(&producers, SnapshotFormat::Replicated);
         self.reset_producers = Some(producers);
@@ -556,10 +567,11 @@ impl Store {
     /// reports the cause and rejects requests.
     pub(super) fn finish_recovery(&mut self, recovered: &Recovered) -> Result<(), SnapshotError> {
         let snapshot = recovered.producers_snapshot.clone().unwrap_or_default();
-        let mut table = match snapshot.is_empty() {
-            true => ProducerTable::default(),
-            false => ProducerTable::restore(&snapshot)
-                .inspect_err(|it| self.log.reject_snapshot(recovered.snapshot_offset, it))?,
+        let mut table = if snapshot.is_empty() {
+            ProducerTable::default()
+        } else {
+            ProducerTable::restore(&snapshot)
+                .inspect_err(|error| self.log.reject_snapshot(recovered.snapshot_offset, error))?
         };
         table.merge(core::mem::take(&mut self.scanned_producers));
         if let Some(transactions) = self.scanned_transactions.take() {
@@ -572,16 +584,17 @@ impl Store {
 
     pub(super) fn refresh_initialized(&mut self, env: &Environment) {
         let assigned = self.metadata(env).replica_of(self.log.log_id());
-        self.is_initialized |= assigned.is_some_and(|it| it.initialized);
+        self.is_initialized |= assigned.is_some_and(|replica| replica.initialized);
     }
 
     /// Encodes the producer table for a checkpoint at the log end. An empty table yields no bytes.
     fn producers_snapshot(&mut self) -> Bytes {
         self.producers.mark_checkpointed();
         self.prune_transactions();
-        let form = match self.is_unreplicated {
-            true => SnapshotFormat::Unreplicated,
-            false => SnapshotFormat::Replicated,
+        let form = if self.is_unreplicated {
+            SnapshotFormat::Unreplicated
+        } else {
+            SnapshotFormat::Replicated
         };
         encode_producers(&self.producers, form)
     }

@@ -133,11 +133,16 @@ impl Partitions {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         // A coordinator manages the log start of its partition, and may be replaying from it.
-        if cx.env.image.topic(id.topic).is_some_and(|it| it.internal) {
+        if cx
+            .env
+            .image
+            .topic(id.topic)
+            .is_some_and(|topic| topic.internal)
+        {
             return Err(Rejection::InvalidTopic);
         }
         let topic = cx.env.image.topic(id.topic);
-        if topic.is_some_and(|it| !it.settings.allows_record_deletion()) {
+        if topic.is_some_and(|topic| !topic.settings.allows_record_deletion()) {
             return Err(Rejection::TopicCompacted);
         }
         if cx.scheduler.pending_deletions() >= DELETIONS_WAITING_MAX {
@@ -188,15 +193,16 @@ impl Partitions {
     /// Handles a change of the metadata image.
     pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
         match applied {
-            Applied::Several(parts) => parts.iter().for_each(|it| self.on_metadata(it, cx)),
+            Applied::Several(parts) => parts.iter().for_each(|part| self.on_metadata(part, cx)),
             Applied::TopicCreated(topic) => self.queue_from(*partitions_of(*topic).start(), cx.env),
             Applied::PartitionsAdded(first) => {
                 self.apply_topic_settings(first.topic, cx.env);
                 self.queue_from(*first, cx.env);
                 if super::deferred::has_cutover(first.topic, cx.env) {
                     let sources = partitions_of(first.topic);
-                    self.replicas
-                        .update(sources, usize::MAX, |_, it| it.start_if_deferred(cx));
+                    self.replicas.update(sources, usize::MAX, |_, replica| {
+                        replica.start_if_deferred(cx)
+                    });
                 }
             }
             Applied::TopicDeleted(topic) => self.remove_topic(topic.id, cx),
@@ -278,7 +284,11 @@ impl Partitions {
     }
 
     fn on_elected(&mut self, id: PartitionId, cx: &mut Context) {
-        let epoch = cx.env.image.partition(id).map(|it| it.leader_epoch);
+        let epoch = cx
+            .env
+            .image
+            .partition(id)
+            .map(|partition| partition.leader_epoch);
         match self.get_mut(id) {
             Some(replica) => {
                 replica.leadership_epochs.elected = epoch;
@@ -290,7 +300,9 @@ impl Partitions {
 
     /// Applies a metadata change that may have added a replica, removed one, or marked one lost.
     fn reconcile(&mut self, id: PartitionId, cx: &mut Context) {
-        if (self.moving.as_ref()).is_some_and(|it| it.partition == id && it.is_complete(cx)) {
+        if (self.moving.as_ref())
+            .is_some_and(|moving| moving.partition == id && moving.is_complete(cx))
+        {
             cx.counters.core_moves += 1;
             self.failed_logs.remove(id);
             return drop(self.close(id, Rejection::NotLeader, cx));
@@ -339,7 +351,7 @@ impl Partitions {
             let closed = self.removing.get_mut(&id)?;
             return Some((id, closed.store.on_disk(operation, result, cx)));
         };
-        if let Some(moving) = self.moving.as_mut().filter(|it| it.partition == id) {
+        if let Some(moving) = self.moving.as_mut().filter(|moving| moving.partition == id) {
             moving.on_disk(operation, result.is_ok(), replica, cx);
         }
         let progress = replica.store.on_disk(operation, result, cx);
@@ -400,7 +412,7 @@ impl Partitions {
 
     fn on_log_failed(&mut self, id: PartitionId, error: &LogError, cx: &mut Context) {
         let was_recovering = self.recovering.remove(&id);
-        self.moving.take_if(|it| it.partition == id);
+        self.moving.take_if(|moving| moving.partition == id);
         let replica = self.expect_open(id);
         let has_remains = was_recovering && replica.store.log.has_found_segments();
         let is_last_copy = was_recovering && replica.has_lost_last_copy(error, cx.env);
@@ -463,7 +475,7 @@ impl Partitions {
     fn close(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) -> Box<Replica> {
         let mut replica = self.replicas.remove(&id).expect("the replica is not open");
         replica.close(rejection, cx);
-        self.moving.take_if(|it| it.partition == id);
+        self.moving.take_if(|moving| moving.partition == id);
         self.recovering.remove(&id);
         self.preallocation.remove(id);
         self.resume_catch_ups(cx);
@@ -490,8 +502,10 @@ impl Partitions {
     /// Resumes the followers that were waiting for a free read slot.
     fn resume_catch_ups(&mut self, cx: &mut Context) {
         while let Some((id, to)) = cx.peer_reads.next_resumable(cx.env) {
-            let leader = self.get_mut(id).and_then(|it| it.role.leader_mut());
-            if let Some(follower) = leader.and_then(|it| it.follower_mut(to)) {
+            let leader = self
+                .get_mut(id)
+                .and_then(|replica| replica.role.leader_mut());
+            if let Some(follower) = leader.and_then(|leader| leader.follower_mut(to)) {
                 follower.set_paused(false);
                 cx.scheduler.mark_dirty(id);
             }
@@ -551,7 +565,7 @@ impl Partitions {
     pub fn stop(&mut self, cx: &mut Context) {
         self.to_open.clear();
         self.replicas
-            .update(.., usize::MAX, |_, it| it.store.stop(cx));
+            .update(.., usize::MAX, |_, replica| replica.store.stop(cx));
     }
 
     pub fn set_preallocation_limit(&mut self, bytes: u64) {
@@ -599,7 +613,10 @@ fn assigned_log(id: PartitionId, env: &Environment) -> Option<LogId> {
 }
 
 fn is_in_metadata(id: PartitionId, log_id: LogId, env: &Environment) -> bool {
-    let replica = env.image.partition(id).and_then(|it| it.replica_of(log_id));
+    let replica = env
+        .image
+        .partition(id)
+        .and_then(|partition| partition.replica_of(log_id));
     replica.is_some_and(|replica| !replica.marked_lost)
 }
 

@@ -8,9 +8,9 @@ use crate::context::{Context, Environment};
 use crate::disk::DiskLevel;
 use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
-use crate::log::RetentionLimits;
+use crate::limits::RetentionLimits;
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::producer::SnapshotFormat;
 use crate::rejection::Rejection;
 use crate::request::RemoteDescription;
@@ -50,7 +50,8 @@ impl Tiering {
 
     /// The remote log, if the metadata decides which records are deleted.
     pub(super) fn governing(&self) -> Option<RemoteLog> {
-        Some(self.remote.unwrap_or_default()).filter(|it| self.is_enabled || it.has_records())
+        Some(self.remote.unwrap_or_default())
+            .filter(|remote| self.is_enabled || remote.has_records())
     }
 }
 
@@ -65,7 +66,11 @@ impl Store {
 
     /// The oldest retained offset of both tiers.
     pub(crate) fn log_start(&self) -> Offset {
-        match self.tiering.as_ref().and_then(|it| it.remote.as_ref()) {
+        match self
+            .tiering
+            .as_ref()
+            .and_then(|tiering| tiering.remote.as_ref())
+        {
             Some(remote) if remote.has_records() => remote.start,
             Some(remote) => remote.start.max(self.log.start()),
             None => self.log.start(),
@@ -76,7 +81,7 @@ impl Store {
     pub(super) fn deletable_end(&self) -> Offset {
         let remote = self.tiering().governing();
         let remote = remote.filter(|_| holds(Rule::VerifiedBeforeDeletion));
-        remote.map_or(Offset(u64::MAX), |it| it.end)
+        remote.map_or(Offset(u64::MAX), |remote| remote.end)
     }
 
     /// The leader epoch of the record before `offset`.
@@ -120,9 +125,11 @@ impl Store {
 
     /// The size of the closed segments that wait for their upload, in bytes.
     fn upload_backlog(&self) -> u64 {
-        let tiering = self.tiering.as_ref().filter(|it| it.copies);
-        tiering.map_or(0, |it| {
-            self.log.closed_from(it.remote.unwrap_or_default().end).0
+        let tiering = self.tiering.as_ref().filter(|tiering| tiering.copies);
+        tiering.map_or(0, |tiering| {
+            self.log
+                .closed_from(tiering.remote.unwrap_or_default().end)
+                .0
         })
     }
 
@@ -174,7 +181,7 @@ impl Replica {
         let epochs = remote.end_epoch.zip(self.store.epoch_before(remote.end));
         remote
             .manifest
-            .is_some_and(|it| Some(it.epoch) < loss_epoch)
+            .is_some_and(|manifest| Some(manifest.epoch) < loss_epoch)
             && log.start() < remote.end
             && epochs.is_some_and(|(remote, local)| remote != local)
     }
@@ -185,15 +192,16 @@ impl Replica {
             return Ok(());
         };
         // The store may have records at the next offsets.
-        if tiering.remote.is_some_and(|it| it.is_stale)
+        if tiering.remote.is_some_and(|remote| remote.is_stale)
             && self.store.metadata(env).loss_epoch.is_some()
         {
             return Err(Rejection::ObjectStoreUnavailable);
         }
         // Tiered topics yield first, so that an outage of the store does not fill the disk for the others.
-        match env.disk_level != DiskLevel::Normal && self.store.upload_backlog() > 0 {
-            true => Err(Rejection::UploadBacklog),
-            false => Ok(()),
+        if env.disk_level != DiskLevel::Normal && self.store.upload_backlog() > 0 {
+            Err(Rejection::UploadBacklog)
+        } else {
+            Ok(())
         }
     }
 

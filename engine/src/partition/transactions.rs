@@ -4,15 +4,16 @@ use corelog_batch::transaction::EndMarker;
 
 use super::Replica;
 use super::produce::Waiter;
-use super::protocol::mutations::{Rule, holds};
 use super::store::Store;
 use crate::batch_validation::VerifiedBatches;
 use crate::context::Context;
 use crate::ids::{Offset, Producer};
+use crate::metadata::Isolation;
+use crate::mutations::{Rule, holds};
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
 use crate::request::{Fetched, Publish, Published, RequestId, Response};
-use crate::transaction::{Isolation, Marker, Outcome, aborted_in};
+use crate::transaction::{Marker, Outcome, aborted_in};
 
 /// How long a marker waits for its commit, in milliseconds. The coordinator then repeats it.
 const MARKER_TIMEOUT_MS: u64 = 5_000;
@@ -30,7 +31,7 @@ impl Store {
 
     /// The last stable offset, if it is below the high watermark.
     pub(super) fn unstable_from(&self) -> Option<Offset> {
-        Some(self.last_stable_offset()).filter(|it| *it < self.high_watermark())
+        Some(self.last_stable_offset()).filter(|offset| *offset < self.high_watermark())
     }
 
     /// The first offset that a read with this isolation does not return.
@@ -52,8 +53,8 @@ impl Store {
             fetched.batches.retain_mut(|chunk| {
                 let stable = corelog_batch::batches(chunk.clone())
                     .flatten()
-                    .take_while(|it| it.0.base_offset < end);
-                chunk.truncate(stable.map(|it| it.1.len()).sum());
+                    .take_while(|batch| batch.0.base_offset < end);
+                chunk.truncate(stable.map(|batch| batch.1.len()).sum());
                 !chunk.is_empty()
             });
         }
@@ -113,7 +114,7 @@ impl Replica {
         if holds(Rule::WriteVerified)
             && publish
                 .serial
-                .is_none_or(|it| has_ended(it) && holds(Rule::LateWriteRejected))
+                .is_none_or(|serial| has_ended(serial) && holds(Rule::LateWriteRejected))
         {
             return Err(Rejection::TransactionUnverified);
         }
@@ -144,10 +145,10 @@ impl Replica {
         let open_epoch = transactions.open_epoch(producer.id);
         let original = marker
             .serial
-            .and_then(|it| transactions.marker_of(producer.id, it));
+            .and_then(|serial| transactions.marker_of(producer.id, serial));
         // A later transaction opens only after the original is committed.
         let mut needless = original
-            .filter(|it| *it < high_watermark || open_epoch.is_some())
+            .filter(|offset| *offset < high_watermark || open_epoch.is_some())
             .filter(|_| holds(Rule::LateMarkerIgnored));
         // A marker that ends no transaction would take an offset that belongs to the mirrored source.
         if self.is_read_only()
@@ -191,7 +192,7 @@ impl Replica {
         }
         let content = EndMarker {
             is_commit: marker.outcome == Outcome::Commit,
-            serial: marker.serial.map(|it| it.0),
+            serial: marker.serial.map(|serial| serial.0),
         };
         let timestamp_ms = i64::try_from(cx.env.now.wall.0).unwrap_or(0);
         let ids = i64::try_from(producer.id.0)

@@ -382,16 +382,18 @@ impl ProducerTable {
     /// Whether a replica that rebuilds the table from the log needs this batch: it is one of those
     /// that are tracked, or no later batch of its producer is known to be below `committed`.
     pub(crate) fn needs_batch(&self, header: &BatchHeader, committed: Offset) -> bool {
-        let Some(state) = batch_producer(header).and_then(|it| self.producers.get(&it.id)) else {
+        let Some(state) =
+            batch_producer(header).and_then(|producer| self.producers.get(&producer.id))
+        else {
             return false;
         };
         let offset = Offset(header.base_offset.unsigned_abs());
         let end = Offset(header.next_offset().unsigned_abs());
-        let tracked = || state.batches.iter().map(|it| it.first_offset);
+        let tracked = || state.batches.iter().map(|batch| batch.first_offset);
         let has_successor = tracked().any(|first| (end..committed).contains(&first))
             || state
                 .older
-                .is_some_and(|it| end < it.end_offset && it.end_offset <= committed);
+                .is_some_and(|older| end < older.end_offset && older.end_offset <= committed);
         !has_successor || tracked().any(|first| first == offset)
     }
 

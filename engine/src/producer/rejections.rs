@@ -130,7 +130,8 @@ impl<P: Ord + Clone> RejectedBatches<P> {
     /// Whether a batch of the producer was rejected and none has been accepted since.
     pub fn contains(&self, partition: P, producer: Producer, now: Monotonic) -> bool {
         let rejected = self.entries.get(&(partition, producer.id));
-        rejected.is_some_and(|it| !it.is_expired(now) && it.epoch >= producer.epoch)
+        rejected
+            .is_some_and(|rejected| !rejected.is_expired(now) && rejected.epoch >= producer.epoch)
     }
 
     /// Removes a producer's entry after a batch that was not blocked has been accepted.

@@ -27,6 +27,7 @@ pub const SNAPSHOT_BYTES_MAX: usize = HEADER_BYTES
     + PRODUCERS_PER_PARTITION_MAX
         * (PRODUCER_HEADER_BYTES + 17 + PRODUCER_BATCHES * BATCH_METADATA_BYTES)
     + TransactionTable::ENCODED_BYTES_MAX;
+const _: () = assert!(SNAPSHOT_BYTES_MAX <= crate::log::PRODUCERS_BYTES_MAX);
 
 /// The highest supported version.
 const VERSION_MAX: u16 = 4;
@@ -78,9 +79,10 @@ impl ProducerTable {
         // truncated.
         let has_transactions = !self.transactions.is_empty();
         let mut states = self.producers.values();
-        let format = match has_transactions || states.any(|state| state.batches.is_empty()) {
-            true => SnapshotFormat::Replicated,
-            false => format,
+        let format = if has_transactions || states.any(|state| state.batches.is_empty()) {
+            SnapshotFormat::Replicated
+        } else {
+            format
         };
         let mut out = Vec::with_capacity(HEADER_BYTES + self.producers.len() * 64);
         out.extend_from_slice(&MAGIC);
@@ -146,7 +148,7 @@ impl ProducerTable {
         if version == VERSION_MAX {
             let transactions = crate::encoding::decode(core::mem::take(&mut input.rest));
             table.transactions = transactions
-                .map_err(|it| input.malformed(format!("invalid transactions: {it}")))?;
+                .map_err(|error| input.malformed(format!("invalid transactions: {error}")))?;
             table.transactions.reindex();
         }
         if !input.rest.is_empty() {
@@ -227,9 +229,10 @@ impl Input<'_> {
             appended_ms,
             contiguous_from: contiguous_from.unwrap_or(earliest_trackable),
             batches,
-            older: match version >= SnapshotFormat::Replicated as u16 {
-                true => self.older()?,
-                false => None,
+            older: if version >= SnapshotFormat::Replicated as u16 {
+                self.older()?
+            } else {
+                None
             },
         };
         Ok((id, state))

@@ -132,9 +132,9 @@ impl BrokerQuotas {
         let quota = Quota::Connections;
         let amounts = &mut self.cores[usize::from(core.get())];
         amounts.0.entry((tenant, quota)).or_default().used = open;
-        let local = self.cores.iter().map(|it| it.get(tenant, quota));
+        let local = self.cores.iter().map(|amounts| amounts.get(tenant, quota));
         let reports = self.peers.reports();
-        let remote = reports.filter_map(|it| it.usage.get(&(tenant, quota as u8)).copied());
+        let remote = reports.filter_map(|report| report.usage.get(&(tenant, quota as u8)).copied());
         let all = local.chain(remote);
         all.fold(0, |sum, usage| usage.used.saturating_add(sum))
     }
@@ -173,7 +173,7 @@ impl BrokerQuotas {
             .map(|((tenant, rate), bucket)| ((*tenant, rate.quota() as u8), bucket.demand(now)));
         QuotaReport {
             usage: usage
-                .map(|(id, quota, it)| ((id, quota as u8), it))
+                .map(|(id, quota, usage)| ((id, quota as u8), usage))
                 .collect(),
             demand: demand.collect(),
             disk_pressure: self.disk_pressure,
@@ -207,7 +207,9 @@ impl BrokerQuotas {
         for (tenant, quota, total) in self.totals.iter() {
             let used = Rate::of(quota).map_or(0, |rate| {
                 let intervals = self.history.iter();
-                let tokens: u64 = intervals.map(|it| it.1.get(tenant, quota).used).sum();
+                let tokens: u64 = intervals
+                    .map(|interval| interval.1.get(tenant, quota).used)
+                    .sum();
                 let divisor = now.ms_since(start).max(1) * rate.tokens_per_unit();
                 (tokens * 1_000 + divisor / 2) / divisor
             });
@@ -224,7 +226,7 @@ impl BrokerQuotas {
         let tenant = |id: &TenantId| image.registry().tenant(*id);
         self.totals.0.retain(|(id, _), _| tenant(id).is_some());
         self.buckets.retain(|(id, rate), _| {
-            tenant(id).is_some_and(|it| it.quotas.contains_key(&rate.quota()))
+            tenant(id).is_some_and(|tenant| tenant.quotas.contains_key(&rate.quota()))
         });
         let throttled = self.buckets.iter().filter(|((_, rate), bucket)| {
             matches!(rate, Rate::IngressBytes | Rate::IngressMessages)
@@ -240,7 +242,7 @@ impl BrokerQuotas {
         };
         for report in self.peers.reports() {
             for (&(id, code), usage) in &report.usage {
-                let Some(quota) = Quota::ALL.into_iter().find(|it| *it as u8 == code) else {
+                let Some(quota) = Quota::ALL.into_iter().find(|quota| *quota as u8 == code) else {
                     continue;
                 };
                 view.cluster.add(id, quota, *usage);
@@ -255,12 +257,12 @@ impl BrokerQuotas {
         for tenant in image
             .registry()
             .tenants()
-            .filter(|it| it.quotas.contains_key(&Quota::TieredBytes))
+            .filter(|tenant| tenant.quotas.contains_key(&Quota::TieredBytes))
         {
             let partitions = image.topics_of(&tenant.name).flat_map(Topic::iter);
             let bytes = partitions
-                .filter_map(|(_, it)| it.remote.as_ref())
-                .map(|it| it.bytes())
+                .filter_map(|(_, partition)| partition.remote.as_ref())
+                .map(|remote| remote.bytes())
                 .sum();
             view.cluster
                 .0
@@ -285,8 +287,9 @@ impl BrokerQuotas {
                 let has_duplicates = reported > image.tenant_partition_count(&tenant.name);
                 let ceiling = previous.get(&id).filter(|_| has_duplicates);
                 let growth = cluster.get(id, Quota::IngressBytesPerS).used / 2;
-                let stored =
-                    ceiling.map_or(usage.used, |it| usage.used.min(it.saturating_add(growth)));
+                let stored = ceiling.map_or(usage.used, |ceiling| {
+                    usage.used.min(ceiling.saturating_add(growth))
+                });
                 self.stored.insert(id, stored);
             }
         }

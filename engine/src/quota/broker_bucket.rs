@@ -140,9 +140,9 @@ impl BrokerBucket {
         (self.limit, self.requested_at) = (request.limit, now);
         self.balance += request.returned as f64;
         self.refill(0.0);
-        self.waiting.retain(|it| now < it.expires);
-        let ahead = self.waiting.iter().take_while(|it| it.core != core);
-        let available = self.balance - ahead.map(|it| it.tokens).sum::<f64>();
+        self.waiting.retain(|waiter| now < waiter.expires);
+        let ahead = self.waiting.iter().take_while(|waiter| waiter.core != core);
+        let available = self.balance - ahead.map(|waiter| waiter.tokens).sum::<f64>();
         let reserve = self.limit.tokens_in(PREFETCH_MS) as f64 * self.share / cores as f64;
         let wanted = request.wanted.min((self.capacity() / 2.0) as u64);
         let mut grant = TokenGrant {
@@ -154,7 +154,7 @@ impl BrokerBucket {
             let affordable = available.max(self.tokens_per_s() * GRANT_S);
             let tokens = needed.max(wanted.min(affordable as u64));
             if available > 0.0 {
-                self.waiting.retain(|it| it.core != core);
+                self.waiting.retain(|waiter| waiter.core != core);
                 grant.tokens = tokens;
                 deficit += tokens as f64;
             } else {
@@ -187,7 +187,7 @@ impl BrokerBucket {
                 tokens: tokens as f64,
                 expires: now.plus_ms(WAITING_MS),
             };
-            match self.waiting.iter_mut().find(|it| it.core == core) {
+            match self.waiting.iter_mut().find(|waiter| waiter.core == core) {
                 Some(known) => *known = entry,
                 None => self.waiting.push(entry),
             }
@@ -208,11 +208,12 @@ impl BrokerBucket {
             unused -= demand;
         }
         let is_announced = |(start, end)| now < end && now.ms_since(start) >= ANNOUNCE_MS;
-        self.share = match self.backlog.is_some_and(is_announced) {
-            true => fair,
-            false => (own + unused.max(0.0) / brokers)
+        self.share = if self.backlog.is_some_and(is_announced) {
+            fair
+        } else {
+            (own + unused.max(0.0) / brokers)
                 .min(fair)
-                .max(1.0 / brokers),
+                .max(1.0 / brokers)
         };
     }
 
@@ -226,11 +227,11 @@ impl BrokerBucket {
         self.grant_rate = granted_s / elapsed_s;
         let own = self.demand(now);
         let all = || peers.iter().chain([&own]);
-        let unused = 1.0 - all().map(|it| it.refill()).sum::<f64>();
+        let unused = 1.0 - all().map(|demand| demand.refill()).sum::<f64>();
         let error_s = self.error_s * ERROR_DECAY + unused * elapsed_s.min(1.0);
         self.error_s = if peers.is_empty() {
             0.0
-        } else if all().any(|it| it.is_backlogged) {
+        } else if all().any(|demand| demand.is_backlogged) {
             error_s.clamp(-OVERSHOOT_S_MAX, SHORTFALL_S_MAX)
         } else {
             // Tokens that no request waited for are not a shortfall.

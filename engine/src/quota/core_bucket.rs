@@ -119,9 +119,10 @@ impl CoreBucket {
 
     /// When the oldest waiting request must call [`Self::refill`] again, unless a grant arrives first.
     pub fn retry_at(&self, now: Monotonic) -> Monotonic {
-        match self.is_denied(now) {
-            true => self.denied_until(),
-            false => now.plus_ms(RETRY_MS_MAX),
+        if self.is_denied(now) {
+            self.denied_until()
+        } else {
+            now.plus_ms(RETRY_MS_MAX)
         }
     }
 

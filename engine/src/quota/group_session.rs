@@ -19,7 +19,10 @@ pub struct GroupSession {
 impl GroupSession {
     /// Records the session timeout of a joining member. The shortest one applies.
     pub fn join(&mut self, timeout_ms: u64) {
-        self.timeout_ms = Some(self.timeout_ms.map_or(timeout_ms, |it| it.min(timeout_ms)));
+        self.timeout_ms = Some(
+            self.timeout_ms
+                .map_or(timeout_ms, |current| current.min(timeout_ms)),
+        );
     }
 
     /// Records a join, sync or heartbeat request.
@@ -30,7 +33,9 @@ impl GroupSession {
     /// The time until which requests may be delayed, or `None` if the connection has no live session.
     pub fn deadline(&self, now: Monotonic) -> Option<Monotonic> {
         let timeout_ms = self.timeout_ms.unwrap_or(ASSUMED_TIMEOUT_MS);
-        let renewed = self.renewed.filter(|it| now.ms_since(*it) < timeout_ms)?;
+        let renewed = self
+            .renewed
+            .filter(|renewed| now.ms_since(*renewed) < timeout_ms)?;
         Some(renewed.plus_ms(timeout_ms / 3 * 2))
     }
 }

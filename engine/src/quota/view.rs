@@ -107,7 +107,10 @@ impl QuotaView {
 
     /// How many more bytes each tenant with a quota of stored bytes may store.
     pub fn storage_headroom(&self, registry: &Registry) -> impl Iterator<Item = (TenantId, u64)> {
-        let stored = self.cluster.iter().filter(|it| it.1 == Quota::StoredBytes);
+        let stored = self
+            .cluster
+            .iter()
+            .filter(|usage| usage.1 == Quota::StoredBytes);
         stored.filter_map(|(id, quota, usage)| {
             let limit = registry.tenant(id)?.quotas.get(&quota)?;
             Some((id, limit.saturating_sub(usage.used)))

@@ -122,7 +122,10 @@ impl ShareContext<'_> {
     /// A lower bound for the numbers that a retry log issues. After an accepted data loss in that log,
     /// it exceeds the lost numbers, which receipts and dead letters still carry.
     pub(super) fn sequence_floor(&self, log: PartitionId) -> u64 {
-        let loss_epoch = self.image.partition(log).and_then(|it| it.loss_epoch);
+        let loss_epoch = self
+            .image
+            .partition(log)
+            .and_then(|partition| partition.loss_epoch);
         loss_epoch.map_or(0, |epoch| u64::from(epoch.get()) << 32)
     }
 }

@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 use core::num::{NonZeroU8, NonZeroU16};
 
 use bytes::Bytes;
-use corelog_batch::headers::dead_letter;
+use corelog_batch::headers::{self, dead_letter};
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, HeaderRef, HeaderRefs, NO_LEADER_EPOCH, NO_TIMESTAMP,
-    Record, RecordHeaders, headers,
+    Record, RecordHeaders,
 };
 use minicbor::{Decode, Encode};
 
@@ -22,7 +22,7 @@ use super::{Contract, ERROR_BYTES_MAX, ErrorClass};
 use crate::encoding::{bounded, byte_strings};
 use crate::ids::{Offset, PartitionId};
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 
 /// Maximum number of failures in a history: the first one and the most recent ones.
 pub const FAILURES_MAX: usize = 8;
@@ -35,23 +35,6 @@ const EARLIER_ERROR_BYTES_MAX: usize = 256;
 
 /// The size at which a batch of deliveries is closed, in bytes.
 const DELIVERY_BATCH_BYTES: usize = 1 << 20;
-
-impl ErrorClass {
-    /// The name in headers and in the HTTP API.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Transient => "transient",
-            Self::Permanent => "permanent",
-            Self::LeaseExpired => "lease_expired",
-        }
-    }
-
-    /// The inverse of [`Self::name`].
-    pub fn from_name(name: &str) -> Option<Self> {
-        let all = [Self::Transient, Self::Permanent, Self::LeaseExpired];
-        all.into_iter().find(|class| class.name() == name)
-    }
-}
 
 /// One failed delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -216,7 +199,7 @@ impl Message {
     pub fn bytes(&self) -> usize {
         let content = self.key.iter().chain(&self.value).map(Bytes::len);
         let failures = self.history.failures.iter();
-        let failures = failures.map(|it| size_of::<FailedAttempt>() + it.error.len());
+        let failures = failures.map(|failure| size_of::<FailedAttempt>() + failure.error.len());
         size_of::<Self>() + self.headers.encoded().len() + content.chain(failures).sum::<usize>()
     }
 
@@ -278,7 +261,7 @@ pub(super) type AddedHeader = (&'static str, String);
 pub(super) fn messages(batch: &Bytes) -> Option<impl Iterator<Item = Message> + use<>> {
     let header = BatchHeader::parse(batch)
         .ok()
-        .filter(|it| !it.attributes.is_control())?;
+        .filter(|header| !header.attributes.is_control())?;
     let body = corelog_batch::decompress(batch, BATCH_DECOMPRESSED_BYTES_MAX).ok()?;
     let records = corelog_batch::records(&header, body).map_while(Result::ok);
     Some(records.map(move |record| Message::from_record(&header, record)))
@@ -286,7 +269,7 @@ pub(super) fn messages(batch: &Bytes) -> Option<impl Iterator<Item = Message> + 
 
 /// Whether a source record has delivery headers, which re-encoding removes.
 pub fn has_delivery_headers(mut record_headers: HeaderRefs<'_>) -> bool {
-    record_headers.any(|it| headers::is_delivery_header(it.key))
+    record_headers.any(|header| headers::is_delivery_header(header.key))
 }
 
 /// Encodes messages as records at their source offsets, with their history as headers.

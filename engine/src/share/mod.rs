@@ -25,9 +25,9 @@ mod operation;
 mod partition;
 mod receipt;
 mod request;
-mod subscription;
 
 pub use context::*;
+pub use corelog_metadata::share::*;
 pub use dead_letters::*;
 pub use message::{
     DeliveryEncoder, FAILURES_MAX, FailedAttempt, History, Message, has_delivery_headers,
@@ -36,4 +36,3 @@ pub use operation::*;
 pub use partition::SharePartition;
 pub use receipt::{RECEIPT_BYTES, Receipt};
 pub use request::*;
-pub use subscription::*;

@@ -61,12 +61,12 @@ pub struct FindRedriven(pub Vec<u64>);
 pub struct FindRedrivable(pub Vec<RedriveCandidate>);
 
 macro_rules! share_operations {
-    ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
+    ($($name:ty => $response:ty, |$operation:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
         impl ShareOperation for $name {
             type Response = $response;
 
             fn into_action(self) -> ShareAction {
-                let $it = self;
+                let $operation = self;
                 $action
             }
 
@@ -81,25 +81,25 @@ macro_rules! share_operations {
 }
 
 share_operations! {
-    Settle => Vec<Result<Settled, Rejection>>, |it| ShareAction::Settle(it.0),
+    Settle => Vec<Result<Settled, Rejection>>, |settle| ShareAction::Settle(settle.0),
         ShareResponse::Settled(results) => results;
-    EndSession => (), |it| ShareAction::EndSession(it.0, it.1),
+    EndSession => (), |end| ShareAction::EndSession(end.0, end.1),
         ShareResponse::Done => ();
     DescribeShare => ShareStatus, |_| ShareAction::Describe,
         ShareResponse::Status(status) => status;
-    ListPaused => Vec<PausedKey>, |it| ShareAction::ListPaused(it.0, it.1),
+    ListPaused => Vec<PausedKey>, |list| ShareAction::ListPaused(list.0, list.1),
         ShareResponse::Paused(keys) => keys;
-    Skip => Offset, |it| ShareAction::Skip(it.0),
+    Skip => Offset, |skip| ShareAction::Skip(skip.0),
         ShareResponse::Skipped(offset) => offset;
-    ResetShare => (), |it| ShareAction::Reset(it.0),
+    ResetShare => (), |reset| ShareAction::Reset(reset.0),
         ShareResponse::Done => ();
     RecheckSources => (), |_| ShareAction::RecheckSources,
         ShareResponse::Done => ();
-    FindRedriven => Vec<u64>, |it| ShareAction::FindRedriven(it.0),
+    FindRedriven => Vec<u64>, |find| ShareAction::FindRedriven(find.0),
         ShareResponse::Redriven(sequences) => sequences;
     FindRedrivable => Vec<bool>, |find| ShareAction::FindRedrivable(find.0),
         ShareResponse::Redrivable(results) => results;
-    ConsumerFailure => Result<Settled, Rejection>, |it| ShareAction::DeadLetter(it),
+    ConsumerFailure => Result<Settled, Rejection>, |failure| ShareAction::DeadLetter(failure),
         ShareResponse::Settled(results) => *results.first()?;
 }
 
@@ -109,9 +109,9 @@ impl ShareAction {
     pub fn is_idempotent(&self) -> bool {
         match self {
             Self::Skip(_) => false,
-            Self::Settle(settlements) => settlements.iter().all(|it| {
-                matches!(it.holder, Holder::Receipt(_))
-                    || matches!(it.outcome, Outcome::Ack | Outcome::Extend(_))
+            Self::Settle(settlements) => settlements.iter().all(|settlement| {
+                matches!(settlement.holder, Holder::Receipt(_))
+                    || matches!(settlement.outcome, Outcome::Ack | Outcome::Extend(_))
             }),
             _ => true,
         }
@@ -130,7 +130,7 @@ impl ShareStatus {
 impl LeasedRange {
     /// Finds the range that contains `offset` among ascending ranges.
     pub fn find(ranges: &[Self], offset: Offset) -> Option<&Self> {
-        let range = ranges[..ranges.partition_point(|it| it.first <= offset)].last()?;
+        let range = ranges[..ranges.partition_point(|range| range.first <= offset)].last()?;
         (offset.get().checked_sub(range.first.get())? < u64::from(range.count)).then_some(range)
     }
 }

@@ -11,14 +11,9 @@ use minicbor::{Decode, Encode};
 use super::RedriveId;
 use crate::encoding::byte_strings;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::metadata::share::ErrorClass;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
-
-/// Shortest and longest duration of a lease or an extension, in milliseconds.
-pub const LEASE_MS: core::ops::RangeInclusive<u32> = 100..=3_600_000;
-
-/// Longest delay of a publish or a retry, in milliseconds: 30 days.
-pub const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// Longest error text of a failure, in bytes.
 pub const ERROR_BYTES_MAX: usize = 1_024;
@@ -326,20 +321,6 @@ pub struct Failure {
     /// Replaces the backoff.
     #[n(2)]
     pub delay_ms: Option<u64>,
-}
-
-/// The class of a failed attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum ErrorClass {
-    /// A retry may succeed.
-    #[n(0)]
-    Transient,
-    /// The message is dead-lettered without a retry.
-    #[n(1)]
-    Permanent,
-    /// The lease ended without a settlement.
-    #[n(2)]
-    LeaseExpired,
 }
 
 /// A message that a member of a consumer group cannot process.

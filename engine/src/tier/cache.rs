@@ -22,7 +22,7 @@ use super::format::{
 };
 use crate::context::{Context, CoreSettings};
 use crate::effect::Report;
-use crate::fairness::{Share, SharedLimit};
+use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::rejection::Rejection;
@@ -207,7 +207,7 @@ impl Cache {
     }
 
     fn get(&mut self, key: Key, block: Option<Block>, cx: &mut Context) -> Result<&Content, Miss> {
-        let entry = self.remove(&key).filter(|it| cx.now < it.expires_at);
+        let entry = self.remove(&key).filter(|entry| cx.now < entry.expires_at);
         let Some(mut entry) = entry else {
             if !self.loading.contains(&key) && !self.load(key, block, cx) {
                 self.blocked.insert(key.0);
@@ -226,13 +226,15 @@ impl Cache {
 
     /// Returns false if the limit for loads is reached.
     fn load(&mut self, key: Key, block: Option<Block>, cx: &mut Context) -> bool {
-        let tenant = Share::of_topic(&cx.env.image, key.0.topic).tenant;
-        let bytes = block.map_or(0, |it| it.bytes as usize).max(LOAD_BYTES_MIN);
+        let tenant = cx.env.image.share_of_topic(key.0.topic).tenant;
+        let bytes = block
+            .map_or(0, |block| block.bytes as usize)
+            .max(LOAD_BYTES_MIN);
         if self.load_limit.used(tenant) > 0 && !self.load_limit.fits(tenant, bytes) {
             return false;
         }
-        let length = block.map_or(METADATA_BYTES_MAX, |it| {
-            u64::from(it.bytes).min(2 * BATCH_BYTES_MAX as u64)
+        let length = block.map_or(METADATA_BYTES_MAX, |block| {
+            u64::from(block.bytes).min(2 * BATCH_BYTES_MAX as u64)
         });
         let id = cx.store(StoreRequest::Get {
             path: key.1.path(key.0),
@@ -263,7 +265,9 @@ impl Cache {
         self.load_limit.release(load.tenant, load.bytes);
         self.loading.remove(&load.key);
         let loaded = match result {
-            Ok(StoreResponse::Data(bytes)) => parse(&load, &bytes).map(|it| (it, bytes.len())),
+            Ok(StoreResponse::Data(bytes)) => {
+                parse(&load, &bytes).map(|content| (content, bytes.len()))
+            }
             Err(StoreError::NotFound) => None,
             _ => {
                 cx.counters.store.reads_unavailable += 1;
@@ -357,8 +361,11 @@ impl Cache {
 
     /// Drops the entries that have expired.
     pub(super) fn expire(&mut self, now: Monotonic) {
-        let expired = self.entries.iter().filter(|it| it.1.expires_at <= now);
-        for key in Vec::from_iter(expired.map(|it| *it.0)) {
+        let expired = self
+            .entries
+            .iter()
+            .filter(|entry| entry.1.expires_at <= now);
+        for key in Vec::from_iter(expired.map(|entry| *entry.0)) {
             self.remove(&key);
         }
     }

@@ -20,7 +20,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
-use crate::fairness::Share;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
 use crate::metadata::{DecodeError, FeatureLevel, Format, Image, RemoteLog, Topic, TopicSettings};
 
@@ -110,12 +109,12 @@ pub struct ObjectName {
 impl ObjectName {
     /// The name of the current manifest, if there is one.
     pub fn manifest_of(log: &RemoteLog) -> Option<Self> {
-        log.manifest.map(|it| Self {
+        log.manifest.map(|manifest| Self {
             kind: Kind::Manifest,
             base: log.version,
             end: log.version,
-            epoch: it.epoch,
-            attempt: it.attempt,
+            epoch: manifest.epoch,
+            attempt: manifest.attempt,
         })
     }
 
@@ -131,7 +130,10 @@ impl ObjectName {
         let (name, extension) = path.rsplit('/').next()?.split_once('.')?;
         let mut fields = name.splitn(4, '-');
         Some(Self {
-            kind: Kind::EXTENSIONS.iter().find(|it| it.1 == extension)?.0,
+            kind: Kind::EXTENSIONS
+                .iter()
+                .find(|known| known.1 == extension)?
+                .0,
             base: fields.next()?.parse().ok()?,
             end: fields.next()?.parse().ok()?,
             epoch: LeaderEpoch(fields.next()?.parse().ok()?),
@@ -190,7 +192,7 @@ impl TopicDescription {
         let has_revisions = image.feature_level() >= FeatureLevel::HARDENING;
         Self {
             tenant: topic.tenant.clone(),
-            tenant_id: Share::of_topic(image, topic.id).tenant,
+            tenant_id: image.share_of_topic(topic.id).tenant,
             name: topic.name.clone(),
             partitions: topic.partition_count(),
             settings: topic.settings.clone(),
@@ -289,7 +291,7 @@ impl BatchSet {
     /// Whether the set has the batch with this index in its block.
     pub fn contains(&self, index: usize) -> bool {
         let byte = self.0.get(index / 8);
-        byte.is_some_and(|it| it & (1 << (index % 8)) != 0)
+        byte.is_some_and(|byte| byte & (1 << (index % 8)) != 0)
     }
 }
 

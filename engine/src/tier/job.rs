@@ -19,9 +19,9 @@ use crate::context::Context;
 use crate::ids::{LeaderEpoch, PartitionId};
 use crate::log::{BatchChunks, ReadId, ReadStatus};
 use crate::metadata::RemoteLog;
+use crate::mutations::{Rule, holds};
 use crate::pacer::Pacer;
 use crate::partition::Replica;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::store::{PATHS_MAX, StoreError, StoreId, StoreRequest, StoreResponse, StoreResult};
 
 /// A job is abandoned after this many consecutive failures of a write.
@@ -157,16 +157,17 @@ impl Job {
                     return Some(Outcome::Failed);
                 }
                 self.request(
-                    match self.is_written {
+                    if self.is_written {
                         // The additional byte detects an object that is too long.
-                        true => StoreRequest::Get {
+                        StoreRequest::Get {
                             path,
                             range: 0..bytes as u64 + 1,
-                        },
-                        false => StoreRequest::Put {
+                        }
+                    } else {
+                        StoreRequest::Put {
                             path,
                             parts: parts.clone(),
-                        },
+                        }
                     },
                     cx,
                 );
@@ -221,14 +222,16 @@ impl Job {
             }
             Stage::Commit(added) => {
                 let mut reader = Reader::new(cache, id, cx);
-                let end = added.map_or(reader.log.end, |it| it.0.end);
+                let end = added.map_or(reader.log.end, |added| added.0.end);
                 let retention = retention(replica, end, reader.cx);
                 let name = (self.epoch, self.attempt);
                 let (manifest, page) = plan(&mut reader, *added, &retention, name)?;
                 let page = page.map(|(page, segments)| (page.name(Kind::Page), encode(&segments)));
-                let root = ObjectName::manifest_of(&manifest.log).map(|it| (it, encode(&manifest)));
+                let root =
+                    ObjectName::manifest_of(&manifest.log).map(|name| (name, encode(&manifest)));
                 let objects = page.into_iter().chain(root);
-                self.writes.extend(objects.map(|it| (it.0, vec![it.1])));
+                self.writes
+                    .extend(objects.map(|object| (object.0, vec![object.1])));
                 self.stage = Stage::Done(Outcome::Propose(manifest.log));
                 cache.insert_manifest(id, manifest, cx.now);
             }
@@ -265,7 +268,7 @@ impl Job {
             Stage::Resync(newest, true) => {
                 let newest = newest.as_deref().and_then(ObjectName::parse);
                 let current = cx.env.image.remote_log(id).unwrap_or_default();
-                let log = match newest.filter(|it| it.base > self.version) {
+                let log = match newest.filter(|name| name.base > self.version) {
                     Some(name) => cache.manifest(id, name, cx)?.log,
                     None => current,
                 };

@@ -6,7 +6,7 @@ use super::cache::{INCONSISTENT, Miss};
 use super::format::{Extent, Manifest, TopicDescription};
 use super::reads::Reader;
 use crate::ids::{LeaderEpoch, Offset};
-use crate::log::RetentionLimits;
+use crate::limits::RetentionLimits;
 use crate::metadata::{ManifestSummary, RemoteLog};
 
 /// The inputs of retention.
@@ -28,9 +28,9 @@ impl Retention {
 
     /// Whether the manifest has deleted records, or must delete its oldest segment.
     pub fn is_due(&self, log: &RemoteLog) -> bool {
-        log.manifest.is_some_and(|it| {
-            let later_bytes = it.bytes.saturating_sub(it.first_bytes);
-            it.start < log.start || self.deletes(it.first_append_ms, later_bytes)
+        log.manifest.is_some_and(|manifest| {
+            let later_bytes = manifest.bytes.saturating_sub(manifest.first_bytes);
+            manifest.start < log.start || self.deletes(manifest.first_append_ms, later_bytes)
         })
     }
 }
@@ -60,9 +60,9 @@ pub(super) fn plan(
     // A page is deleted if its last segment is.
     let start = log.start;
     let deleted_count = |extents: &[Extent]| {
-        let is_deleted = |it: &&Extent| {
-            let later_bytes = end_position.saturating_sub(it.end_position());
-            it.end <= start || retention.deletes(it.last_append_ms, later_bytes)
+        let is_deleted = |extent: &&Extent| {
+            let later_bytes = end_position.saturating_sub(extent.end_position());
+            extent.end <= start || retention.deletes(extent.last_append_ms, later_bytes)
         };
         extents.iter().take_while(is_deleted).count()
     };
@@ -78,7 +78,7 @@ pub(super) fn plan(
         }
     };
 
-    log.start = first.map_or(log.end, |it| it.base.max(start));
+    log.start = first.map_or(log.end, |extent| extent.base.max(start));
     log.version = log.version.saturating_add(1);
     log.manifest = first.map(|first| ManifestSummary {
         epoch,
@@ -131,6 +131,6 @@ pub(super) fn emptied(log: &RemoteLog, start: Offset, epoch: Option<LeaderEpoch>
 }
 
 fn max_timestamp_ms(extents: &[Extent]) -> i64 {
-    let timestamps = extents.iter().map(|it| it.max_timestamp_ms);
+    let timestamps = extents.iter().map(|extent| extent.max_timestamp_ms);
     timestamps.max().unwrap_or(-1)
 }

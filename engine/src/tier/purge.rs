@@ -44,7 +44,12 @@ impl Purger {
         if self.request.is_some() || settings.core != CoreIndex::ZERO {
             return;
         }
-        let is_first = || image.brokers().find(|it| !it.1.fenced).map(|it| it.0);
+        let is_first = || {
+            image
+                .brokers()
+                .find(|broker| !broker.1.fenced)
+                .map(|broker| broker.0)
+        };
         let deleted = image.deleted_remote_topics();
         let new = Purge {
             grace_end: cx.now.plus_ms(settings.store.grace_ms),
@@ -70,7 +75,7 @@ impl Purger {
     }
 
     pub fn on_store(&mut self, id: StoreId, result: StoreResult, cx: &mut Context) {
-        let Some((_, topic, sent_at)) = self.request.take_if(|it| it.0 == id) else {
+        let Some((_, topic, sent_at)) = self.request.take_if(|request| request.0 == id) else {
             return;
         };
         let Some(purge) = self.topics.get_mut(&topic) else {

@@ -11,9 +11,9 @@ use super::searches::{BlockQuery, Searches};
 use crate::context::Context;
 use crate::ids::{Offset, PartitionId};
 use crate::log::{BatchChunks, FoundRecord, TimeQuery};
-use crate::metadata::RemoteLog;
+use crate::metadata::{Isolation, RemoteLog};
 use crate::rejection::Rejection;
-use crate::transaction::{AbortedTransaction, Isolation, aborted_in};
+use crate::transaction::{AbortedTransaction, aborted_in};
 
 /// The number of blocks that are loaded ahead of a fetch.
 const PREFETCH_BLOCKS: usize = 8;
@@ -50,15 +50,20 @@ impl Cache {
                     && isolation == Isolation::ReadCommitted
                 {
                     let batches = corelog_batch::batches(block.clone()).map_while(Result::ok);
-                    let headers = batches.map(|it| it.0).enumerate();
+                    let headers = batches.map(|batch| batch.0).enumerate();
                     let marked = headers
-                        .take_while(|it| it.1.base_offset < end.to_wire())
-                        .filter(|it| set.contains(it.0) && it.1.next_offset() > next.to_wire());
-                    aborted.extend(marked.filter_map(|it| Offset::from_wire(it.1.base_offset)));
+                        .take_while(|header| header.1.base_offset < end.to_wire())
+                        .filter(|header| {
+                            set.contains(header.0) && header.1.next_offset() > next.to_wire()
+                        });
+                    aborted.extend(
+                        marked.filter_map(|header| Offset::from_wire(header.1.base_offset)),
+                    );
                 }
-                spare_bytes = match end == location.1.end {
-                    true => spare_bytes.saturating_sub(chunk.len()),
-                    false => 0,
+                spare_bytes = if end == location.1.end {
+                    spare_bytes.saturating_sub(chunk.len())
+                } else {
+                    0
                 };
                 next = end;
                 chunks.extend((!chunk.is_empty()).then_some(chunk));
@@ -66,14 +71,14 @@ impl Cache {
             });
         }
         reader.prefetch(next);
-        match chunks.is_empty() {
-            true => Err(outcome.err().unwrap_or(INCONSISTENT)),
-            false if aborted.is_empty() => Ok((chunks, Vec::new())),
-            false => {
-                let aborted = aborted_in(&chunks, |_, offset| aborted.contains(&offset));
-                Ok((chunks, aborted))
-            }
+        if chunks.is_empty() {
+            return Err(outcome.err().unwrap_or(INCONSISTENT));
         }
+        if aborted.is_empty() {
+            return Ok((chunks, Vec::new()));
+        }
+        let aborted = aborted_in(&chunks, |_, offset| aborted.contains(&offset));
+        Ok((chunks, aborted))
     }
 
     /// Finds a remote record by timestamp, with the same result as a linear scan.
@@ -88,7 +93,9 @@ impl Cache {
         let timestamp_ms = match (query, reader.log.manifest) {
             _ if reader.log.is_stale => return Err(Miss::Failed(Rejection::OffsetNotAvailable)),
             (_, None) => return Ok(None),
-            (TimeQuery::AtOrAfterMs(ms), Some(it)) if ms > it.max_timestamp_ms => return Ok(None),
+            (TimeQuery::AtOrAfterMs(ms), Some(summary)) if ms > summary.max_timestamp_ms => {
+                return Ok(None);
+            }
             (TimeQuery::AtOrAfterMs(ms), _) => ms,
             (TimeQuery::Largest, _) => reader.max_timestamp_ms(searches)?.max(0),
         };
@@ -133,8 +140,9 @@ impl<'a, 'c> Reader<'a, 'c> {
         timestamp_ms: i64,
     ) -> Result<Option<Extent>, Miss> {
         let find = |extents: &[Extent], from: Offset| {
-            let later = &extents[extents.partition_point(|it| it.end <= from)..];
-            let is_match = |it: &&Extent| it.end > from && it.max_timestamp_ms >= timestamp_ms;
+            let later = &extents[extents.partition_point(|extent| extent.end <= from)..];
+            let is_match =
+                |extent: &&Extent| extent.end > from && extent.max_timestamp_ms >= timestamp_ms;
             later.iter().find(is_match).copied()
         };
         loop {
@@ -157,8 +165,9 @@ impl<'a, 'c> Reader<'a, 'c> {
     ) -> Result<Option<(Extent, Block)>, Miss> {
         while let Some(segment) = self.next_segment(*from, timestamp_ms)? {
             let blocks = &self.cache.index(self.id, &segment, self.cx)?.blocks;
-            let later = &blocks[blocks.partition_point(|it| it.end <= *from)..];
-            let is_match = |it: &&Block| it.end > *from && it.max_timestamp_ms >= timestamp_ms;
+            let later = &blocks[blocks.partition_point(|block| block.end <= *from)..];
+            let is_match =
+                |block: &&Block| block.end > *from && block.max_timestamp_ms >= timestamp_ms;
             if let Some(block) = later.iter().find(is_match) {
                 return Ok(Some((segment, *block)));
             }
@@ -190,18 +199,18 @@ impl<'a, 'c> Reader<'a, 'c> {
     fn max_timestamp_ms(&mut self, searches: &mut Searches) -> Result<i64, Miss> {
         let start = self.log.start;
         let max_above = |extents: &[Extent]| {
-            let whole = extents.iter().filter(|it| it.base > start);
-            whole.map(|it| it.max_timestamp_ms).max()
+            let whole = extents.iter().filter(|extent| extent.base > start);
+            whole.map(|extent| extent.max_timestamp_ms).max()
         };
         let (pages, segments) = self.extents()?;
         let mut max = max_above(pages).max(max_above(segments));
-        if let Some(page) = pages.iter().find(|it| it.end > start).copied() {
+        if let Some(page) = pages.iter().find(|page| page.end > start).copied() {
             max = max.max(max_above(self.cache.page(self.id, &page, self.cx)?));
         }
         let location = self.block_at(start)?;
         let blocks = &self.cache.index(self.id, &location.0, self.cx)?.blocks;
-        let later = blocks.iter().filter(|it| it.end > location.1.end);
-        max = max.max(later.map(|it| it.max_timestamp_ms).max());
+        let later = blocks.iter().filter(|block| block.end > location.1.end);
+        max = max.max(later.map(|block| block.max_timestamp_ms).max());
         if max < Some(location.1.max_timestamp_ms) {
             let block = self.cache.block(self.id, &location, self.cx)?;
             let query = BlockQuery {

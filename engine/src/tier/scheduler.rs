@@ -20,8 +20,8 @@ use crate::effect::Effect;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::log::{BatchChunks, LogPhase, ReadId};
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog};
+use crate::mutations::{Rule, holds};
 use crate::pacer::Pacer;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica};
 use crate::store::{StoreId, StoreResult};
 use crate::time::Monotonic;
@@ -96,9 +96,13 @@ impl Tier {
     /// Starts the work that has become due. Called once a second.
     pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         let epoch_of = |id: PartitionId| Some(cx.env.image.partition(id)?.leader_epoch);
-        self.led.retain(|id, it| epoch_of(*id) == Some(it.epoch));
+        self.led
+            .retain(|id, state| epoch_of(*id) == Some(state.epoch));
         if core::mem::take(&mut self.is_incomplete) {
-            for replica in partitions.iter().filter(|it| it.store.tiering().is_used()) {
+            for replica in partitions
+                .iter()
+                .filter(|replica| replica.store.tiering().is_used())
+            {
                 let id = replica.partition();
                 if replica.is_ready_leader() && epoch_of(id) == Some(replica.epoch()) {
                     let new = || Leadership::new(replica, cx);
@@ -172,7 +176,7 @@ impl Tier {
 
     /// An obsolete job keeps its slot until its request has completed, which bounds the memory of uploads.
     fn advance_job(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
-        let Some(job) = self.jobs.get_mut(&id).filter(|it| !it.is_waiting()) else {
+        let Some(job) = self.jobs.get_mut(&id).filter(|job| !job.is_waiting()) else {
             return;
         };
         if let Some(name) = job.stored_state.take()
@@ -182,7 +186,8 @@ impl Tier {
             state.topic_state.on_stored(name);
             state.sweeps.keep_state(Some(name));
         }
-        let leader = leader(id, job.epoch, partitions, cx).filter(|it| it.1.version == job.version);
+        let leader =
+            leader(id, job.epoch, partitions, cx).filter(|leader| leader.1.version == job.version);
         let outcome = match leader {
             Some((replica, _)) => {
                 match job.advance(replica, &mut self.cache, &mut self.pacer, cx) {
@@ -194,7 +199,7 @@ impl Tier {
         };
         self.candidates.insert(id);
         let (job, state) = (self.jobs.remove(&id), self.led.get_mut(&id));
-        if let Some((job, state)) = job.zip(state).filter(|it| it.0.epoch == it.1.epoch) {
+        if let Some((job, state)) = job.zip(state).filter(|pair| pair.0.epoch == pair.1.epoch) {
             state.on_job_ended(id, job, outcome, cx);
         }
     }
@@ -210,7 +215,7 @@ impl Tier {
         let jobs = self.jobs.len();
         if self.cache.owns(id) {
             self.cache.on_store(id, result, cx);
-        } else if let Some(job) = self.jobs.values_mut().find(|it| it.awaits_store(id)) {
+        } else if let Some(job) = self.jobs.values_mut().find(|job| job.awaits_store(id)) {
             job.on_store(result, cx);
         } else {
             self.purger.on_store(id, result, cx);
@@ -224,7 +229,7 @@ impl Tier {
     }
 
     pub fn owns_read(&self, id: PartitionId, read: ReadId) -> bool {
-        self.jobs.get(&id).is_some_and(|it| it.awaits_read(read))
+        self.jobs.get(&id).is_some_and(|job| job.awaits_read(read))
     }
 
     pub fn on_read(
@@ -267,9 +272,9 @@ fn leader<'a>(
     cx: &Context,
 ) -> Option<(&'a mut Replica, RemoteLog)> {
     let is_current = cx.env.image.partition(id)?.leader_epoch == epoch && !cx.env.is_stopping;
-    let replica = partitions
-        .get_mut(id)
-        .filter(|it| is_current && it.is_ready_leader() && it.log().phase() == LogPhase::Ready)?;
+    let replica = partitions.get_mut(id).filter(|replica| {
+        is_current && replica.is_ready_leader() && replica.log().phase() == LogPhase::Ready
+    })?;
     Some((replica, cx.env.image.remote_log(id)?))
 }
 
@@ -305,7 +310,7 @@ impl Leadership {
         self.proposal
             .take_if(|(version, ..)| *version != log.version || self.seen.is_stale != log.is_stale);
         if log.version != self.seen.version {
-            let start = |log: &RemoteLog| log.manifest.map_or(log.start, |it| it.start);
+            let start = |log: &RemoteLog| log.manifest.map_or(log.start, |manifest| manifest.start);
             self.sweeps.on_changed(start(log) != start(&self.seen));
         }
         self.seen = *log;
@@ -323,8 +328,11 @@ impl Leadership {
             self.sweeps.search_from(id, Offset::ZERO);
             self.topic_state.schedule_check();
         }
-        let replica = partitions.get_mut(id).filter(|it| it.is_ready_leader());
-        let Some(replica) = replica.filter(|it| it.log().phase() == LogPhase::Ready) else {
+        let replica = partitions
+            .get_mut(id)
+            .filter(|replica| replica.is_ready_leader());
+        let Some(replica) = replica.filter(|replica| replica.log().phase() == LogPhase::Ready)
+        else {
             return;
         };
         let (tiering, local_start) = (replica.store.tiering(), replica.log().start());
@@ -389,15 +397,18 @@ impl Leadership {
         if !tiering.is_enabled || log.end < replica.log().start() {
             return None;
         }
-        let committed = match holds(Rule::CommittedUpload) {
-            true => replica.store.last_stable_offset(),
-            false => replica.log().durable_end(),
+        let committed = if holds(Rule::CommittedUpload) {
+            replica.store.last_stable_offset()
+        } else {
+            replica.log().durable_end()
         };
         let trims = retention(replica, log.end, cx).is_due(log);
         // An upload also applies retention, unless it keeps failing.
         let uploads = tiering.copies && !(trims && self.failures % 2 == 1);
         let closed = replica.store.closed_segment(log.end, cx);
-        if let Some((end, last_append_ms)) = closed.filter(|it| uploads && it.0 <= committed) {
+        if let Some((end, last_append_ms)) =
+            closed.filter(|segment| uploads && segment.0 <= committed)
+        {
             return Some(Stage::Upload(Box::new(Upload::new(Extent {
                 base: log.end,
                 end,
@@ -458,7 +469,11 @@ impl Leadership {
     }
 
     fn repeat_proposal(&mut self, id: PartitionId, cx: &mut Context) {
-        if let Some((version, next, due)) = self.proposal.as_mut().filter(|it| it.2 <= cx.now) {
+        if let Some((version, next, due)) = self
+            .proposal
+            .as_mut()
+            .filter(|proposal| proposal.2 <= cx.now)
+        {
             *due = cx.now.plus_ms(PROPOSAL_RETRY_MS);
             cx.emit(Effect::Propose(MetadataRecord::RemoteLogChanged {
                 partition: id,

@@ -8,7 +8,7 @@ use super::cache::Miss;
 use super::format::{Kind, ObjectName};
 use super::reads::Reader;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::store::{PATHS_MAX, StoreRequest};
 
 /// The listings that are due. Each job performs one request.
@@ -100,11 +100,12 @@ impl Sweeps {
         epoch: LeaderEpoch,
     ) -> Result<(Vec<String>, u64), Miss> {
         // The start of the manifest, not of the log, keeps the manifest complete for a restore.
-        let start = (reader.log.manifest).map_or(reader.log.start, |it| it.start);
+        let start = (reader.log.manifest).map_or(reader.log.start, |manifest| manifest.start);
         let (mut garbage, mut orphans) = (Vec::new(), 0);
         for path in listed {
             let name = ObjectName::parse(path);
-            let Some(name) = name.filter(|it| it.epoch <= epoch || !holds(Rule::LaterEpochKept))
+            let Some(name) =
+                name.filter(|name| name.epoch <= epoch || !holds(Rule::LaterEpochKept))
             else {
                 continue;
             };
@@ -115,13 +116,17 @@ impl Sweeps {
                 _ if name.end <= start.0 => false,
                 Kind::Page => {
                     let mut pages = reader.extents()?.0.iter();
-                    if pages.any(|it| it.name(Kind::Page) == name) {
+                    if pages.any(|page| page.name(Kind::Page) == name) {
                         continue;
                     }
                     true
                 }
                 _ => match reader.next_segment(Offset(name.end - 1), i64::MIN)? {
-                    Some(it) if (it.epoch, it.attempt) == (name.epoch, name.attempt) => continue,
+                    Some(current)
+                        if (current.epoch, current.attempt) == (name.epoch, name.attempt) =>
+                    {
+                        continue;
+                    }
                     _ => true,
                 },
             };

@@ -79,7 +79,7 @@ impl Upload {
             }
             block.max_timestamp_ms = block.max_timestamp_ms.max(header.max_timestamp_ms);
             if header.attributes.is_transactional()
-                && batch_producer(&header).is_some_and(|it| is_aborted(it.id, first))
+                && batch_producer(&header).is_some_and(|producer| is_aborted(producer.id, first))
             {
                 aborted.get_or_insert_default().insert(index);
             }
@@ -89,14 +89,16 @@ impl Upload {
         }
         let bytes: usize = chunks.iter().map(Bytes::len).sum();
         block.bytes = bytes as u32;
-        block.crc = (chunks.iter()).fold(0, |crc, it| crc32c::crc32c_append(crc, it));
+        block.crc = (chunks.iter()).fold(0, |crc, chunk| crc32c::crc32c_append(crc, chunk));
         self.segment.bytes += bytes as u64;
         self.segment.max_timestamp_ms = self.segment.max_timestamp_ms.max(block.max_timestamp_ms);
         self.next = block.end;
         self.part.extend(chunks);
         self.part_bytes += bytes;
         self.index.blocks.push(block);
-        self.index.aborted.extend(aborted.map(|it| (block.end, it)));
+        self.index
+            .aborted
+            .extend(aborted.map(|batches| (block.end, batches)));
         Some(bytes)
     }
 
@@ -106,7 +108,7 @@ impl Upload {
             return None;
         }
         let blocks = self.index.blocks.iter_mut().rev();
-        for block in blocks.take_while(|it| it.part_base == self.part_base) {
+        for block in blocks.take_while(|block| block.part_base == self.part_base) {
             block.part_end = self.next;
         }
         (self.part_base, self.part_bytes) = (self.next, 0);
@@ -116,7 +118,7 @@ impl Upload {
 
     /// The leader epoch of the last batch so far.
     pub fn end_epoch(&self) -> Option<LeaderEpoch> {
-        self.index.epochs.last().map(|it| it.0)
+        self.index.epochs.last().map(|epoch_start| epoch_start.0)
     }
 
     /// Returns the complete segment and its remaining objects. `producers` is the snapshot at its end.

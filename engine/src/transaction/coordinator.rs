@@ -20,7 +20,7 @@ use super::{
 };
 use crate::group::NAME_BYTES_MAX;
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{GroupAction, GroupRequest, Request, RequestId, RequestResult, Response};
 use crate::state_log::{StateContext, StateEffect, StateMachine};
@@ -121,9 +121,10 @@ impl Coordinator {
             (TransactionAction::Describe | TransactionAction::List(_), _) => false,
             (_, Err(error)) => !error.is_retriable() && holds(Rule::FatalErrorConfirmed),
             (TransactionAction::Verify(_, participant), _) => participant.group.is_some(),
-            (TransactionAction::Add(add), _) => {
-                add.participants.iter().any(|it| it.group.is_some())
-            }
+            (TransactionAction::Add(add), _) => add
+                .participants
+                .iter()
+                .any(|participant| participant.group.is_some()),
             _ => true,
         };
         if needs_confirmation {
@@ -141,7 +142,7 @@ impl Coordinator {
             None => (first_epoch(init.unused_id), TransactionSerial::ZERO),
             Some(old) => {
                 let is_previous = init.current.is_some() && init.current == old.previous;
-                if init.current.is_some_and(|it| it != old.producer) && !is_previous {
+                if init.current.is_some_and(|current| current != old.producer) && !is_previous {
                     return Err(Rejection::ProducerFenced);
                 }
                 match old.state {
@@ -198,9 +199,10 @@ impl Coordinator {
         if transaction.producer.id != producer.id {
             return Err(Rejection::InvalidProducerIdMapping);
         }
-        match transaction.producer.epoch == producer.epoch || !holds(Rule::ZombieFenced) {
-            true => Ok(transaction),
-            false => Err(Rejection::ProducerFenced),
+        if transaction.producer.epoch == producer.epoch || !holds(Rule::ZombieFenced) {
+            Ok(transaction)
+        } else {
+            Err(Rejection::ProducerFenced)
         }
     }
 
@@ -212,20 +214,20 @@ impl Coordinator {
         let new = BTreeSet::from_iter(
             add.participants
                 .iter()
-                .filter(|it| !old.participants.contains(it)),
+                .filter(|participant| !old.participants.contains(participant)),
         );
         let new = Vec::from_iter(new.into_iter().cloned());
         if new
             .iter()
-            .filter_map(|it| it.group.as_ref())
-            .any(|it| !(1..=NAME_BYTES_MAX).contains(&it.len()))
+            .filter_map(|participant| participant.group.as_ref())
+            .any(|group| !(1..=NAME_BYTES_MAX).contains(&group.len()))
         {
             return Err(Rejection::InvalidGroupId);
         }
         // Such a participant would later count as deleted, although this core's metadata may only be behind.
         if new
             .iter()
-            .any(|it| cx.image.partition(it.partition).is_none())
+            .any(|participant| cx.image.partition(participant.partition).is_none())
         {
             return Err(Rejection::UnknownTopicOrPartition);
         }
@@ -263,9 +265,10 @@ impl Coordinator {
 
     fn verify(&self, key: &Key, producer: Producer, participant: &Participant) -> Handled {
         let transaction = self.current(key, producer)?;
-        match transaction.state == Ongoing && transaction.participants.contains(participant) {
-            true => Ok(Some(TransactionResponse::Added(transaction.serial))),
-            false => Err(Rejection::InvalidTxnState),
+        if transaction.state == Ongoing && transaction.participants.contains(participant) {
+            Ok(Some(TransactionResponse::Added(transaction.serial)))
+        } else {
+            Err(Rejection::InvalidTxnState)
         }
     }
 
@@ -276,7 +279,7 @@ impl Coordinator {
         if let Some(old) = self
             .journal
             .get(key)
-            .filter(|it| it.previous == Some(end.producer))
+            .filter(|transaction| transaction.previous == Some(end.producer))
             && let Prepare(outcome) | Complete(outcome) = old.state
             && (is_v2 || outcome == Outcome::Commit)
         {
@@ -359,7 +362,7 @@ impl Coordinator {
         if let Some(transaction) = self
             .journal
             .get(key)
-            .filter(|it| matches!(it.state, Prepare(_)))
+            .filter(|transaction| matches!(transaction.state, Prepare(_)))
         {
             let unsent = transaction.participants.iter().cloned().collect();
             self.endings.insert(
@@ -436,13 +439,13 @@ impl Coordinator {
             .take_while(|(key, _)| key.0 == after.0);
         TransactionResponse::Described(
             own.take(LISTED_MAX)
-                .map(|(key, it)| description(key, it))
+                .map(|(key, transaction)| description(key, transaction))
                 .collect(),
         )
     }
 
     fn wake(&mut self, at: Monotonic) {
-        self.wake_at = Some(self.wake_at.map_or(at, |it| it.min(at)));
+        self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
     }
 
     /// Visits the next ids, to remove the expired ones and to write the others again if the log has grown.
@@ -463,7 +466,7 @@ impl Coordinator {
             last = Some(key);
         }
         self.cursor = last
-            .filter(|it| self.journal.after(Some(it)).next().is_some())
+            .filter(|key| self.journal.after(Some(key)).next().is_some())
             .cloned();
         for (key, transaction) in changes {
             self.write(&key, transaction);
@@ -552,11 +555,16 @@ impl StateMachine for Coordinator {
     fn tick(&mut self, cx: &mut StateContext) {
         let (mut retried, mut next, now) = (Vec::new(), None, cx.now.monotonic);
         for (key, ending) in &mut self.endings {
-            for (id, ..) in ending.held.extract_if(.., |it| it.2 <= now) {
+            for (id, ..) in ending.held.extract_if(.., |request| request.2 <= now) {
                 self.held -= 1;
                 cx.reply(id, Err(Rejection::ConcurrentTransactions));
             }
-            next = ending.held.iter().map(|it| it.2).chain(next).min();
+            next = ending
+                .held
+                .iter()
+                .map(|request| request.2)
+                .chain(next)
+                .min();
             if !ending.rejected.is_empty() {
                 // Markers are sent from the back, so these cannot starve the others.
                 ending.unsent.splice(..0, ending.rejected.drain(..));
@@ -571,8 +579,8 @@ impl StateMachine for Coordinator {
         let overdue = self
             .deadlines
             .iter()
-            .filter(|it| *it.1 <= cx.now.monotonic && holds(Rule::TransactionTimesOut));
-        for key in Vec::from_iter(overdue.map(|it| it.0.clone())) {
+            .filter(|deadline| *deadline.1 <= cx.now.monotonic && holds(Rule::TransactionTimesOut));
+        for key in Vec::from_iter(overdue.map(|deadline| deadline.0.clone())) {
             let producer = self
                 .journal
                 .get(&key)
@@ -596,8 +604,8 @@ impl StateMachine for Coordinator {
     fn close(&mut self) -> Vec<RequestId> {
         self.endings
             .values()
-            .flat_map(|it| &it.held)
-            .map(|it| it.0)
+            .flat_map(|ending| &ending.held)
+            .map(|request| request.0)
             .collect()
     }
 
@@ -631,9 +639,10 @@ fn next_epoch(producer: Producer) -> Producer {
 }
 
 fn successor(producer: Producer, unused_id: Option<ProducerId>) -> Result<Producer, Rejection> {
-    match needs_unused_id(producer) {
-        true => unused_id.map(first_epoch).ok_or(Rejection::InvalidRequest),
-        false => Ok(next_epoch(producer)),
+    if needs_unused_id(producer) {
+        unused_id.map(first_epoch).ok_or(Rejection::InvalidRequest)
+    } else {
+        Ok(next_epoch(producer))
     }
 }
 

@@ -160,8 +160,14 @@ impl Journal {
     }
 
     fn apply(&mut self, entry: Entry) {
-        let size = |key: &Key, it: &Transaction| {
-            ID_BYTES + key.1.len() + it.participants.iter().map(participant_bytes).sum::<usize>()
+        let size = |key: &Key, transaction: &Transaction| {
+            ID_BYTES
+                + key.1.len()
+                + transaction
+                    .participants
+                    .iter()
+                    .map(participant_bytes)
+                    .sum::<usize>()
         };
         match entry {
             Entry::Replace(key, new) => {

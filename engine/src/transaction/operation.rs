@@ -10,25 +10,6 @@ use crate::ids::{Offset, PartitionId, Producer, ProducerId, TenantId, Transactio
 use crate::operation::PartitionOperation;
 use crate::request::{Commit, Request, Response};
 
-/// Which records a read returns (Kafka's `isolation.level`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub enum Isolation {
-    /// All records below the high watermark, including those of open and aborted transactions.
-    #[default]
-    #[n(0)]
-    ReadUncommitted,
-    /// The records below the last stable offset, except those of aborted transactions.
-    #[n(1)]
-    ReadCommitted,
-}
-
-impl Isolation {
-    /// Whether this is [`Self::ReadUncommitted`], which is not encoded.
-    pub fn is_uncommitted(&self) -> bool {
-        *self == Self::ReadUncommitted
-    }
-}
-
 /// The two forms of Kafka's transaction protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Protocol {
@@ -264,12 +245,12 @@ pub trait TransactionOperation {
 }
 
 macro_rules! transaction_operations {
-    ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
+    ($($name:ty => $response:ty, |$operation:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
         impl TransactionOperation for $name {
             type Response = $response;
 
             fn into_action(self) -> TransactionAction {
-                let $it = self;
+                let $operation = self;
                 $action
             }
 
@@ -284,15 +265,15 @@ macro_rules! transaction_operations {
 }
 
 transaction_operations! {
-    InitProducer => Producer, |it| TransactionAction::Init(it),
+    InitProducer => Producer, |init| TransactionAction::Init(init),
         TransactionResponse::Producer(producer) => Some(producer);
-    AddParticipants => (), |it| TransactionAction::Add(it),
+    AddParticipants => (), |add| TransactionAction::Add(add),
         TransactionResponse::Added(_) => Some(());
-    EndTransaction => Producer, |it| TransactionAction::End(it),
+    EndTransaction => Producer, |end| TransactionAction::End(end),
         TransactionResponse::Producer(producer) => Some(producer);
     DescribeTransaction => TransactionDescription, |_| TransactionAction::Describe,
         TransactionResponse::Described(mut ids) => ids.pop();
-    ListTransactions => Vec<TransactionDescription>, |it| TransactionAction::List(it),
+    ListTransactions => Vec<TransactionDescription>, |list| TransactionAction::List(list),
         TransactionResponse::Described(ids) => Some(ids);
 }
 

@@ -17,7 +17,7 @@ use minicbor::{Decode, Encode};
 use super::{ABORTED_MAX, OpenTransaction, has_transactional_records};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::producer::batch_producer;
 
 /// Maximum number of uncommitted markers.
@@ -113,9 +113,10 @@ impl TransactionTable {
     pub fn record(&mut self, header: &BatchHeader, batch: &[u8], offset: Offset) {
         if has_transactional_records(header) {
             if let Some(Producer { id, epoch }) = batch_producer(header) {
-                let first = match holds(Rule::TransactionStartsAtWrite) {
-                    true => offset,
-                    false => self.markers.get(&id).map_or(offset, |it| it.offset),
+                let first = if holds(Rule::TransactionStartsAtWrite) {
+                    offset
+                } else {
+                    self.markers.get(&id).map_or(offset, |marker| marker.offset)
                 };
                 let open = self.open.entry(id).or_insert(Open { epoch, first });
                 self.starts.insert(open.first);
@@ -132,7 +133,7 @@ impl TransactionTable {
             self.open.remove(&producer),
             self.markers.get(&producer).copied(),
         );
-        let follows_abort = previous.is_some_and(|it| it.follows_abort);
+        let follows_abort = previous.is_some_and(|previous| previous.follows_abort);
         if let Some(Open { mut first, .. }) = open {
             self.starts.remove(&first);
             if !marker.is_commit && holds(Rule::AbortIndexed) {
@@ -152,12 +153,12 @@ impl TransactionTable {
             serial: marker
                 .serial
                 .map(TransactionSerial)
-                .max(previous.and_then(|it| it.serial)),
+                .max(previous.and_then(|previous| previous.serial)),
             follows_abort: !marker.is_commit && (open.is_some() || follows_abort),
         };
         self.markers.insert(producer, last);
         if self.markers.len() > 2 * PRODUCERS_PER_PARTITION_MAX {
-            let mut offsets = Vec::from_iter(self.markers.values().map(|it| it.offset));
+            let mut offsets = Vec::from_iter(self.markers.values().map(|marker| marker.offset));
             let keep_from = *offsets
                 .select_nth_unstable(PRODUCERS_PER_PARTITION_MAX / 2)
                 .1;
@@ -179,18 +180,18 @@ impl TransactionTable {
     pub(crate) fn settle(&mut self, high_watermark: Offset) {
         while self
             .unsettled
-            .pop_front_if(|it| it.offset < high_watermark)
+            .pop_front_if(|marker| marker.offset < high_watermark)
             .is_some()
         {}
     }
 
     /// Reverts the batches at and above `end`.
     pub(crate) fn truncate(&mut self, end: Offset) {
-        while let Some(marker) = self.unsettled.pop_back_if(|it| it.offset >= end) {
+        while let Some(marker) = self.unsettled.pop_back_if(|marker| marker.offset >= end) {
             let producer = marker.producer;
             self.markers.remove(&producer);
             self.markers
-                .extend(marker.previous.map(|it| (producer, it)));
+                .extend(marker.previous.map(|previous| (producer, previous)));
             self.open.remove(&producer);
             let Some(open) = marker.open.filter(|_| holds(Rule::TransactionReopened)) else {
                 continue;
@@ -201,7 +202,9 @@ impl TransactionTable {
             if let Some((_, first)) = range
                 && first < open.first
             {
-                let previous_end = marker.previous.map_or(open.first, |it| it.offset);
+                let previous_end = marker
+                    .previous
+                    .map_or(open.first, |previous| previous.offset);
                 self.aborted.insert((producer, previous_end), first);
             }
         }
@@ -217,7 +220,11 @@ impl TransactionTable {
 
     /// Rebuilds the state that is not encoded.
     pub(crate) fn reindex(&mut self) {
-        self.starts = self.open.values().map(|it| it.first).collect();
+        self.starts = self
+            .open
+            .values()
+            .map(|transaction| transaction.first)
+            .collect();
         self.pruned_to = Offset::ZERO;
     }
 
@@ -240,8 +247,8 @@ impl TransactionTable {
             .unsettled
             .iter()
             .rev()
-            .take_while(|it| it.offset >= high_watermark);
-        let ending = uncommitted.filter_map(|it| Some(it.open?.first));
+            .take_while(|marker| marker.offset >= high_watermark);
+        let ending = uncommitted.filter_map(|marker| Some(marker.open?.first));
         let ending = ending.filter(|_| holds(Rule::MarkerCommitted));
         let open = self
             .starts
@@ -269,7 +276,7 @@ impl TransactionTable {
             .aborted
             .iter()
             .map(|(&(producer, end), &first)| (producer, first..end));
-        ranges.filter(move |(_, it)| it.start < offsets.end && it.end > offsets.start)
+        ranges.filter(move |(_, range)| range.start < offsets.end && range.end > offsets.start)
     }
 
     /// Drops the aborted ranges that end below `offset`. The caller guarantees that their records cannot be read.
@@ -295,7 +302,7 @@ impl TransactionTable {
     pub fn is_last_marker(&self, producer: ProducerId, offset: Offset) -> bool {
         self.markers
             .get(&producer)
-            .is_some_and(|it| it.offset == offset)
+            .is_some_and(|marker| marker.offset == offset)
     }
 
     /// If the log has a marker of this or a later transaction, the offset of the producer's last marker.
@@ -342,7 +349,7 @@ mod tests {
     use corelog_batch::{BatchBuilder, BatchOptions};
 
     use super::*;
-    use crate::log::tests::rng::Rng;
+    use crate::tests::rng::Rng;
 
     /// A producer and, for a marker, whether it commits.
     type Step = (u64, Option<bool>);
@@ -401,16 +408,17 @@ mod tests {
                     }
                 }
                 let mut stable = committed;
-                for (offset, &(id, _)) in log.iter().enumerate().filter(|it| it.1.1.is_none()) {
-                    let end =
-                        (offset..log.len()).find(|it| log[*it].0 == id && log[*it].1.is_some());
-                    let is_aborted = end.is_some_and(|it| log[it].1 == Some(false));
+                for (offset, &(id, _)) in log.iter().enumerate().filter(|entry| entry.1.1.is_none())
+                {
+                    let end = (offset..log.len())
+                        .find(|index| log[*index].0 == id && log[*index].1.is_some());
+                    let is_aborted = end.is_some_and(|end| log[end].1 == Some(false));
                     assert_eq!(
                         table.is_aborted(ProducerId(id), Offset(offset as u64)),
                         is_aborted,
                         "{log:?}"
                     );
-                    if end.is_none_or(|it| it >= committed) {
+                    if end.is_none_or(|end| end >= committed) {
                         stable = stable.min(offset);
                     }
                 }
@@ -420,9 +428,11 @@ mod tests {
                     "{log:?}"
                 );
                 for id in 0..2 {
-                    let last = log.iter().rposition(|it| it.0 == id && it.1.is_some());
+                    let last = log
+                        .iter()
+                        .rposition(|entry| entry.0 == id && entry.1.is_some());
                     let found = table.marker_of(ProducerId(id), TransactionSerial::ZERO);
-                    assert_eq!(found, last.map(|it| Offset(it as u64)), "{log:?}");
+                    assert_eq!(found, last.map(|index| Offset(index as u64)), "{log:?}");
                 }
             }
         }

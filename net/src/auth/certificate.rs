@@ -27,7 +27,11 @@ impl ClientCertificate {
         let certificate = Certificate::from_der(der).map_err(|_| AuthError::InvalidCertificate)?;
         let fields = certificate.tbs_certificate();
         let subject = fields.subject();
-        let is_unique = subject.iter().filter(|it| it.oid == COMMON_NAME).count() == 1;
+        let is_unique = subject
+            .iter()
+            .filter(|attribute| attribute.oid == COMMON_NAME)
+            .count()
+            == 1;
         let name = subject.common_name().ok().flatten().filter(|_| is_unique);
         let expires_s = fields.validity().not_after.to_unix_duration().as_secs();
         Ok(Self {

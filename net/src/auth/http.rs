@@ -55,12 +55,13 @@ pub fn check_origin(
         }
         (None, None) => true,
     };
-    match is_same_origin {
-        true => Ok(()),
-        false => Err(forbidden(
+    if is_same_origin {
+        Ok(())
+    } else {
+        Err(forbidden(
             "cross_origin_request",
             "requests from web pages of another origin are not allowed",
-        )),
+        ))
     }
 }
 
@@ -79,7 +80,7 @@ pub fn check_host(host: &[u8], allowed: &[String]) -> Result<(), Problem> {
     if !name.contains('.')
         || name.parse::<IpAddr>().is_ok()
         || name.ends_with(".localhost")
-        || allowed.iter().any(|it| it.eq_ignore_ascii_case(name))
+        || allowed.iter().any(|host| host.eq_ignore_ascii_case(name))
     {
         return Ok(());
     }

@@ -103,10 +103,11 @@ pub(super) fn split_gs2_header(message: &str) -> Result<(Option<String>, &str), 
 /// Decodes a `saslname`, in which `=2C` stands for a comma and `=3D` for an equals sign.
 pub(super) fn unescape(name: &str) -> Result<String, AuthError> {
     let is_escape = |text: &str| text.starts_with("2C") || text.starts_with("3D");
-    match name.split('=').skip(1).all(is_escape) {
-        true => Ok(name.replace("=2C", ",").replace("=3D", "=")),
-        false => Err(AuthError::Malformed(
+    if name.split('=').skip(1).all(is_escape) {
+        Ok(name.replace("=2C", ",").replace("=3D", "="))
+    } else {
+        Err(AuthError::Malformed(
             "the user name has an invalid escape sequence",
-        )),
+        ))
     }
 }

@@ -67,7 +67,7 @@ fn scram_unescapes_names_and_rejects_unsupported_features() {
     let user = |message: &str| {
         ClientFirst::parse(message.as_bytes())
             .ok()
-            .map(|it| it.user)
+            .map(|client_first| client_first.user)
     };
     assert_eq!(
         user("y,a=a=3D2C=2C,n=a=3D2C=2C,r=1,ext=1").unwrap(),
@@ -123,7 +123,11 @@ fn tokens_of_every_algorithm_need_their_signature_and_validity_period() {
     let document: Value = serde_json::from_slice(document).unwrap();
     for token in document["tokens"].as_array().unwrap() {
         let token = token.as_str().unwrap();
-        let user = |token: &str, now_ms| validator.validate(token, Wall(now_ms)).map(|it| it.user);
+        let user = |token: &str, now_ms| {
+            validator
+                .validate(token, Wall(now_ms))
+                .map(|token| token.user)
+        };
         assert_eq!(user(token, 199_999).unwrap(), "alice");
         assert_eq!(user(token, 200_000), Err(AuthError::Expired));
         assert!(user(token, 60_000).is_err());

@@ -50,7 +50,7 @@ impl SigningKey {
                 jwk.common.public_key_use,
                 None | Some(PublicKeyUse::Signature)
             )
-            && operations.is_none_or(|it| it.contains(&KeyOperations::Verify));
+            && operations.is_none_or(|operations| operations.contains(&KeyOperations::Verify));
         is_usable.then(|| Arc::new(Self { jwk, key }))
     }
 
@@ -60,7 +60,7 @@ impl SigningKey {
             && self.key.family().algorithms().contains(&header.alg)
             && common
                 .key_algorithm
-                .is_none_or(|it| it == header.alg.into())
+                .is_none_or(|algorithm| algorithm == header.alg.into())
     }
 }
 
@@ -111,7 +111,7 @@ impl TokenValidator {
     pub fn contains(&self, key: &SigningKey) -> bool {
         self.keys
             .iter()
-            .any(|it| it.jwk.algorithm == key.jwk.algorithm)
+            .any(|existing| existing.jwk.algorithm == key.jwk.algorithm)
     }
 
     /// Validates a token. This can take a millisecond, so it must not run on a core.

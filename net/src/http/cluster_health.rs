@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::catalog::qualified_name;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::metadata::{Image, Setting, Topic, VoterSet};
+use corelog_engine::metadata::{Image, Setting, Topic, VoterSet, qualified_name};
 use serde::Serialize;
 
 use super::HttpResponse;

@@ -273,11 +273,11 @@ impl DeadLetterView {
         } = entry.dead_letter;
         let message_id = message.id().map(str::to_owned);
         let last = message.history.last_failure();
-        let history = message.history.failures.iter().map(|it| AttemptView {
-            attempt: it.attempt,
-            failed_ms: it.at_ms,
-            error_class: it.class.into(),
-            error: it.error.clone(),
+        let history = message.history.failures.iter().map(|failure| AttemptView {
+            attempt: failure.attempt,
+            failed_ms: failure.at_ms,
+            error_class: failure.class.into(),
+            error: failure.error.clone(),
         });
         Self {
             message: Message {
@@ -294,9 +294,13 @@ impl DeadLetterView {
             },
             attempts: message.history.attempts,
             first_seen_ms: message.history.first_seen_ms,
-            failed_ms: last.map_or(0, |it| it.at_ms),
-            error_class: last.map_or(ErrorClass::Permanent, |it| it.class).into(),
-            error: last.map(|it| it.error.clone()).unwrap_or_default(),
+            failed_ms: last.map_or(0, |failure| failure.at_ms),
+            error_class: last
+                .map_or(ErrorClass::Permanent, |failure| failure.class)
+                .into(),
+            error: last
+                .map(|failure| failure.error.clone())
+                .unwrap_or_default(),
             history: history.collect(),
             redrives: message.history.redrives,
             redriven: entry.is_redriven,
@@ -315,7 +319,7 @@ pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse 
         dead_letters: page
             .entries
             .into_iter()
-            .map(|it| DeadLetterView::new(topic, it))
+            .map(|entry| DeadLetterView::new(topic, entry))
             .collect(),
         next_page_token: page
             .next

@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 use corelog_engine::ids::{Generation, Offset, PartitionIndex};
 use corelog_engine::limits::{FETCH_WAIT_MS_MAX, TOPIC_NAME_BYTES_MAX};
+use corelog_engine::metadata::Isolation;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
 use corelog_engine::share::WorkerId;
-use corelog_engine::transaction::Isolation;
 use serde::{Deserialize, Serialize};
 
 use super::body::json_enum;

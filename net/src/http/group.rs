@@ -366,7 +366,7 @@ impl PartitionLag {
     /// The number of unfinished records, including parked ones.
     pub fn records(&self, stats: &LogStats) -> u64 {
         match &self.share {
-            Some(it) => it
+            Some(share) => share
                 .unfinished
                 .saturating_add(stats.records_from(self.unread_from())),
             None => stats.records_from(self.unread_from()),
@@ -376,7 +376,7 @@ impl PartitionLag {
     /// Their estimated size.
     pub fn bytes(&self, stats: &LogStats) -> u64 {
         match &self.share {
-            Some(it) => it
+            Some(share) => share
                 .unfinished_bytes
                 .saturating_add(stats.bytes_from(self.unread_from())),
             None => stats.bytes_from(self.unread_from()),
@@ -479,7 +479,10 @@ struct LagMetrics {
 impl LagMetrics {
     fn new(lag: &PartitionLag, stats: &LogStats, now_ms: u64) -> Self {
         let records = lag.records(stats);
-        let parked_ms = lag.share.as_ref().and_then(|it| it.oldest_timestamp_ms);
+        let parked_ms = lag
+            .share
+            .as_ref()
+            .and_then(|share| share.oldest_timestamp_ms);
         let age_ms = parked_ms
             .into_iter()
             .chain(stats.oldest_unread_ms)

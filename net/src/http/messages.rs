@@ -322,7 +322,7 @@ impl MessageReader {
             };
             let selection = self.selection.as_ref();
             if offset < batch.start_offset
-                || selection.is_some_and(|it| LeasedRange::find(it, offset).is_none())
+                || selection.is_some_and(|ranges| LeasedRange::find(ranges, offset).is_none())
             {
                 continue;
             }

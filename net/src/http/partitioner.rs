@@ -1,7 +1,8 @@
 //! The partitioner in the description of a topic.
 
 use corelog_batch::KeyHash;
-use corelog_engine::metadata::placement::{KeyHashes, PartitionerConflict, RecentConflict};
+use corelog_engine::metadata::placement::RecentConflict;
+use corelog_engine::partitioner::{KeyHashes, PartitionerConflict};
 use serde::Serialize;
 
 /// Present if the topic checks keys with the hashes of Kafka clients.

@@ -115,27 +115,27 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
         entries
             .iter()
             .take(size)
-            .map(|(_, it)| it.key.as_ref().map(|key| Bytes::copy_from_slice(key))),
+            .map(|(_, paused)| paused.key.as_ref().map(|key| Bytes::copy_from_slice(key))),
     );
-    let paused = entries.iter().zip(&keys).map(|((partition, it), key)| {
+    let paused = entries.iter().zip(&keys).map(|((partition, paused), key)| {
         let (message_key, message_key_base64) = encode_bytes(key.as_deref(), false);
         PausedKeyView {
             partition: partition.get(),
-            offset: it.offset.get(),
+            offset: paused.offset.get(),
             message_key,
             message_key_base64,
-            since_ms: it.since_ms,
-            attempts: it.attempts,
-            error_class: (it.attempts > 0).then(|| it.error_class.name()),
-            error: &it.error,
-            waiting: it.waiting,
-            retry_at_ms: it.retry_at_ms,
-            waits_for: it.waits_for.map(SourcePositionView::new),
+            since_ms: paused.since_ms,
+            attempts: paused.attempts,
+            error_class: (paused.attempts > 0).then(|| paused.error_class.name()),
+            error: &paused.error,
+            waiting: paused.waiting,
+            retry_at_ms: paused.retry_at_ms,
+            waits_for: paused.waits_for.map(SourcePositionView::new),
         }
     });
     let next_page_token = entries
         .get(size)
-        .map(|(partition, it)| format!("{partition}:{}", it.offset));
+        .map(|(partition, paused)| format!("{partition}:{}", paused.offset));
     HttpResponse::json(
         200,
         &PausedKeyList {

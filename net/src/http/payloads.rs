@@ -12,8 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf, BufMut};
 use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef, hex, parse_hex};
 use corelog_engine::ids::TenantId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use ring::{digest, hmac};
 use serde::{Deserialize, Serialize};
 

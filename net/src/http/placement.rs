@@ -1,10 +1,9 @@
 //! `GET /v1/cluster/partitions`: the broker and core of every replica. It reads only metadata, so
 //! unlike the description of a topic, it does not wait for unavailable partitions.
 
-use corelog_engine::catalog::qualified_name;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::{Image, Topic};
+use corelog_engine::metadata::{Image, Topic, qualified_name};
 use serde::Serialize;
 
 use super::{HttpResponse, Page};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::{Rejection, Retry};
+use corelog_engine::rejection::{DetailedRejection, Rejection, Retry};
 use serde::{Serialize, Serializer};
 
 use super::limits::DETAIL_BYTES_MAX;

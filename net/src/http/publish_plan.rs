@@ -134,10 +134,11 @@ impl PublishPlan {
         body: &PublishBody<'_>,
         context: &PublishContext,
     ) -> Result<(), Problem> {
-        let indexes = BTreeSet::from_iter(rejected.iter().flat_map(|it| &it.messages).copied());
+        let indexes =
+            BTreeSet::from_iter(rejected.iter().flat_map(|batch| &batch.messages).copied());
         let messages = (0..)
             .zip(&body.messages)
-            .filter(|it| indexes.contains(&it.0));
+            .filter(|message| indexes.contains(&message.0));
         let messages = messages.map(|(index, message)| (index, (message, 0, context)));
         let plan = plan_indexed(messages, body.producer()?)?;
         self.batches.extend(plan.batches);

@@ -1,7 +1,8 @@
 //! The response to a publish request, with one result per message.
 
+use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Durability, Published};
+use corelog_engine::request::Published;
 use serde::Serialize;
 
 #[cfg(test)]

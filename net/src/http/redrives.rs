@@ -112,14 +112,18 @@ pub struct RedriveDescription {
 impl RedriveDescription {
     /// The effective state. The metadata records a completion only when its capacity is needed.
     pub fn state(&self) -> RedriveState {
-        let is_complete =
-            |it: &Option<RedriveProgress>| it.as_ref().is_some_and(|it| it.is_complete);
-        match !self.redrive.state.is_final()
+        let is_complete = |partition: &Option<RedriveProgress>| {
+            partition
+                .as_ref()
+                .is_some_and(|progress| progress.is_complete)
+        };
+        if !self.redrive.state.is_final()
             && !self.partitions.is_empty()
             && self.partitions.iter().all(is_complete)
         {
-            true => RedriveState::Completed,
-            false => self.redrive.state,
+            RedriveState::Completed
+        } else {
+            self.redrive.state
         }
     }
 }
@@ -254,17 +258,17 @@ impl ProgressView {
             |count: fn(&RedriveProgress) -> u64| known().map(count).fold(0, u64::saturating_add);
         // Several retry logs read the same partition of the dead-letter topic.
         let mut expired = BTreeMap::new();
-        for (partition, &count) in known().flat_map(|it| &it.expired) {
+        for (partition, &count) in known().flat_map(|progress| &progress.expired) {
             let largest = expired.entry(partition).or_insert(count);
             *largest = count.max(*largest);
         }
         Self {
-            redriven: total(|it| it.redriven),
-            ignored: total(|it| it.ignored),
-            deferred: total(|it| it.deferred),
+            redriven: total(|progress| progress.redriven),
+            ignored: total(|progress| progress.ignored),
+            deferred: total(|progress| progress.deferred),
             expired: expired.into_values().fold(0, u64::saturating_add),
             partitions: partitions.len(),
-            partitions_completed: known().filter(|it| it.is_complete).count(),
+            partitions_completed: known().filter(|progress| progress.is_complete).count(),
             partitions_unavailable: partitions.len() - known().count(),
         }
     }
@@ -278,7 +282,7 @@ impl RedriveView {
             state: description.state().into(),
             group: group.to_owned(),
             topic: description.topic,
-            shadow_group: Some(description.receiving_group).filter(|it| it != group),
+            shadow_group: Some(description.receiving_group).filter(|receiver| receiver != group),
             rate_per_s: redrive.rate_per_s,
             created_ms: redrive.created_ms,
             filter: FilterView::new(&redrive.filter),
@@ -304,7 +308,7 @@ pub fn redrive_response(status: u16, group: &str, description: RedriveDescriptio
 pub fn redrives_response(group: &str, descriptions: Vec<RedriveDescription>) -> HttpResponse {
     let redrives = descriptions
         .into_iter()
-        .map(|it| RedriveView::new(group, it))
+        .map(|description| RedriveView::new(group, description))
         .collect();
     HttpResponse::json(200, &RedriveList { redrives })
 }

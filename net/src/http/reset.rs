@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{FoundOffset, OffsetQuery, PartitionDescription};
-use corelog_engine::transaction::Isolation;
+use corelog_engine::request::{FoundOffset, PartitionDescription};
 use serde::{Deserialize, Serialize};
 
 use super::fetch::{IsolationName, validate_offset};

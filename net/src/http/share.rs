@@ -4,10 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corelog_batch::headers;
 use corelog_engine::ids::TopicId;
+use corelog_engine::limits::{DELAY_MS_MAX, LEASE_MS};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    Contract, DELAY_MS_MAX, ERROR_BYTES_MAX, ErrorClass, Failure, LEASE_MS, LeasedRange, Outcome,
-    Settled,
+    Contract, ERROR_BYTES_MAX, ErrorClass, Failure, LeasedRange, Outcome, Settled,
 };
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,7 @@ impl SettleRequest {
         }
         let receipts = receipts
             .iter()
-            .map(|it| URL_SAFE_NO_PAD.decode(it).unwrap_or_default());
+            .map(|receipt| URL_SAFE_NO_PAD.decode(receipt).unwrap_or_default());
         Ok(Self {
             receipts: receipts.collect(),
             outcome,
@@ -159,7 +159,7 @@ impl NackBody {
             Some(NackClass::Transient) | None => ErrorClass::Transient,
         };
         let delay_ms = self.delay_ms;
-        if let Some(delay_ms) = delay_ms.filter(|it| *it > DELAY_MS_MAX) {
+        if let Some(delay_ms) = delay_ms.filter(|delay_ms| *delay_ms > DELAY_MS_MAX) {
             let detail = format!("delay_ms must be at most {DELAY_MS_MAX}, got {delay_ms}");
             return Err(Problem::rejected(Rejection::InvalidDelay).with_detail(detail));
         }
@@ -201,7 +201,7 @@ impl ExtendBody {
 pub(super) fn validate_lease(lease_ms: u64) -> Result<u32, Problem> {
     u32::try_from(lease_ms)
         .ok()
-        .filter(|it| LEASE_MS.contains(it))
+        .filter(|lease_ms| LEASE_MS.contains(lease_ms))
         .ok_or_else(|| {
             let (min, max) = LEASE_MS.into_inner();
             let detail = format!("lease_ms must be between {min} and {max}, got {lease_ms}");

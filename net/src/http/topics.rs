@@ -8,9 +8,9 @@ use std::marker::PhantomData;
 use base64::Engine as _;
 use corelog_engine::ids::{PartitionIndex, TopicId};
 use corelog_engine::load::HotKey;
-use corelog_engine::metadata::TopicTag;
+use corelog_engine::metadata::{Durability, TopicTag};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Durability, PartitionDescription};
+use corelog_engine::request::PartitionDescription;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
@@ -345,10 +345,10 @@ pub fn describe_topic_response(
             last_stable_offset: description.stable_end().get(),
             log_end_offset: description.log_end_offset.get(),
             log_bytes: description.log_bytes,
-            compaction: description.compaction.map(|it| CompactionView {
-                clean_offset: it.clean_offset.get(),
-                horizon_offset: it.horizon.get(),
-                dirty_bytes: it.dirty_bytes,
+            compaction: description.compaction.map(|compaction| CompactionView {
+                clean_offset: compaction.clean_offset.get(),
+                horizon_offset: compaction.horizon.get(),
+                dirty_bytes: compaction.dirty_bytes,
             }),
             remote: description.remote.map(|remote| RemoteView {
                 local_start_offset: remote.local_start.get(),

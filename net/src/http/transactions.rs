@@ -123,7 +123,7 @@ impl TransactionBody<'_> {
     ) -> Result<PublishPlan, Problem> {
         let messages = self.messages.iter().map(|message| {
             let name = message.topic.as_ref().map_or("", |name| name.0.as_ref());
-            let topic = topics.partition_point(|it| it.as_str() < name);
+            let topic = topics.partition_point(|topic| topic.as_str() < name);
             (message, topic, &contexts[topic])
         });
         let plan = plan_messages(messages, None)?;
@@ -232,9 +232,10 @@ pub fn transaction_response(
         }
     }
     let result = TransactionResult {
-        outcome: match messages.is_empty() && request.commit.is_none() {
-            true => TransactionOutcome::Empty,
-            false => TransactionOutcome::Committed,
+        outcome: if messages.is_empty() && request.commit.is_none() {
+            TransactionOutcome::Empty
+        } else {
+            TransactionOutcome::Committed
         },
         producer_id: producer.id.get(),
         producer_epoch: producer.epoch.get(),

@@ -64,7 +64,11 @@ impl UserView {
             name: user.name,
             tenant: user.tenant,
             role: user.role.into(),
-            mechanisms: user.credentials.iter().map(|it| it.0.name()).collect(),
+            mechanisms: user
+                .credentials
+                .iter()
+                .map(|credential| credential.0.name())
+                .collect(),
         }
     }
 }

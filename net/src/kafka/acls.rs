@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::tenant::{
     Acl, AclFilter, AclOperation, PatternFilter, PatternType, Permission, ResourceType,
 };
@@ -28,13 +28,13 @@ fn resource_type(code: i8) -> Option<ResourceType> {
     use ResourceType::{Cluster, Group, Topic, TransactionalId};
     [Topic, Group, Cluster, TransactionalId]
         .into_iter()
-        .find(|it| *it as i8 == code)
+        .find(|resource_type| *resource_type as i8 == code)
 }
 
 fn pattern_type(code: i8) -> Option<PatternType> {
     [PatternType::Literal, PatternType::Prefixed]
         .into_iter()
-        .find(|it| *it as i8 == code)
+        .find(|pattern_type| *pattern_type as i8 == code)
 }
 
 fn operation(code: i8) -> Option<AclOperation> {
@@ -51,13 +51,13 @@ fn operation(code: i8) -> Option<AclOperation> {
         AclOperation::AlterConfigs,
         AclOperation::IdempotentWrite,
     ];
-    all.into_iter().find(|it| *it as i8 == code)
+    all.into_iter().find(|operation| *operation as i8 == code)
 }
 
 fn permission(code: i8) -> Option<Permission> {
     [Permission::Deny, Permission::Allow]
         .into_iter()
-        .find(|it| *it as i8 == code)
+        .find(|permission| *permission as i8 == code)
 }
 
 fn unsupported(field: &str, code: i8) -> DetailedRejection {
@@ -67,7 +67,10 @@ fn unsupported(field: &str, code: i8) -> DetailedRejection {
 /// Java writes IPv6 addresses without compression, but ACLs store the canonical form.
 fn canonical_host(host: &str) -> String {
     let address = host.parse::<IpAddr>();
-    address.map_or_else(|_| host.to_owned(), |it| it.to_canonical().to_string())
+    address.map_or_else(
+        |_| host.to_owned(),
+        |address| address.to_canonical().to_string(),
+    )
 }
 
 fn principal(acl: &Acl) -> WireString {

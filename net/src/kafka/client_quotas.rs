@@ -3,9 +3,8 @@
 //! Quotas belong to tenants, but Kafka's tools know only users, client ids and addresses. The entity
 //! type `user` therefore names a tenant, and no other entity has quotas.
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::limits::QUOTA_MAX;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::QUOTA_MAX;
 use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
 use corelog_wire::{
     DescribeClientQuotasRequest, QuotaAlteration, QuotaEntity, QuotaEntry, QuotaOperation,

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{
-    DetailedRejection, GroupConfig, ListEdit, SettingDescription, SettingKind, Topic,
-};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{GroupConfig, ListEdit, SettingDescription, SettingKind, Topic};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_wire::{
     AlterConfigsResourceResponse, AlterableConfig, DescribeConfigsResource,
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
@@ -236,13 +234,14 @@ pub fn incremental_alter_configs_change(
 }
 
 fn check_unique<'a>(seen: &mut BTreeSet<&'a str>, name: &'a str) -> Result<(), DetailedRejection> {
-    match seen.insert(name) {
-        true => Ok(()),
-        false => setting_error(
+    if seen.insert(name) {
+        Ok(())
+    } else {
+        setting_error(
             Rejection::InvalidRequest,
             name,
             "is specified more than once",
-        ),
+        )
     }
 }
 

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
+use corelog_engine::metadata::Isolation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, Fetched};
-use corelog_engine::transaction::Isolation;
 use corelog_wire::{
     AbortedTransaction, EpochAndEndOffset, ErrorCode, FetchPartitionData, FetchRequest,
     FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, Records,
@@ -106,10 +106,13 @@ pub fn partition_data(
     if version < ZSTD_MIN_VERSION && fetched.batches.iter().any(has_zstd) {
         return partition_error(index, Rejection::UnsupportedCompressionType);
     }
-    let aborted = fetched.aborted.iter().map(|it| AbortedTransaction {
-        producer_id: i64::try_from(it.producer.get()).unwrap_or(i64::MAX),
-        first_offset: it.first_offset.to_wire(),
-    });
+    let aborted = fetched
+        .aborted
+        .iter()
+        .map(|transaction| AbortedTransaction {
+            producer_id: i64::try_from(transaction.producer.get()).unwrap_or(i64::MAX),
+            first_offset: transaction.first_offset.to_wire(),
+        });
     FetchPartitionData {
         partition_index: index,
         high_watermark: fetched.high_watermark.to_wire(),

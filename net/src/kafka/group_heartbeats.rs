@@ -1,10 +1,10 @@
 //! Heartbeats and descriptions of consumer groups (KIP-848) and share groups (KIP-932). The share group
 //! messages have a subset of the fields, so they are converted through the consumer group messages.
 
-use corelog_engine::group::{GroupType, MemberHeartbeat, MemberStatus, TopicAssignment};
+use corelog_engine::group::{MemberHeartbeat, MemberStatus, TopicAssignment};
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::GroupType;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{GroupDescription, GroupState, MemberDescription};
 use corelog_wire::{
     AUTHORIZED_OPERATIONS_UNKNOWN, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -110,9 +110,9 @@ pub fn consumer_response(
     member_id: WireString,
     result: Result<MemberStatus, DetailedRejection>,
 ) -> ConsumerGroupHeartbeatResponse {
-    let topic = |it: &TopicAssignment| TopicIdPartitions {
-        topic_id: Uuid(it.topic.0),
-        partitions: indexes(it),
+    let topic = |assignment: &TopicAssignment| TopicIdPartitions {
+        topic_id: Uuid(assignment.topic.0),
+        partitions: indexes(assignment),
     };
     match result.map_err(coordinator_error) {
         Ok(status) => ConsumerGroupHeartbeatResponse {
@@ -156,7 +156,11 @@ pub fn share_response(
 }
 
 fn indexes(topic: &TopicAssignment) -> Vec<i32> {
-    topic.partitions.iter().map(|it| it.cast_signed()).collect()
+    topic
+        .partitions
+        .iter()
+        .map(|partition| partition.cast_signed())
+        .collect()
 }
 
 /// Checks that a group exists and has the `expected` type.
@@ -212,10 +216,10 @@ pub fn described_group(
 }
 
 fn described_member(member: MemberDescription) -> DescribedConsumerMember {
-    let topic = |it: TopicAssignment| DescribedAssignmentTopic {
-        topic_id: Uuid(it.topic.0),
-        partitions: indexes(&it),
-        topic_name: it.name.into(),
+    let topic = |assignment: TopicAssignment| DescribedAssignmentTopic {
+        topic_id: Uuid(assignment.topic.0),
+        partitions: indexes(&assignment),
+        topic_name: assignment.name.into(),
     };
     let assignment = |topics: Vec<TopicAssignment>| DescribedAssignment {
         topic_partitions: topics.into_iter().map(topic).collect(),
@@ -238,14 +242,14 @@ fn described_member(member: MemberDescription) -> DescribedConsumerMember {
 
 /// Converts the result of [`described_group`] to a ShareGroupDescribe entry.
 pub fn described_share_group(group: DescribedConsumerGroup) -> DescribedShareGroup {
-    let member = |it: DescribedConsumerMember| DescribedShareMember {
-        member_id: it.member_id,
-        rack_id: it.rack_id,
-        member_epoch: it.member_epoch,
-        client_id: it.client_id,
-        client_host: it.client_host,
-        subscribed_topic_names: it.subscribed_topic_names,
-        assignment: it.assignment,
+    let member = |member: DescribedConsumerMember| DescribedShareMember {
+        member_id: member.member_id,
+        rack_id: member.rack_id,
+        member_epoch: member.member_epoch,
+        client_id: member.client_id,
+        client_host: member.client_host,
+        subscribed_topic_names: member.subscribed_topic_names,
+        assignment: member.assignment,
     };
     DescribedShareGroup {
         error_code: group.error_code,

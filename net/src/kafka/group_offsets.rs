@@ -216,7 +216,7 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
             .map(|topics| topics.iter().map(topic).collect()),
         uses_topic_ids,
     };
-    unique_by(&request.groups, |it| it.group_id.clone())
+    unique_by(&request.groups, |group| group.group_id.clone())
         .map(group)
         .collect()
 }
@@ -263,7 +263,9 @@ impl OffsetFetchPlan {
                 return response;
             }
         };
-        let stable = stored.into_iter().map(|it| (it.partition, Ok(it)));
+        let stable = stored
+            .into_iter()
+            .map(|committed| (committed.partition, Ok(committed)));
         let unstable = self
             .unstable
             .into_iter()

@@ -38,8 +38,7 @@ pub mod transactions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_wire::{ErrorCode, WireString};
 
 pub use addressing::{Addressing, NODE_LISTENERS, NODE_STRIDE};

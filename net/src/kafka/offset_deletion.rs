@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::{Catalog, resolve_partition};
-use corelog_engine::group::GroupType;
 use corelog_engine::ids::PartitionId;
+use corelog_engine::metadata::GroupType;
 use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, GroupState};

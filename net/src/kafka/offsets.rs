@@ -1,8 +1,9 @@
 //! ListOffsets, OffsetForLeaderEpoch and InitProducerId.
 
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, Producer};
+use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{EpochEnd, FindEpochEnd, FoundOffset, OffsetQuery};
+use corelog_engine::request::{EpochEnd, FindEpochEnd, FoundOffset};
 use corelog_wire::{
     InitProducerIdRequest, InitProducerIdResponse, LeaderEpochEndOffset, ListOffsetsPartition,
     ListOffsetsPartitionResponse, OffsetForLeaderPartition,

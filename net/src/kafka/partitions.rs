@@ -2,8 +2,8 @@
 
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::Offset;
-use corelog_engine::metadata::{DetailedRejection, Topic};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::Topic;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_wire::{
     CreatePartitionsTopic, CreatePartitionsTopicResult, DeleteRecordsPartitionResult, WireString,
 };

@@ -6,8 +6,8 @@
 
 use corelog_engine::controller::{AdminCommand, validate_reassignment};
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::metadata::{DetailedRejection, Image, Partition, Replica};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{Image, Partition, Replica};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_wire::{
     ErrorCode, OngoingPartitionReassignment, PartitionElectionResult,
     ReassignablePartitionResponse, WireString,
@@ -146,12 +146,13 @@ pub fn reassignment_command(
     allow_resize: bool,
 ) -> Result<AdminCommand, (ErrorCode, String)> {
     let Some(target) = target else {
-        return match is_reassigning(image.partition(id).ok_or_else(unknown_partition)?) {
-            true => Ok(AdminCommand::CancelMoves { partition: id }),
-            false => Err((
+        return if is_reassigning(image.partition(id).ok_or_else(unknown_partition)?) {
+            Ok(AdminCommand::CancelMoves { partition: id })
+        } else {
+            Err((
                 ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
                 "the partition has no reassignment in progress".to_owned(),
-            )),
+            ))
         };
     };
     let broker = |&node: &i32| {

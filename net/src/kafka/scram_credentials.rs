@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::limits::{SALT_BYTES, SCRAM_ITERATIONS};
 use corelog_engine::tenant::{ScramMechanism, UserDescription, UserPatch};
 use corelog_wire::{
@@ -140,10 +139,12 @@ impl Alteration<'_> {
 
 fn mechanism(code: i8) -> Result<ScramMechanism, DetailedRejection> {
     let mut all = [ScramMechanism::Sha256, ScramMechanism::Sha512].into_iter();
-    all.find(|it| *it as i8 == code).ok_or_else(|| {
-        let detail = format!("unknown SCRAM mechanism {code}; use SCRAM-SHA-256 or SCRAM-SHA-512");
-        DetailedRejection::new(Rejection::UnsupportedSaslMechanism, detail)
-    })
+    all.find(|mechanism| *mechanism as i8 == code)
+        .ok_or_else(|| {
+            let detail =
+                format!("unknown SCRAM mechanism {code}; use SCRAM-SHA-256 or SCRAM-SHA-512");
+            DetailedRejection::new(Rejection::UnsupportedSaslMechanism, detail)
+        })
 }
 
 fn unacceptable(entry: &ScramCredentialUpsertion) -> DetailedRejection {

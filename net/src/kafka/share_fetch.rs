@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use corelog_engine::ids::{Offset, TopicId};
-use corelog_engine::limits::FETCH_BYTES_MAX;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
-use corelog_engine::request::OffsetQuery;
+use corelog_engine::limits::{DELAY_MS_MAX, FETCH_BYTES_MAX, LEASE_MS};
+use corelog_engine::metadata::OffsetQuery;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{
-    DELAY_MS_MAX, ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LEASE_MS, LeaseId, LeaseRequest,
-    Leased, Outcome, Settlement,
+    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LeaseId, LeaseRequest, Leased, Outcome,
+    Settlement,
 };
 use corelog_wire::{
     AcknowledgementBatch, AcquiredRecords, ErrorCode, LeaderIdAndEpoch, NodeEndpoint,
@@ -32,10 +31,10 @@ pub fn requested_partitions(
 ) -> impl Iterator<Item = (PartitionKey, &[AcknowledgementBatch])> {
     topics.iter().flat_map(|topic| {
         let id = TopicId(topic.topic_id.0);
-        topic.partitions.iter().map(move |it| {
+        topic.partitions.iter().map(move |partition| {
             (
-                (id, it.partition_index),
-                it.acknowledgement_batches.as_slice(),
+                (id, partition.partition_index),
+                partition.acknowledgement_batches.as_slice(),
             )
         })
     })
@@ -121,7 +120,7 @@ pub fn acknowledged_ranges(
             ))
         };
         let offsets = offsets(batch)
-            .filter(|it| it.start >= next)
+            .filter(|offsets| offsets.start >= next)
             .ok_or_else(|| invalid("is not in ascending order"))?;
         let (types, count) = (&batch.acknowledge_types, offsets.end - offsets.start);
         if types.len() != 1 && types.len() as u64 != count {
@@ -175,7 +174,7 @@ pub fn receipt_settlement(
     };
     let count = u32::try_from(offsets.end - offsets.start)
         .ok()
-        .filter(|it| *it <= UNACKNOWLEDGED_MAX);
+        .filter(|count| *count <= UNACKNOWLEDGED_MAX);
     Ok(Settlement {
         holder: Holder::Receipt(lease),
         first: Offset(offsets.start),
@@ -307,7 +306,9 @@ impl ShareFetchBuilder {
 
     /// Whether any partition has a fetch error.
     pub fn has_errors(&self) -> bool {
-        self.partitions.values().any(|it| !it.error_code.is_none())
+        self.partitions
+            .values()
+            .any(|partition| !partition.error_code.is_none())
     }
 
     /// Adds leased records. `is_extended` includes the tagged fields for the native client.

@@ -94,7 +94,7 @@ impl ShareSession {
     pub fn logs(&self) -> BTreeMap<PartitionKey, PartitionId> {
         self.deliveries
             .iter()
-            .map(|((key, _), it)| (*key, it.log))
+            .map(|((key, _), delivery)| (*key, delivery.log))
             .collect()
     }
 
@@ -108,7 +108,11 @@ impl ShareSession {
 
     /// The number of messages that the session may acquire.
     pub fn capacity(&self, now: Monotonic) -> u32 {
-        if self.deliveries.values().any(|it| it.expires <= now) {
+        if self
+            .deliveries
+            .values()
+            .any(|delivery| delivery.expires <= now)
+        {
             return 0;
         }
         UNACKNOWLEDGED_MAX.saturating_sub(self.deliveries.values().map(Unacknowledged::count).sum())
@@ -116,7 +120,11 @@ impl ShareSession {
 
     /// Whether only expired deliveries remain (invariant 2).
     pub fn is_expired(&self, now: Monotonic) -> bool {
-        !self.deliveries.is_empty() && self.deliveries.values().all(|it| it.expires <= now)
+        !self.deliveries.is_empty()
+            && self
+                .deliveries
+                .values()
+                .all(|delivery| delivery.expires <= now)
     }
 
     /// Shortens the wait of a fetch while messages are unacknowledged. franz-go fetches ahead and sends
@@ -126,8 +134,8 @@ impl ShareSession {
         let Some(expires) = self
             .deliveries
             .values()
-            .map(|it| it.expires)
-            .filter(|it| *it > now)
+            .map(|delivery| delivery.expires)
+            .filter(|expiry| *expiry > now)
             .min()
         else {
             return wait_until;

@@ -1,7 +1,8 @@
 //! Administration of topics: CreateTopics, DeleteTopics.
 
 use corelog_engine::controller::{TopicPlan, TopicRequest};
-use corelog_engine::metadata::{DetailedRejection, SettingDescription};
+use corelog_engine::metadata::SettingDescription;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_wire::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, DeletableTopicResult, ErrorCode,
     Uuid, WireString,

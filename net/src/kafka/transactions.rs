@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{Producer, ProducerEpoch, ProducerId};
-use corelog_engine::metadata::FeatureLevel;
+use corelog_engine::metadata::{FeatureLevel, Isolation};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::transaction::{
-    Isolation, Outcome, Protocol, TransactionDescription, TransactionState,
-};
+use corelog_engine::transaction::{Outcome, Protocol, TransactionDescription, TransactionState};
 use corelog_wire::{
     ApiKey, ApiVersionsResponse, DescribedTransaction, DescribedTransactionTopic, ErrorCode,
     FinalizedFeatureKey, ListedTransaction, OffsetCommitRequest, OffsetCommitRequestPartition,
@@ -115,15 +113,16 @@ fn version_error_code(code: ErrorCode, api: ApiKey, version: i16) -> ErrorCode {
 /// The offsets and the member of a TxnOffsetCommit, as an OffsetCommit that names its topics.
 pub fn offset_commit_request(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
     let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic
-            .partitions
-            .into_iter()
-            .map(|it| OffsetCommitRequestPartition {
-                partition_index: it.partition_index,
-                committed_offset: it.committed_offset,
-                committed_leader_epoch: it.committed_leader_epoch,
-                committed_metadata: it.committed_metadata,
-            });
+        let partitions =
+            topic
+                .partitions
+                .into_iter()
+                .map(|partition| OffsetCommitRequestPartition {
+                    partition_index: partition.partition_index,
+                    committed_offset: partition.committed_offset,
+                    committed_leader_epoch: partition.committed_leader_epoch,
+                    committed_metadata: partition.committed_metadata,
+                });
         OffsetCommitRequestTopic {
             name: topic.name,
             partitions: partitions.collect(),
@@ -146,10 +145,17 @@ pub fn offset_commit_response(
     version: i16,
 ) -> TxnOffsetCommitResponse {
     let topics = response.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().map(|it| TxnPartitionResult {
-            partition_index: it.partition_index,
-            error_code: version_error_code(it.error_code, ApiKey::TxnOffsetCommit, version),
-        });
+        let partitions = topic
+            .partitions
+            .into_iter()
+            .map(|partition| TxnPartitionResult {
+                partition_index: partition.partition_index,
+                error_code: version_error_code(
+                    partition.error_code,
+                    ApiKey::TxnOffsetCommit,
+                    version,
+                ),
+            });
         TxnTopicResult {
             name: topic.name,
             partitions: partitions.collect(),

@@ -5,9 +5,9 @@ use corelog_engine::encoding;
 use corelog_engine::health::BrokerHealth;
 use corelog_engine::ids::{CoreIndex, LogId, PartitionId};
 use corelog_engine::load::BrokerLoad;
-use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::protocol::{ControlRequest, ReplicaReport};
 use corelog_engine::quota::QuotaReport;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::time::Wall;
 use minicbor::{Decode, Encode};
 

@@ -7,9 +7,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
+use corelog_engine::log::{EpochStart, Preceding};
 use corelog_engine::partition::protocol::{
-    Acknowledge, Append, CompactionProgress, Diverge, EpochStart, PeerBody, PeerMessage, Preceding,
-    Reset,
+    Acknowledge, Append, CompactionProgress, Diverge, PeerBody, PeerMessage, Reset,
 };
 use corelog_engine::time::Monotonic;
 use rkyv::api::high::to_bytes_in;
@@ -330,9 +330,10 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             log_start_offset: preceding_from_wire(&log_start_offset),
             high_watermark: Offset(high_watermark),
             sent_at: Monotonic(sent_at),
-            batches: match payload.is_empty() {
-                true => Vec::new(),
-                false => vec![payload],
+            batches: if payload.is_empty() {
+                Vec::new()
+            } else {
+                vec![payload]
             },
         }),
         WireBody::Acknowledge {
@@ -506,7 +507,8 @@ pub(super) mod tests {
             sent.push(message);
         }
         let mut frames = Frames::default();
-        sent.iter().for_each(|it| frames.push(it.clone()).unwrap());
+        sent.iter()
+            .for_each(|message| frames.push(message.clone()).unwrap());
         let (bytes, mut stream) = (frames.bytes(), Bytes::from(frames.take().concat()));
         assert_eq!(bytes, stream.len());
         for message in sent {

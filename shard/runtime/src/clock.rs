@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_engine::time::{Monotonic, Now, Wall};
+use corelog_base::time::{Monotonic, Now, Wall};
 
 /// The moment that [`monotonic`] counts from: the first reading in this process.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();

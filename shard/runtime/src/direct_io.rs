@@ -6,27 +6,26 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use corelog_tuning::probe::DirectIo;
+/// The alignment that direct I/O requires.
+#[derive(Clone, Copy, Debug)]
+pub struct DirectIoAlignment {
+    /// Of file offsets and lengths, in bytes. Zero if the file does not support direct I/O.
+    pub offset_bytes: u32,
+    /// Of buffers, in bytes.
+    pub memory_bytes: u32,
+}
 
 /// Opens a temporary file in `directory` with `O_DIRECT`. Uses `O_TMPFILE` if the file system
-/// supports it, and otherwise a file that is removed immediately.
-pub fn probe_direct_io(directory: &Path) -> DirectIo {
+/// supports it, and otherwise a file that is removed immediately. Returns `None` if the kernel does not report the alignment.
+///
+/// # Errors
+/// If the file cannot be created. The error is `EINVAL` if the file system has no direct I/O.
+pub fn probe_direct_io(directory: &Path) -> io::Result<Option<DirectIoAlignment>> {
     let file = match open_unnamed(directory) {
         Err(error) if is_tmpfile_unsupported(&error) => open_named(directory),
         opened => opened,
     };
-    match file {
-        Ok(file) => alignment(&file),
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => DirectIo::Unavailable {
-            reason: error.to_string(),
-        },
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => DirectIo::Forbidden {
-            reason: error.to_string(),
-        },
-        Err(error) => DirectIo::Unknown {
-            reason: error.to_string(),
-        },
-    }
+    Ok(alignment(&file?))
 }
 
 fn is_tmpfile_unsupported(error: &io::Error) -> bool {
@@ -60,11 +59,7 @@ fn open_named(directory: &Path) -> io::Result<File> {
 
 /// Queries the direct I/O alignment with `statx`, which reports it since Linux 6.1.
 #[allow(unsafe_code)]
-fn alignment(file: &File) -> DirectIo {
-    let unknown = DirectIo::Available {
-        offset_align_bytes: None,
-        memory_align_bytes: None,
-    };
+fn alignment(file: &File) -> Option<DirectIoAlignment> {
     let mut stat = std::mem::MaybeUninit::<libc::statx>::zeroed();
     // SAFETY: the path is NUL-terminated, the descriptor is open, and the pointer refers to one
     // `statx`, for which all zeros is a valid value.
@@ -79,15 +74,10 @@ fn alignment(file: &File) -> DirectIo {
         (result, stat.assume_init())
     };
     if result != 0 || stat.stx_mask & libc::STATX_DIOALIGN == 0 {
-        return unknown;
+        return None;
     }
-    if stat.stx_dio_offset_align == 0 {
-        return DirectIo::Unavailable {
-            reason: String::from("statx reports no direct I/O support"),
-        };
-    }
-    DirectIo::Available {
-        offset_align_bytes: Some(stat.stx_dio_offset_align),
-        memory_align_bytes: Some(stat.stx_dio_mem_align),
-    }
+    Some(DirectIoAlignment {
+        offset_bytes: stat.stx_dio_offset_align,
+        memory_bytes: stat.stx_dio_mem_align,
+    })
 }

@@ -47,7 +47,9 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     let result = result.await.map_err(io::Error::other)?;
     let mut addresses = result.map_err(io::Error::other)?;
-    addresses.iter_mut().for_each(|it| it.set_port(port));
+    addresses
+        .iter_mut()
+        .for_each(|address| address.set_port(port));
     Ok(addresses)
 }
 

@@ -183,7 +183,7 @@ impl DirectFile {
             };
             let submit = |memory| Operation::read(&self.file, memory, filled..end, position);
             let (read, resources) =
-                retry_if_canceled(submit(memory), |it| submit(into_memory(it))).await;
+                retry_if_canceled(submit(memory), |resources| submit(into_memory(resources))).await;
             (read, into_memory(resources))
         };
         // SAFETY: the first `filled` bytes were initialized, and the kernel has initialized the

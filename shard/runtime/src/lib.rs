@@ -56,10 +56,10 @@ pub use core::{
     CoreHandle, CoreOptions, Task, blocking, run_core, sleep, spawn_background, spawn_local,
     timeout, yield_now,
 };
-pub use direct_io::probe_direct_io;
+pub use direct_io::{DirectIoAlignment, probe_direct_io};
 pub use file::{DirectFile, SyncMode};
 pub use interrupts::nearest_existing_directory;
-pub use probe::{check_io_uring, probe_io_uring};
+pub use probe::{RingCapabilities, check_io_uring, probe_io_uring};
 pub use ring::active_backend;
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};

@@ -3,7 +3,14 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use corelog_tuning::probe::RingProbe;
+/// What the kernel's io_uring supports.
+#[derive(Clone, Debug)]
+pub struct RingCapabilities {
+    /// The `IORING_FEAT_*` flags.
+    pub features: u32,
+    /// The supported opcodes. Empty if the kernel cannot list them.
+    pub operations: Vec<u8>,
+}
 
 /// Checks that io_uring is usable by creating and closing a small ring.
 ///
@@ -20,19 +27,16 @@ pub fn check_io_uring() -> io::Result<()> {
     super::ring::build_ring(1).map(drop).map_err(with_remedy)
 }
 
-/// Returns the io_uring features and opcodes that the kernel supports, or the reason why it is
-/// unavailable.
-pub fn probe_io_uring() -> RingProbe {
-    match open_ring() {
-        Err(error) => RingProbe::Unavailable {
-            is_forbidden: error.kind() == io::ErrorKind::PermissionDenied,
-            error: error.to_string(),
-        },
-        Ok((ring, features)) => RingProbe::Available {
-            features,
-            operations: supported_opcodes(&ring),
-        },
-    }
+/// Returns the io_uring features and opcodes that the kernel supports.
+///
+/// # Errors
+/// The kernel's error if io_uring is unavailable.
+pub fn probe_io_uring() -> io::Result<RingCapabilities> {
+    let (ring, features) = open_ring()?;
+    Ok(RingCapabilities {
+        features,
+        operations: supported_opcodes(&ring),
+    })
 }
 
 /// Creates a one-entry ring and returns it with its `IORING_FEAT_*` flags.
@@ -91,13 +95,10 @@ mod tests {
 
     #[test]
     fn probe_reports_features_and_opcodes() {
-        let RingProbe::Available {
+        let RingCapabilities {
             features,
             operations,
-        } = probe_io_uring()
-        else {
-            panic!("these tests need io_uring");
-        };
+        } = probe_io_uring().expect("these tests need io_uring");
         assert_ne!(features, 0);
         let (nop, recv) = (0, 27);
         assert!(operations.contains(&nop) && operations.contains(&recv));

@@ -1,8 +1,5 @@
 //! Resource limits of the process.
 
-use corelog_tuning::probe::readings::cgroup_limit_paths;
-use corelog_tuning::probe::{Memory, Readings};
-
 /// A resource limited by `setrlimit`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Resource {
@@ -64,25 +61,7 @@ pub fn raise_descriptor_limit() -> u64 {
     }
 }
 
-/// The lowest of physical memory, the limits of the process's cgroup (v1 or v2) and its ancestors,
-/// `RLIMIT_AS` and `RLIMIT_DATA`, in bytes. Limits that cannot be read are ignored.
-pub fn memory_limit() -> u64 {
-    const CGROUP: &str = "/proc/self/cgroup";
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let mut readings = Readings::default();
-    let paths = cgroup_limit_paths(&read(CGROUP));
-    for path in paths
-        .iter()
-        .map(String::as_str)
-        .chain([CGROUP, "/proc/meminfo"])
-    {
-        readings.add_text(path, read(path));
-    }
-    let memory = Memory::from_readings(&readings);
-    let rlimits = [Resource::AddressSpace, Resource::Data].map(|resource| get_limit(resource).0);
-    let limits = rlimits
-        .into_iter()
-        .chain(memory.limit_bytes)
-        .chain(memory.total_bytes);
-    limits.filter(|bytes| *bytes > 0).min().unwrap_or(u64::MAX)
+/// The soft limits `RLIMIT_AS` and `RLIMIT_DATA`, in bytes. A limit that cannot be read is zero.
+pub fn memory_rlimits() -> [u64; 2] {
+    [Resource::AddressSpace, Resource::Data].map(|resource| get_limit(resource).0)
 }

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::task::{Context, Poll, Waker};
 
 use async_task::{Builder, FallibleTask, Runnable};
-use corelog_engine::fairness::{RunQueue, Share};
+use corelog_base::fairness::{RunQueue, Share};
 use crossbeam_queue::SegQueue;
 use pin_project_lite::pin_project;
 use slab::Slab;

@@ -259,7 +259,8 @@ pub(super) fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
 pub(super) fn peer_address(socket: &Socket) -> io::Result<SocketAddr> {
     let address = socket.peer_addr()?.as_socket();
     // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
-    let address = address.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
+    let address =
+        address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
     address.ok_or_else(|| io::Error::other("socket has no peer IP address"))
 }
 

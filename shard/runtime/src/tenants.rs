@@ -6,8 +6,8 @@
 
 use std::cell::Cell;
 
-use corelog_engine::fairness::Share;
-use corelog_engine::ids::TenantId;
+use corelog_base::fairness::Share;
+use corelog_base::ids::TenantId;
 
 use crate::{clock, tasks};
 

@@ -11,8 +11,7 @@ use std::path::Path;
 use std::rc::{Rc, Weak};
 
 use corelog_control::pending::source_of;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{ScramCredential, ScramMechanism};
 use corelog_net::auth::AuthError;
 use corelog_net::auth::password::{self, ITERATIONS, PASSWORD_BYTES_MAX};

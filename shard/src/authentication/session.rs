@@ -215,7 +215,10 @@ impl Session {
             let error = self.check_transport().err().unwrap_or(AuthError::Missing);
             return Err(self.record_failure("none", "", error));
         };
-        let user = certificate.as_ref().ok().and_then(|it| it.user.as_deref());
+        let user = certificate
+            .as_ref()
+            .ok()
+            .and_then(|certificate| certificate.user.as_deref());
         user.ok_or(AuthError::InvalidCertificate)
             .and_then(|user| Login::current(&self.shard, user).ok_or(AuthError::UnknownSubject))
             .and_then(|login| self.log_in("certificate", login, routing))
@@ -271,7 +274,10 @@ impl Session {
     /// A certificate limits the session even if a password or token determines the user.
     fn expiry(&self, login: &Login) -> Option<Wall> {
         let certificate = self.certificate.get().into_iter().flatten();
-        certificate.map(|it| it.expires).chain(login.expires).min()
+        certificate
+            .map(|certificate| certificate.expires)
+            .chain(login.expires)
+            .min()
     }
 
     /// Closes the connection at the second sweep that finds its login invalid. The delay lets responses

@@ -112,7 +112,10 @@ impl Verifier {
         let decoy = password::decoy(hash, &key.unwrap_or_default().0, user);
         let stored = shard.image(|image| {
             let credentials = &image.registry().user(user)?.credentials;
-            credentials.iter().find(|it| it.mechanism == hash).cloned()
+            credentials
+                .iter()
+                .find(|credential| credential.mechanism == hash)
+                .cloned()
         });
         match stored {
             Some(stored) => (stored, Login::current(shard, user)),
@@ -146,7 +149,11 @@ impl Verifier {
                     .map(|hash| Self::credential(shard, user, *hash))
                     .unzip();
                 let password = password.as_bytes().to_vec();
-                let find = move || stored.iter().position(|it| password::verify(it, &password));
+                let find = move || {
+                    stored
+                        .iter()
+                        .position(|credential| password::verify(credential, &password))
+                };
                 let matched = permit.run(find).await?;
                 matched
                     .and_then(|index| logins[index].clone())
@@ -195,7 +202,7 @@ impl Verifier {
 
     fn cached(&self, shard: &Shard, digest: &[u8; 32]) -> Option<Login> {
         let login = self.cache.borrow().get(digest)?.clone();
-        let is_expired = login.expires.is_some_and(|it| it <= clock::wall());
+        let is_expired = login.expires.is_some_and(|expiry| expiry <= clock::wall());
         (!is_expired && !login.is_revoked(shard)).then_some(login)
     }
 

@@ -190,7 +190,7 @@ fn apply(root: &Path, core: CoreIndex, replay: &Replay) -> io::Result<()> {
 fn write_segment(path: &Path, writes: &[(Position, Bytes)]) -> io::Result<()> {
     let segment = OpenOptions::new().write(true).open(path)?;
     for run in writes.chunk_by(|a, b| a.0.get() + a.1.len() as u64 == b.0.get()) {
-        let parts = Vec::from_iter(run.iter().map(|it| &it.1[..]));
+        let parts = Vec::from_iter(run.iter().map(|write| &write.1[..]));
         segment.write_all_at(&parts.concat(), run[0].0.get())?;
     }
     segment.sync_data()

@@ -15,7 +15,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_control::StoredState;
-use corelog_engine::catalog::qualified_name;
 use corelog_engine::controller::{AcceptedLoss, last_replicas};
 use corelog_engine::corruption::Corruption;
 use corelog_engine::disk::{
@@ -24,18 +23,18 @@ use corelog_engine::disk::{
 use corelog_engine::ids::{BrokerId, ClusterId, LeaderEpoch, Offset, PartitionId};
 use corelog_engine::log::{LogError, Salvaged};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_engine::metadata::{Image, OFFSETS_TOPIC};
+use corelog_engine::metadata::{Image, OFFSETS_TOPIC, qualified_name};
 use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{CoreOptions, clock, run_core};
 use serde::{Deserialize, Serialize};
 
-use super::journal::JournalLoss;
+use super::journal::{self, JournalLoss};
 use super::metadata_store::{self, StoreFile};
 use super::trial::{ExpectedLog, JournalWrites, Trial};
 use super::{
     DELETING_NAME, IDENTITY_NAME, REMOVED_NAME, TOPICS_NAME, create_all, floors, ignore_not_found,
-    journal, list_names, lock_unchecked, parse_partition_index, parse_topic_id, read_identity,
-    recovery, write_durably,
+    list_names, lock_unchecked, parse_partition_index, parse_topic_id, read_identity, recovery,
+    write_durably,
 };
 use crate::disk::Disk;
 use crate::object_store::{DEFAULT_DIRECTORY, missing_directory};

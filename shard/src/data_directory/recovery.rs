@@ -170,10 +170,11 @@ impl Survivor {
 
 /// Enforces invariant 1.
 pub(super) fn reject_interrupted(path: &Path) -> io::Result<()> {
-    match path.join(MARKER_NAME).try_exists()? {
-        true => Err(io::Error::other(
+    if path.join(MARKER_NAME).try_exists()? {
+        Err(io::Error::other(
             "`corelog cluster recover` was interrupted: run it again with the same arguments",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

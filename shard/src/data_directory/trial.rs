@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::thread;
+use std::{io, thread};
 
 use bytes::Bytes;
 use corelog_engine::corruption::Corruption;
@@ -16,7 +15,7 @@ use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, directory_path,
 };
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, Position};
-use corelog_engine::log::{LogError, LogFloors, OfflineLog};
+use corelog_engine::log::{LogError, LogFloors, OfflineLog, Preceding};
 use corelog_engine::metadata::{Partition, Replica};
 use corelog_runtime::clock;
 
@@ -46,22 +45,25 @@ impl<'a> ExpectedLog<'a> {
             id,
             partition,
             replica,
-            floor: floors.required_end(id, partition, replica),
+            floor: floors.required_end(
+                id,
+                replica.initialized.then_some(replica.log_id),
+                partition.loss_epoch,
+            ),
         }
     }
 
     pub fn open<'d>(&self, disk: &'d mut dyn FnMut(DiskRequest) -> DiskResult) -> OfflineLog<'d> {
+        let remote = self.partition.remote.as_deref();
         OfflineLog {
             partition: self.id,
             log_id: self.replica.log_id,
             creator: self.replica.creator,
             floor: self.floor,
-            remote: self
-                .partition
-                .remote
-                .as_deref()
-                .copied()
-                .unwrap_or_default(),
+            remote_end: remote.map_or_else(Preceding::default, |remote| Preceding {
+                offset: remote.end,
+                epoch: remote.end_epoch,
+            }),
             epoch_max: LeaderEpoch(i32::MAX as u32),
             now: clock::now(),
             disk,

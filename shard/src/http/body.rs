@@ -234,7 +234,7 @@ impl ResponseBody {
 
     fn remaining_bytes(&self) -> u64 {
         match self {
-            Self::Buffered(bytes) => bytes.as_ref().map_or(0, |it| it.bytes.len() as u64),
+            Self::Buffered(bytes) => bytes.as_ref().map_or(0, |chunk| chunk.bytes.len() as u64),
             Self::Streamed(_, bytes) => *bytes,
         }
     }
@@ -250,9 +250,8 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<ResponseBytes>, Infallible>>> {
         let next = match &mut *self {
             Self::Buffered(bytes) => bytes.take(),
-            Self::Streamed(chunks, remaining) => {
-                ready!(chunks.poll_next(context)).inspect(|it| *remaining -= it.bytes.len() as u64)
-            }
+            Self::Streamed(chunks, remaining) => ready!(chunks.poll_next(context))
+                .inspect(|chunk| *remaining -= chunk.bytes.len() as u64),
         };
         Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
     }

@@ -1,6 +1,6 @@
 //! `/v1/cluster`: cluster status and admin operations.
 
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_net::http::cluster::{ClusterChange, cluster_response};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::placement::placement_response;

@@ -77,9 +77,10 @@ pub async fn serve(
         timer: None,
         pace: WritePace::default(),
     };
-    let head_bytes_max = match shard.settings().requires_authentication {
-        true => LOGIN_BYTES_MAX,
-        false => HEAD_BYTES_MAX,
+    let head_bytes_max = if shard.settings().requires_authentication {
+        LOGIN_BYTES_MAX
+    } else {
+        HEAD_BYTES_MAX
     };
     let handler = service_fn(|request| {
         phase.set(Phase::Handler);

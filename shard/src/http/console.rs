@@ -82,9 +82,10 @@ impl ConsoleFiles {
         let file = self.0.get(request.uri().path())?;
         let cached = request.headers().get(IF_NONE_MATCH);
         let cached = cached.and_then(|tags| tags.to_str().ok());
-        let (status, body) = match cached.is_some_and(|tags| tags.contains(&file.tag)) {
-            true => (StatusCode::NOT_MODIFIED, Bytes::new()),
-            false => (StatusCode::OK, Bytes::from_static(file.body)),
+        let (status, body) = if cached.is_some_and(|tags| tags.contains(&file.tag)) {
+            (StatusCode::NOT_MODIFIED, Bytes::new())
+        } else {
+            (StatusCode::OK, Bytes::from_static(file.body))
         };
         let mut response = Response::new(ResponseBody::new(body, None));
         *response.status_mut() = status;

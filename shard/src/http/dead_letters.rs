@@ -20,10 +20,10 @@ pub(super) async fn list(
     query: &DeadLetterQuery,
 ) -> Result<HttpResponse, Problem> {
     let (mut page, reservation) = context.service.list_dead_letters(group, query).await?;
-    let links = page.entries.iter_mut().filter_map(|it| {
+    let links = page.entries.iter_mut().filter_map(|entry| {
         Some((
-            PayloadRef::from_headers(it.dead_letter.message.headers.refs())?,
-            &mut it.payload_ref,
+            PayloadRef::from_headers(entry.dead_letter.message.headers.refs())?,
+            &mut entry.payload_ref,
         ))
     });
     context
@@ -65,9 +65,10 @@ pub(super) async fn create_redrive(
         .parse::<RedriveBody>()?
         .validate()?;
     let service = &context.service;
-    Ok(match request.dry_run {
-        true => HttpResponse::json(200, &service.preview_redrive(group, &request).await?),
-        false => redrive_response(201, group, service.create_redrive(group, request).await?),
+    Ok(if request.dry_run {
+        HttpResponse::json(200, &service.preview_redrive(group, &request).await?)
+    } else {
+        redrive_response(201, group, service.create_redrive(group, request).await?)
     })
 }
 

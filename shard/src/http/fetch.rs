@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
-use corelog_engine::metadata::Topic;
+use corelog_engine::metadata::{Isolation, OffsetQuery, Topic};
 use corelog_engine::operation::Heartbeat;
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    FetchPartition, FetchRejection, Fetched, FindOffset, MemberFence, OffsetFetch, OffsetQuery,
-    Sync,
+    FetchPartition, FetchRejection, Fetched, FindOffset, MemberFence, OffsetFetch, Sync,
 };
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
-use corelog_engine::transaction::Isolation;
 use corelog_net::http::fetch::{
     FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, ReadBody,
     TopicPartition, fetch_response, plan_fetch, shared_name,
@@ -98,7 +96,7 @@ pub(super) async fn fetch(
     let mut planned = planned?;
     for part in planned
         .iter_mut()
-        .filter(|it| it.start == FetchStart::At(Offset::ZERO))
+        .filter(|part| part.start == FetchStart::At(Offset::ZERO))
     {
         if uncommitted.contains(&(part.topic.clone(), part.partition)) {
             part.start = FetchStart::Earliest;
@@ -356,7 +354,11 @@ async fn read_visible(
         if !read.messages.is_empty() {
             return read;
         }
-        if read.partitions.iter().any(|it| it.rejection.is_some()) {
+        if read
+            .partitions
+            .iter()
+            .any(|partition| partition.rejection.is_some())
+        {
             // The client must learn of the progress, or a quota could keep it from ever passing these offsets.
             read.partitions = previous.unwrap_or(read.partitions);
             return read;

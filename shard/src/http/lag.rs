@@ -120,7 +120,10 @@ pub(super) fn combine(
             let lag = PartitionLag {
                 topic: String::new(),
                 partition: id.partition.get(),
-                committed: share.as_ref().map(|it| it.start_offset).or(*committed),
+                committed: share
+                    .as_ref()
+                    .map(|share| share.start_offset)
+                    .or(*committed),
                 share,
                 is_shadow: matches!(shares.get(id), Some((SubscriptionKind::Shadow, _))),
                 empty_until: None,
@@ -206,7 +209,11 @@ async fn oldest_unread_timestamps(
         while let Some((id, offset)) = next() {
             // An unreadable batch only leaves the age unknown.
             let read = read_next(context, id, offset).await;
-            if let Some(timestamp_ms) = read.messages.first().and_then(|it| it.timestamp_ms) {
+            if let Some(timestamp_ms) = read
+                .messages
+                .first()
+                .and_then(|message| message.timestamp_ms)
+            {
                 timestamps.borrow_mut().insert(id, timestamp_ms);
             }
         }

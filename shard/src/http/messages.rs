@@ -1,9 +1,9 @@
 //! `/v1/topics/{topic}/messages:delete`, and reading a single message by partition and offset.
 
 use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::metadata::Isolation;
 use corelog_engine::operation::DeleteRecords;
 use corelog_engine::tenant::TopicAccess;
-use corelog_engine::transaction::Isolation;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
 use corelog_net::http::single_message::{MessageFormat, message_response};
 use corelog_net::http::{HttpResponse, Message, Problem};
@@ -44,7 +44,10 @@ pub(super) async fn read(
     let format = MessageFormat::negotiate(context.header(ACCEPT))?;
     let id = context.service.require_partition(topic, partition.get())?;
     let mut read = read_one(context, topic, id, offset, isolation).await;
-    let message = read.messages.first().filter(|it| it.offset == offset);
+    let message = read
+        .messages
+        .first()
+        .filter(|message| message.offset == offset);
     if let (MessageFormat::Payload(media_type), Some(reference)) =
         (format, message.and_then(Message::reference))
     {

@@ -101,7 +101,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         partition_sums,
         health,
         tenants: service
-            .describe_cluster(|it| TenantMetrics::new(shard.quotas.view(), it.registry()))?,
+            .describe_cluster(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
         resident_bytes: blocking(resident_bytes).await,
         tls_files: [
             ("client", tls.client.status.clone()),

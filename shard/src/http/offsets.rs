@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::group::GroupType;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::metadata::{GroupType, Isolation};
 use corelog_engine::operation::DescribeGroup;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{
     Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
-use corelog_engine::transaction::Isolation;
 use corelog_net::http::offsets::{CommitBody, commit_response};
 use corelog_net::http::reset::{
     ResetBody, ResetOffset, ResetRequest, reset_out_of_range, reset_response,

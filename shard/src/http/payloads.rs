@@ -44,7 +44,7 @@ pub(super) fn origin(context: &RequestContext) -> String {
 pub(super) async fn link(context: &RequestContext, messages: &mut [Message]) {
     let links = messages
         .iter_mut()
-        .filter_map(|it| Some((it.reference()?, &mut it.payload_ref)));
+        .filter_map(|message| Some((message.reference()?, &mut message.payload_ref)));
     context
         .service
         .link_payloads(links, || origin(context))

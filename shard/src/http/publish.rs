@@ -60,9 +60,10 @@ pub(super) async fn publish(
     let bytes_max = raw_bytes_max(context, topic, parameters).unwrap_or(usize::MAX);
     let size = context.content_length();
     let is_announced_large = is_payload && size.is_some_and(|size| size > bytes_max as u64);
-    let body = match is_announced_large {
-        true => Bytes::new(),
-        false => context.read_prefix(bytes_max).await?,
+    let body = if is_announced_large {
+        Bytes::new()
+    } else {
+        context.read_prefix(bytes_max).await?
     };
     let content = if is_announced_large || body.len() > bytes_max {
         // An invalid message must not leave an object behind.
@@ -108,7 +109,9 @@ pub(super) async fn publish(
         let batches = &mut plan.batches[outcomes.len()..];
         outcomes.extend(send(service, &mut produce, topic, &current, batches).await);
         let Some(source) = &retained else { break };
-        if !outcomes.iter().any(|it| awaits_cutover(it, &current))
+        if !outcomes
+            .iter()
+            .any(|outcome| awaits_cutover(outcome, &current))
             || context.shard.now().monotonic >= now.monotonic.plus_ms(CUTOVER_WAIT_MS)
         {
             break;
@@ -116,14 +119,14 @@ pub(super) async fn publish(
         sleep(backoff).await;
         backoff = CUTOVER_BACKOFF.1.min(2 * backoff);
         let next = publish_context(service, name, now.wall);
-        let Some((_, next)) = next.ok().filter(|it| it.0 == topic) else {
+        let Some((_, next)) = next.ok().filter(|next| next.0 == topic) else {
             break;
         };
         let results = std::mem::take(&mut plan.batches).into_iter().zip(outcomes);
         let (rejected, kept): (Vec<_>, Vec<_>) =
-            results.partition(|it| awaits_cutover(&it.1, &current));
+            results.partition(|result| awaits_cutover(&result.1, &current));
         (plan.batches, outcomes) = kept.into_iter().unzip();
-        let rejected = Vec::from_iter(rejected.into_iter().map(|it| it.0));
+        let rejected = Vec::from_iter(rejected.into_iter().map(|result| result.0));
         (current.partitions, current.routing) = (next.partitions, next.routing);
         let (source, current) = (source.clone(), current.clone());
         let planned = offload_if_large(service, source.work(), move || {
@@ -232,8 +235,9 @@ async fn send(
                         | Rejection::PartitionerUndecided)
                 )
             {
-                let follows = |it: &mut usize| batches[*it].partition == batches[index].partition;
-                (unsent.extract_if(.., follows)).for_each(|it| outcomes[it] = outcome);
+                let follows =
+                    |other: &mut usize| batches[*other].partition == batches[index].partition;
+                (unsent.extract_if(.., follows)).for_each(|later| outcomes[later] = outcome);
             }
         }
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::group::GroupType;
 use corelog_engine::ids::{Offset, PartitionId, TopicId};
+use corelog_engine::metadata::{GroupType, OffsetQuery};
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupState, OffsetQuery};
+use corelog_engine::request::GroupState;
 use corelog_engine::share::{
     Contract, DescribeShare, LeaseRequest, Leased, LeasedRange, ListPaused, Outcome, Receipt, Skip,
     SubscriptionKind,
@@ -202,7 +202,7 @@ pub(super) async fn settle<B: DeserializeOwned + 'static>(
     }
     if results
         .iter()
-        .all(|it| *it == Err(Rejection::InvalidReceipt))
+        .all(|result| *result == Err(Rejection::InvalidReceipt))
         && is_consumer_group(service, group).await
     {
         return Err(Rejection::WrongGroupType.into());
@@ -229,7 +229,7 @@ pub(super) async fn list_paused(
             .await?;
         let next = keys
             .last()
-            .map(|it| Offset(it.offset.get().saturating_add(1)));
+            .map(|key| Offset(key.offset.get().saturating_add(1)));
         entries.extend(keys.into_iter().map(|key| (partition, key)));
         partition.0 += u32::from(next.is_none());
         offset = next.unwrap_or(Offset::ZERO);
@@ -310,7 +310,9 @@ pub(super) fn is_share_group(service: &Service, group: &str) -> bool {
 
 async fn is_consumer_group(service: &Service, group: &str) -> bool {
     let described = service.call_group(group, DescribeGroup).await;
-    described.is_ok_and(|it| it.state != GroupState::Dead && it.group_type != GroupType::Share)
+    described.is_ok_and(|description| {
+        description.state != GroupState::Dead && description.group_type != GroupType::Share
+    })
 }
 
 /// The retry topic and the partition count of a share group's subscription.
@@ -319,8 +321,9 @@ async fn find_subscription(
     group: &str,
     topic: &str,
 ) -> Result<(TopicId, u32), Problem> {
-    let (source, partitions) =
-        service.topic_for(TopicAccess::Read, topic, |it| (it.id, it.partition_count()))?;
+    let (source, partitions) = service.topic_for(TopicAccess::Read, topic, |topic| {
+        (topic.id, topic.partition_count())
+    })?;
     let mut subscriptions = service.subscriptions(group)?.into_iter();
     match subscriptions.find(|(id, _, kind)| *id == source && *kind != SubscriptionKind::Consumer) {
         Some((_, retry_topic, _)) => Ok((retry_topic, partitions)),

@@ -31,7 +31,7 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
 /// `GET /v1/tenants/{tenant}`.
 pub(super) fn describe(context: &RequestContext, tenant: &str) -> Result<HttpResponse, Problem> {
     let service = &context.service;
-    let (id, view) = service.tenant(Some(tenant), |it| (it.id, TenantView::new(it)))?;
+    let (id, view) = service.tenant(Some(tenant), |tenant| (tenant.id, TenantView::new(tenant)))?;
     Ok(describe_tenant_response(view, &service.tenant_usage(id)))
 }
 

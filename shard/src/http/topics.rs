@@ -65,13 +65,14 @@ pub(super) async fn change(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
     let requested: ChangeTopicBody = body.parse()?;
-    let access = match requested.partitions.is_some() || !requested.move_slots.is_empty() {
-        true => TopicAccess::Alter,
-        false => TopicAccess::AlterConfigs,
+    let access = if requested.partitions.is_some() || !requested.move_slots.is_empty() {
+        TopicAccess::Alter
+    } else {
+        TopicAccess::AlterConfigs
     };
     let (id, tag) = context
         .service
-        .topic_for(access, topic, |it| (it.id, it.tag()))?;
+        .topic_for(access, topic, |topic| (topic.id, topic.tag()))?;
     let change = TopicChange {
         topic: id,
         settings: requested.settings.into_iter().collect(),
@@ -207,7 +208,7 @@ fn replica_states(
 pub(super) async fn delete(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
     let (id, tag) = context
         .service
-        .topic_for(TopicAccess::Delete, topic, |it| (it.id, it.tag()))?;
+        .topic_for(TopicAccess::Delete, topic, |topic| (topic.id, topic.tag()))?;
     let expected = expected_tag(context.header(IF_MATCH), tag)?;
     context.service.delete_topic(id, expected).await?;
     Ok(HttpResponse::no_content())

@@ -112,7 +112,10 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let topics = topics.map(|name| publish_context(service, name, now.wall));
     let topics = collect_yielding(topics).await.into_iter();
     let (topics, contexts): (Vec<_>, Vec<_>) = topics.collect::<Result<_, _>>()?;
-    let routings = contexts.iter().map(|it| it.routing.clone()).collect();
+    let routings = contexts
+        .iter()
+        .map(|context| context.routing.clone())
+        .collect();
     let names = request.topics.clone();
     let plan = move || body.parse::<TransactionBody<'_>>()?.plan(&names, &contexts);
     let plan = offload_if_large(service, work, plan).await?;
@@ -126,9 +129,10 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
         None => None,
     };
     // Fencing and committing offsets must be possible while publishes are not admitted.
-    let produce = match plan.batches.is_empty() {
-        true => None,
-        false => Some(service.produce(now, PUBLISH_TIMEOUT_MS, false)?),
+    let produce = if plan.batches.is_empty() {
+        None
+    } else {
+        Some(service.produce(now, PUBLISH_TIMEOUT_MS, false)?)
     };
     Ok(Prepared {
         request,
@@ -204,7 +208,7 @@ async fn write(
             prepared.plan.batches.iter_mut().enumerate(),
         );
         let (first, others): (Vec<_>, Vec<_>) =
-            batches.partition(|(_, it)| seen.insert((it.topic, it.partition)));
+            batches.partition(|(_, batch)| seen.insert((batch.topic, batch.partition)));
         for round in [first, others] {
             let mut pending = Vec::with_capacity(round.len());
             for (index, batch) in round {
@@ -307,7 +311,10 @@ pub(super) async fn abort_hanging(
     service.require_abort_permission()?;
     let partition = service.require_partition(topic, partition.get())?;
     let open = open_transactions(service, partition).await?;
-    match open.into_iter().find(|(it, _)| it.first_offset == offset) {
+    match open
+        .into_iter()
+        .find(|(transaction, _)| transaction.first_offset == offset)
+    {
         Some((hanging, None)) => {
             service
                 .abort_transaction(partition, hanging.producer)
@@ -329,13 +336,15 @@ async fn open_transactions(
         return Ok(Vec::new());
     }
     let filter = TransactionFilter {
-        producers: Some(BTreeSet::from_iter(open.iter().map(|it| it.producer.id))),
+        producers: Some(BTreeSet::from_iter(
+            open.iter().map(|transaction| transaction.producer.id),
+        )),
         ..TransactionFilter::default()
     };
     let mut owners = BTreeMap::new();
     for listed in service.list_transactions(filter, async |_| {}).await? {
         let described = service.describe_transaction(&listed.id).await?;
-        if (described.participants.iter()).any(|it| it.partition == partition) {
+        if (described.participants.iter()).any(|participant| participant.partition == partition) {
             owners.insert(listed.producer.id, listed.id);
         }
     }
@@ -343,7 +352,7 @@ async fn open_transactions(
     let remaining = service.call(DescribeOpenTransactions(partition)).await?;
     let remaining = BTreeMap::from_iter(remaining.iter().map(|open| (open.first_offset, open)));
     open.retain(|transaction| remaining.get(&transaction.first_offset) == Some(&transaction));
-    open.sort_unstable_by_key(|it| it.first_offset);
+    open.sort_unstable_by_key(|transaction| transaction.first_offset);
     let with_owner = |transaction: OpenTransaction| {
         let owner = owners.get(&transaction.producer.id).cloned();
         (transaction, owner)

@@ -5,8 +5,8 @@ use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
 use corelog_engine::ids::TopicId;
 use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{SettingDescription, SettingKind};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{

@@ -66,7 +66,11 @@ pub(super) async fn serve(
     slot: &ConnectionSlot,
     session: &Rc<Session>,
 ) -> Disconnect {
-    let is_local_port = |port| stream.local_address().is_ok_and(|it| it.port() == port);
+    let is_local_port = |port| {
+        stream
+            .local_address()
+            .is_ok_and(|address| address.port() == port)
+    };
     let is_external = shard.settings().external_port.is_some_and(is_local_port);
     let (routing, addressing) = match node {
         Some(node) => (Routing::VirtualNode(node), Addressing::Cores),

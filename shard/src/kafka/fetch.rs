@@ -64,7 +64,8 @@ pub(super) fn fetch(
             delivery: Delivery::ZeroCopy,
             reader: Some(reader),
         };
-        let resolved = collect_yielding(requested.iter().map(|it| resolve(&call, it))).await;
+        let resolved =
+            collect_yielding(requested.iter().map(|partition| resolve(&call, partition))).await;
         let fetched = call.service.fetch(&resolved, &parameters).await;
         if let Some(Err(error)) = fetched.partitions.first()
             && matches!(error.rejection, Rejection::Throttled(_))

@@ -1,9 +1,9 @@
 //! Heartbeats and descriptions of consumer groups (KIP-848) and share groups (KIP-932).
 
-use corelog_engine::group::{GroupType, MemberHeartbeat, MemberStatus};
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::group::{MemberHeartbeat, MemberStatus};
+use corelog_engine::metadata::GroupType;
 use corelog_engine::operation::DescribeGroup;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::group_heartbeats::{

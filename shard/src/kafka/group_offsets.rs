@@ -30,13 +30,17 @@ pub(super) async fn commit(call: Call, request: OffsetCommitRequest) -> Pending 
     let checked = service.catalog_of(TopicAccess::Read, topics).await;
     let mut plan =
         checked.read(|catalog| CommitPlan::from_request(&request, call.version, catalog));
-    if request.topics.iter().any(|it| !it.mirror_source.is_empty()) {
+    if request
+        .topics
+        .iter()
+        .any(|topic| !topic.mirror_source.is_empty())
+    {
         let service = call.service.clone();
         return call.deferred(async move {
             let sources = request
                 .topics
                 .iter()
-                .map(|it| (it.name.as_str(), it.mirror_source.as_str()));
+                .map(|topic| (topic.name.as_str(), topic.mirror_source.as_str()));
             let result = match service.fenced(sources.collect()).await {
                 Ok(service) => service.commit(&request.group_id, plan.take_commit()).await,
                 Err(error) => Err(error.rejection),
@@ -116,7 +120,7 @@ async fn fetch_each(
         Some(requested) => requested,
         None => {
             let all = service.call_group(group, query(None, false)).await?;
-            all.iter().map(|it| it.partition).collect()
+            all.iter().map(|committed| committed.partition).collect()
         }
     };
     let queries = partitions

@@ -117,9 +117,10 @@ pub(super) async fn describe(
 /// connected to.
 pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
     let mut response = ListGroupsResponse::default();
-    let service = match request.is_cluster_wide {
-        true => call.service.with_routing(Routing::ClusterWithoutRetries),
-        false => call.service.clone(),
+    let service = if request.is_cluster_wide {
+        call.service.with_routing(Routing::ClusterWithoutRetries)
+    } else {
+        call.service.clone()
     };
     let filter = GroupFilter::new(&request);
     call.reserve_read().await;

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use corelog_engine::ids::PartitionId;
-use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::partition::query::{DescribeOpenTransactions, DescribeProducers};
 use corelog_engine::producer::ActiveProducer;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::logs::describe_log_dir;
 use corelog_net::kafka::transactions::producer_to_wire;
@@ -156,7 +155,11 @@ async fn active_producers(
         call.service.call(DescribeOpenTransactions(id)),
     )
     .await;
-    let open = BTreeMap::from_iter(open?.iter().map(|it| (it.producer.id, it.first_offset)));
+    let open = BTreeMap::from_iter(
+        open?
+            .iter()
+            .map(|transaction| (transaction.producer.id, transaction.first_offset)),
+    );
     let describe = |active: ActiveProducer| {
         let (producer_id, epoch) = producer_to_wire(active.producer);
         ProducerDescription {
@@ -167,7 +170,9 @@ async fn active_producers(
                 .map_or(-1, |last| i32::try_from(last.get()).unwrap_or(i32::MAX)),
             last_timestamp: i64::try_from(active.appended_ms).unwrap_or(i64::MAX),
             coordinator_epoch: -1,
-            current_txn_start_offset: open.get(&active.producer.id).map_or(-1, |it| it.to_wire()),
+            current_txn_start_offset: open
+                .get(&active.producer.id)
+                .map_or(-1, |offset| offset.to_wire()),
         }
     };
     Ok(active?.into_iter().map(describe).collect())

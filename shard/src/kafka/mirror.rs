@@ -6,11 +6,11 @@ use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::controller::{MirroredPartitions, TopicChange};
 use corelog_engine::encoding;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::placement::KeyPlacement;
-use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::partition::mirror::MirrorPosition;
 use corelog_engine::partition::query::DescribeMirror;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::{error_code, error_code_and_message};
 use corelog_runtime::tenants::consume_budget;
@@ -33,7 +33,7 @@ pub(super) async fn describe(
     let service = call.service.with_routing(Routing::ClusterWithoutRetries);
     let mut response = DescribeMirrorResponse::default();
     let mut sources = Vec::new();
-    for name in BTreeSet::from_iter(request.topics.iter().map(|it| it.as_str())) {
+    for name in BTreeSet::from_iter(request.topics.iter().map(|topic| topic.as_str())) {
         let described = find(&service, name, request.is_placement_only);
         let (error_code, error_message) = error_code_and_message(&described);
         let (topic, source) = described.unwrap_or_default();
@@ -57,7 +57,7 @@ pub(super) async fn describe(
     let mut positions = service.call_each(queries).await.into_iter();
     for (topic, source) in response.topics.iter_mut().zip(sources) {
         for (partition, position) in topic.partitions.iter_mut().zip(&mut positions) {
-            match position.and_then(|it| it.ok_or(Rejection::OffsetNotAvailable)) {
+            match position.and_then(|position| position.ok_or(Rejection::OffsetNotAvailable)) {
                 Ok(position) => set_position(partition, &position, source),
                 Err(rejection) => partition.error_code = error_code(rejection),
             }
@@ -94,26 +94,27 @@ fn describe_placement(topic: &Topic) -> DescribedMirrorTopic {
 
 fn describe_topic(topic: &Topic) -> DescribedMirrorTopic {
     let settings = topic.settings.describe(topic.partitioner).into_iter();
-    let settings = settings.map(|it| DescribedMirrorSetting {
-        name: it.name.into(),
-        value: it.value.into(),
-        is_default: it.is_default,
+    let settings = settings.map(|setting| DescribedMirrorSetting {
+        name: setting.name.into(),
+        value: setting.value.into(),
+        is_default: setting.is_default,
     });
     let map = topic.slot_map.as_deref();
     // The offsets of one source increase with the slot epoch.
-    let cutovers = map.into_iter().flat_map(|it| it.retained_cutovers());
-    let cutovers = BTreeMap::from_iter(cutovers.filter_map(|it| Some((it.1, it.2?))));
+    let cutovers = map.into_iter().flat_map(|map| map.retained_cutovers());
+    let cutovers =
+        BTreeMap::from_iter(cutovers.filter_map(|cutover| Some((cutover.1, cutover.2?))));
     let partitions = (0..topic.partition_count()).map(|index| DescribedMirrorPartition {
         cutover_offset: cutovers.get(&index).unwrap_or(&Offset::ZERO).to_wire(),
         ..DescribedMirrorPartition::default()
     });
     DescribedMirrorTopic {
         settings: settings.collect(),
-        slot_version: map.map_or(-1, |it| {
-            (i64::from(it.epoch()) << 32) | i64::from(it.table().seed())
+        slot_version: map.map_or(-1, |map| {
+            (i64::from(map.epoch()) << 32) | i64::from(map.table().seed())
         }),
-        slot_map: (map.filter(|it| it.is_complete()))
-            .map(|it| encoding::encode(it, 0).into())
+        slot_map: (map.filter(|map| map.is_complete()))
+            .map(|map| encoding::encode(map, 0).into())
             .unwrap_or_default(),
         partitions: partitions.collect(),
         ..describe_placement(topic)
@@ -132,16 +133,18 @@ fn set_position(
     partition.is_settled = position.is_settled(source);
     // The tiers overlap, so the size of the local one is extrapolated.
     let offsets_from = |start: Offset| log.log_end_offset.get().saturating_sub(start.get()) as f64;
-    let local_start = log.remote.map_or(log.log_start_offset, |it| it.local_start);
+    let local_start = log
+        .remote
+        .map_or(log.log_start_offset, |remote| remote.local_start);
     let ratio = offsets_from(log.log_start_offset) / offsets_from(local_start).max(1.0);
-    let remote_bytes = log.remote.map_or(0, |it| it.bytes);
+    let remote_bytes = log.remote.map_or(0, |remote| remote.bytes);
     partition.size = (log.log_bytes as f64 * ratio).max(remote_bytes as f64) as i64;
 }
 
 pub(super) async fn grow(call: &Call, request: GrowMirrorRequest) -> GrowMirrorResponse {
     let grown = async {
         let service = &call.service;
-        let topic = service.topic_for(TopicAccess::Alter, &request.topic, |it| it.id)?;
+        let topic = service.topic_for(TopicAccess::Alter, &request.topic, |topic| topic.id)?;
         let invalid = || DetailedRejection::new(Rejection::InvalidRequest, "invalid slot map");
         let slots = match request.slot_map.len() {
             0 => None,
@@ -182,12 +185,18 @@ pub(super) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
         None => call.service.produce(call.shard.now(), timeout_ms, false),
     };
     let mut submitted = Vec::with_capacity(request.partitions.len());
-    for it in request.partitions {
+    for append in request.partitions {
         consume_budget().await;
         let pending = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
-            let target = produce.mirror_target(&it.topic, it.partition, TopicId(it.source_id.0))?;
-            produce.submit(target, it.records.to_bytes(), false).await
+            let target = produce.mirror_target(
+                &append.topic,
+                append.partition,
+                TopicId(append.source_id.0),
+            )?;
+            produce
+                .submit(target, append.records.to_bytes(), false)
+                .await
         };
         submitted.push(pending.await);
     }
@@ -198,7 +207,8 @@ pub(super) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
             Ok(pending) => pending.response().await,
             Err(error) => Err(error),
         };
-        let outcome = outcome.map_err(|it| DetailedRejection::new(it.rejection, it.to_string()));
+        let outcome =
+            outcome.map_err(|error| DetailedRejection::new(error.rejection, error.to_string()));
         let (error_code, error_message) = error_code_and_message(&outcome);
         response.partitions.push(AppendedMirrorPartition {
             error_code,

@@ -3,9 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{FindOffset, OffsetQuery};
+use corelog_engine::request::FindOffset;
 use corelog_engine::tenant::TransactionAccess;
 use corelog_net::kafka::offsets::{
     OffsetSpec, current_leader_epoch, epoch_end_request, epoch_end_result,

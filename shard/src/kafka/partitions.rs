@@ -1,7 +1,7 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
-use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DeleteRecords;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::partitions::{
     create_partitions_change, create_partitions_result, delete_before_offset, delete_records_result,

@@ -1,7 +1,6 @@
 //! OpenUpload and LocateObject, with which the native client transfers large payloads.
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::http::payloads::parse_object;
 use corelog_wire::{
     ErrorCode, LocateObjectRequest, LocateObjectResponse, OpenUploadRequest, OpenUploadResponse,

@@ -3,8 +3,7 @@
 use corelog_control::{QuorumDescription, QuorumMember};
 use corelog_engine::catalog::Placement;
 use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::kafka::error_code;
 use corelog_wire::{
     DescribeQuorumRequest, DescribeQuorumResponse, QuorumListener, QuorumNode, QuorumPartition,

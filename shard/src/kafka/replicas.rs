@@ -91,8 +91,8 @@ fn plan_elections(
     // A request for all partitions omits those that need no election from the response.
     let planned = catalog.administered_topics().map(|topic| -> TopicCommands {
         let commands = (0..).zip(topic.iter().map(|(id, _)| elect(id)));
-        let needed =
-            commands.filter(|(_, it)| !matches!(it, Err((ErrorCode::ELECTION_NOT_NEEDED, _))));
+        let needed = commands
+            .filter(|(_, command)| !matches!(command, Err((ErrorCode::ELECTION_NOT_NEEDED, _))));
         ((*catalog.name(topic)).into(), needed.unzip())
     });
     planned
@@ -112,7 +112,8 @@ pub(super) async fn reassign(
             let commands = topic.partitions.iter().map(|partition| {
                 let broker = |node: &i32| call.addressing.broker(*node);
                 let nodes = partition.replicas.as_ref();
-                let target: Option<Vec<i32>> = nodes.map(|it| it.iter().map(broker).collect());
+                let target: Option<Vec<i32>> =
+                    nodes.map(|nodes| nodes.iter().map(broker).collect());
                 let index = partition.partition_index;
                 let command = find_partition(call, &topic.name, index)
                     .and_then(|id| reassignment_command(image, id, target.as_deref(), may_resize));
@@ -133,7 +134,10 @@ pub(super) async fn reassign(
     for (name, (indexes, commands)) in planned.unwrap_or_default() {
         let outcomes = if call.service.is_standalone() {
             // The only valid assignment on a standalone broker is the current one.
-            commands.into_iter().map(|it| it.map(drop)).collect()
+            commands
+                .into_iter()
+                .map(|command| command.map(drop))
+                .collect()
         } else {
             call.service.run_commands(commands, to_kafka_error).await
         };

@@ -95,9 +95,10 @@ impl<'a> Exchange<'a> {
     pub async fn identify(mut self, library: &ClientLibrary) -> Result<Service, Disconnect> {
         for served in 0.. {
             let next = self.reader.next_length(|| true);
-            let length = match self.session.has_certificate() {
-                true => timeout(CERTIFICATE_DELAY, next).await,
-                false => Some(next.await),
+            let length = if self.session.has_certificate() {
+                timeout(CERTIFICATE_DELAY, next).await
+            } else {
+                Some(next.await)
             };
             let Some(length) = length.transpose()? else {
                 break;
@@ -197,17 +198,25 @@ impl<'a> Exchange<'a> {
     /// Selects the mechanism. An insecure connection is offered none, so the client sends no secret.
     async fn handshake(&mut self, length: usize) -> Result<Mechanism, Disconnect> {
         let request: SaslHandshakeRequest = self.read_request(length).await?;
-        self.is_raw = self.request.as_ref().is_some_and(|it| it.version == 0);
+        self.is_raw = self
+            .request
+            .as_ref()
+            .is_some_and(|header| header.version == 0);
         let transport = self.session.check_transport();
         let accepts_tokens = self.shard.settings().authentication.accepts_tokens();
         let mut enabled = Mechanism::ALL.to_vec();
-        enabled.retain(|it| transport.is_ok() && (accepts_tokens || *it != Mechanism::OauthBearer));
+        enabled.retain(|mechanism| {
+            transport.is_ok() && (accepts_tokens || *mechanism != Mechanism::OauthBearer)
+        });
         let selected = enabled
             .iter()
-            .find(|it| it.name() == request.mechanism.as_str());
+            .find(|mechanism| mechanism.name() == request.mechanism.as_str());
         self.respond(&SaslHandshakeResponse {
             error_code: selected.map_or(ErrorCode::UNSUPPORTED_SASL_MECHANISM, |_| ErrorCode::NONE),
-            mechanisms: enabled.iter().map(|it| it.name().into()).collect(),
+            mechanisms: enabled
+                .iter()
+                .map(|mechanism| mechanism.name().into())
+                .collect(),
         })
         .await?;
         transport?;

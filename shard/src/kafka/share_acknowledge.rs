@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use corelog_engine::ids::{Offset, PartitionId};
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{Outcome, Settle, Settled, Settlement};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::error_code;
@@ -63,9 +62,10 @@ pub(super) fn acknowledge(
             ..Default::default()
         }))
     };
-    match is_pipelined {
-        true => Pending::deferred(spawn_local(response)),
-        false => Pending::deferred(response),
+    if is_pipelined {
+        Pending::deferred(spawn_local(response))
+    } else {
+        Pending::deferred(response)
     }
 }
 
@@ -126,7 +126,7 @@ impl SettlementPlan {
                         result = Err(Rejection::StaleReceipt);
                     }
                 }
-                result.map_err(|it| DetailedRejection::new(it, "a record was already acknowledged, or was not acquired in this share session"))
+                result.map_err(|rejection| DetailedRejection::new(rejection, "a record was already acknowledged, or was not acquired in this share session"))
             };
             let error = if batches.is_empty() {
                 None
@@ -147,7 +147,7 @@ impl SettlementPlan {
             .map(|run| {
                 let settlements = run
                     .iter()
-                    .map(|(_, it, outcome)| it.settlement(outcome.clone()));
+                    .map(|(_, delivery, outcome)| delivery.settlement(outcome.clone()));
                 (run[0].1.log, Settle(settlements.collect()))
             });
         let results = settle_all(call, operations.collect()).await;
@@ -183,9 +183,10 @@ async fn settle_receipts(
         let offsets = covered.entry(source).or_default();
         let converted = collect_yielding(batches.iter().map(|batch| {
             let receipt = service.verify_receipt(group, &batch.receipt)?;
-            let settlement = match Some(receipt.log) == log && receipt.offset == WHOLE_LEASE {
-                true => receipt_settlement(batch, receipt.lease, lease_ms),
-                false => Err(Rejection::InvalidReceipt),
+            let settlement = if Some(receipt.log) == log && receipt.offset == WHOLE_LEASE {
+                receipt_settlement(batch, receipt.lease, lease_ms)
+            } else {
+                Err(Rejection::InvalidReceipt)
             };
             let settlement = settlement.and_then(|mut settlement| {
                 limit_error_copies(&mut settlement, &mut error_bytes_left);
@@ -198,7 +199,11 @@ async fn settle_receipts(
             settlement.inspect_err(|_| count_invalid(call))
         }))
         .await;
-        checks.extend(converted.iter().map(|it| (key, it.as_ref().err().copied())));
+        checks.extend(
+            converted
+                .iter()
+                .map(|settlement| (key, settlement.as_ref().err().copied())),
+        );
         let settlements = Vec::from_iter(converted.into_iter().flatten());
         operations.extend(
             log.filter(|_| !settlements.is_empty())
@@ -229,7 +234,7 @@ async fn settle_all(
     call: &Call,
     operations: Vec<(PartitionId, Settle)>,
 ) -> Vec<Result<Settled, Rejection>> {
-    let counts = Vec::from_iter(operations.iter().map(|(_, it)| it.0.len()));
+    let counts = Vec::from_iter(operations.iter().map(|(_, settle)| settle.0.len()));
     let responses = call.service.call_shares(operations).await;
     let results = responses
         .into_iter()

@@ -9,8 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::limits::FETCH_WAIT_MS_MAX;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{Receipt, ShareFetched, SubscriptionKind, WorkerId};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::share_fetch::{
@@ -93,9 +92,10 @@ async fn respond(
         response: ShareFetchBuilder::default(),
         reservation: None,
     };
-    match has_session {
-        true => fetch.in_session().await?,
-        false => fetch.without_session().await?,
+    if has_session {
+        fetch.in_session().await?
+    } else {
+        fetch.without_session().await?
     }
     let response = fetch.response.finish(fetch.parameters.lease.lease_ms);
     Ok(call.respond_with_reservation(&response, fetch.reservation))
@@ -162,8 +162,12 @@ impl Fetch<'_> {
         let (acknowledged, leases) = zip(plan.settle(call, &mut session.state), leasing).await;
         self.response.add_acknowledged(acknowledged);
         if let Some(leases) = leases {
-            let leased = leases.logs().iter().filter_map(|it| {
-                Some((*self.logs.get(&it.log)?, it.log, it.result.as_ref().ok()?))
+            let leased = leases.logs().iter().filter_map(|fetched| {
+                Some((
+                    *self.logs.get(&fetched.log)?,
+                    fetched.log,
+                    fetched.result.as_ref().ok()?,
+                ))
             });
             if session
                 .state
@@ -265,7 +269,7 @@ impl Fetch<'_> {
                 .ok()
                 .unzip();
         }
-        if leases.as_ref().is_none_or(|it| it.bytes() == 0) {
+        if leases.as_ref().is_none_or(|leases| leases.bytes() == 0) {
             self.back_off().await;
         }
         leases.filter(|_| !self.sessions.is_disconnected.get())

@@ -3,11 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::group::GroupType;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::metadata::GroupType;
 use corelog_engine::operation::{DescribeGroup, DescribePartition};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::GroupState;
 use corelog_engine::share::{DescribeShare, SubscriptionKind};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
@@ -36,7 +35,7 @@ pub(super) async fn describe(
 ) -> DescribeShareGroupOffsetsResponse {
     let service = call.service.with_routing(Routing::Cluster);
     let mut response = DescribeShareGroupOffsetsResponse::default();
-    for group in unique_by(&request.groups, |it| it.group_id.clone()) {
+    for group in unique_by(&request.groups, |group| group.group_id.clone()) {
         consume_budget().await;
         let mut entry = DescribedShareOffsetsGroup {
             group_id: group.group_id.clone(),
@@ -164,7 +163,7 @@ async fn describe_topic(
                     entry.has_deleted_messages = is_parked
                         && !source
                             .as_ref()
-                            .is_ok_and(|it| it.log_start_offset <= status.start_offset);
+                            .is_ok_and(|source| source.log_start_offset <= status.start_offset);
                     if let Ok(source) = source {
                         entry.leader_epoch = source.leader_epoch.to_wire();
                         entry.lag = i64::try_from(status.lag(source)).unwrap_or(i64::MAX);
@@ -194,7 +193,7 @@ pub(super) async fn alter(
         let sources = request
             .topics
             .iter()
-            .map(|it| (it.topic_name.as_str(), it.mirror_source.as_str()));
+            .map(|topic| (topic.topic_name.as_str(), topic.mirror_source.as_str()));
         call.service.fenced(sources.collect()).await
     };
     let service = match admitted.await {
@@ -213,14 +212,18 @@ pub(super) async fn alter(
         } else {
             vec![Err(duplicate_entry()); topic.partitions.len()]
         };
-        let partitions = topic.partitions.iter().zip(results).map(|(it, result)| {
-            let (error_code, error_message) = error_code_and_message(&result);
-            AlteredShareOffsetsPartition {
-                partition_index: it.partition_index,
-                error_code,
-                error_message,
-            }
-        });
+        let partitions = topic
+            .partitions
+            .iter()
+            .zip(results)
+            .map(|(partition, result)| {
+                let (error_code, error_message) = error_code_and_message(&result);
+                AlteredShareOffsetsPartition {
+                    partition_index: partition.partition_index,
+                    error_code,
+                    error_message,
+                }
+            });
         response.responses.push(AlteredShareOffsetsTopic {
             partitions: partitions.collect(),
             topic_id: topic_id(&service, &topic.topic_name),
@@ -235,26 +238,30 @@ async fn alter_topic(
     group: &str,
     topic: &AlterShareOffsetsTopic,
 ) -> Vec<Result<(), DetailedRejection>> {
-    let lookups = topic
-        .partitions
-        .iter()
-        .map(|it| service.partition_for(TopicAccess::Read, &topic.topic_name, it.partition_index));
+    let lookups = topic.partitions.iter().map(|partition| {
+        service.partition_for(
+            TopicAccess::Read,
+            &topic.topic_name,
+            partition.partition_index,
+        )
+    });
     let sources = collect_yielding(lookups).await;
     let logs = service
-        .call_each(sources.iter().map(|it| it.map(DescribePartition)))
+        .call_each(sources.iter().map(|source| source.map(DescribePartition)))
         .await;
-    let checked = topic
-        .partitions
-        .iter()
-        .zip(&sources)
-        .zip(logs)
-        .map(|((it, source), log)| {
-            let (source, log) = ((*source)?, log?);
-            let offset =
-                Offset::from_wire(it.start_offset).ok_or(Rejection::OffsetOutOfRange(None))?;
-            check_within_log(offset, log.high_watermark)?;
-            Ok((source.partition, offset.max(log.log_start_offset)))
-        });
+    let checked =
+        topic
+            .partitions
+            .iter()
+            .zip(&sources)
+            .zip(logs)
+            .map(|((partition, source), log)| {
+                let (source, log) = ((*source)?, log?);
+                let offset = Offset::from_wire(partition.start_offset)
+                    .ok_or(Rejection::OffsetOutOfRange(None))?;
+                check_within_log(offset, log.high_watermark)?;
+                Ok((source.partition, offset.max(log.log_start_offset)))
+            });
     let checked: Vec<Result<(PartitionIndex, Offset), Rejection>> = checked.collect();
     let offsets: BTreeMap<PartitionIndex, Offset> = checked.iter().flatten().copied().collect();
     let mut errors: BTreeMap<PartitionIndex, DetailedRejection> = BTreeMap::new();
@@ -274,7 +281,7 @@ async fn alter_topic(
     }
     checked
         .into_iter()
-        .map(|it| errors.get(&it?.0).cloned().map_or(Ok(()), Err))
+        .map(|result| errors.get(&result?.0).cloned().map_or(Ok(()), Err))
         .collect()
 }
 
@@ -325,9 +332,10 @@ async fn require_empty(
     if described.state != GroupState::Dead || access == GroupAccess::Delete {
         require_type(&described, GroupType::Share)?;
     }
-    match described.members.is_empty() {
-        true => Ok(()),
-        false => Err(Rejection::NonEmptyGroup.into()),
+    if described.members.is_empty() {
+        Ok(())
+    } else {
+        Err(Rejection::NonEmptyGroup.into())
     }
 }
 
@@ -337,6 +345,6 @@ fn topic_id(service: &Service, name: &str) -> Uuid {
         catalog
             .unaudited()
             .topic(name)
-            .map_or(Uuid::ZERO, |it| Uuid(it.id.0))
+            .map_or(Uuid::ZERO, |topic| Uuid(topic.id.0))
     })
 }

@@ -10,8 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::mem::take;
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{EndSession, SessionEnd, SessionId};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
 use corelog_net::kafka::share_session::ShareSession;
@@ -112,9 +111,10 @@ impl ShareSessions {
             ));
         }
         let mut open = self.open.borrow_mut();
-        let is_requested = |it: &OpenSession| it.group == group && it.member == member;
+        let is_requested =
+            |session: &OpenSession| session.group == group && session.member == member;
         if epoch == SHARE_SESSION_OPEN {
-            open.retain(|it| !is_requested(it));
+            open.retain(|session| !is_requested(session));
             let mut session = OpenSession {
                 id: SessionId(u128::from_be_bytes(random_id()) as u64),
                 state: ShareSession::default(),

@@ -3,8 +3,7 @@
 //! As in Kafka, a request is authorized as a whole before its entries are validated. The service
 //! authorizes each operation again.
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TenantAccess};
 use corelog_net::kafka::{
     acls, client_quotas, error_code_and_message, reject_duplicates, scram_credentials,
@@ -64,9 +63,10 @@ pub(super) async fn create_acls(call: &Call, request: CreateAclsRequest) -> Crea
         .map(|entry| admitted.clone().and_then(|()| acls::creation(entry)))
         .collect();
     let valid: Vec<_> = parsed.iter().flatten().cloned().collect();
-    let created = match valid.is_empty() {
-        true => Ok(()),
-        false => call.service.create_acls(None, valid).await,
+    let created = if valid.is_empty() {
+        Ok(())
+    } else {
+        call.service.create_acls(None, valid).await
     };
     let results = parsed.into_iter().map(|acl| {
         let (error_code, error_message) =
@@ -94,9 +94,10 @@ pub(super) async fn delete_acls(call: &Call, request: DeleteAclsRequest) -> Dele
         .map(|entry| admitted.clone().and_then(|()| acls::filter(entry)))
         .collect();
     let valid: Vec<_> = parsed.iter().flatten().flatten().cloned().collect();
-    let deleted = match valid.is_empty() {
-        true => Ok(Vec::new()),
-        false => call.service.delete_acls(None, valid).await,
+    let deleted = if valid.is_empty() {
+        Ok(Vec::new())
+    } else {
+        call.service.delete_acls(None, valid).await
     };
     let mut deleted = deleted.map(Vec::into_iter);
     let results = parsed.into_iter().map(|filter| {
@@ -163,7 +164,9 @@ pub(super) async fn describe_quotas(
     DescribeClientQuotasResponse {
         error_code,
         error_message,
-        entries: entries.ok().map(|it| it.into_iter().flatten().collect()),
+        entries: entries
+            .ok()
+            .map(|entries| entries.into_iter().flatten().collect()),
         ..Default::default()
     }
 }
@@ -179,7 +182,7 @@ pub(super) async fn alter_quotas(
             entry
                 .entity
                 .iter()
-                .map(|it| (&it.entity_type, &it.entity_name)),
+                .map(|component| (&component.entity_type, &component.entity_name)),
         )
     });
     let mut response = AlterClientQuotasResponse::default();

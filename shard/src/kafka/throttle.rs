@@ -81,7 +81,7 @@ impl ConnectionThrottle {
         });
         let deadline = session
             .deadline(now)
-            .map_or(deadline, |it| it.min(deadline));
+            .map_or(deadline, |session_deadline| session_deadline.min(deadline));
         let admitted = service
             .meter()
             .admit_request(kind, bytes as u64, Overflow::Delay, deadline)

@@ -109,9 +109,10 @@ pub(super) async fn add_offsets(
 /// EndTxn: responds once the outcome is durable, which may be before the markers are written.
 pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
     let (service, id) = (&call.service, &request.transactional_id);
-    let outcome = match request.committed {
-        true => Outcome::Commit,
-        false => Outcome::Abort,
+    let outcome = if request.committed {
+        Outcome::Commit
+    } else {
+        Outcome::Abort
     };
     let ended = async {
         service.require_transaction(TransactionAccess::Write, id)?;
@@ -150,13 +151,12 @@ pub(super) async fn commit_offsets(
         let checked = service.catalog_of(TopicAccess::Read, topics).await;
         let mut plan = checked.read(|catalog| CommitPlan::from_request(&request, 0, catalog));
         let commit = plan.take_commit();
-        let results = match commit.offsets.is_empty() {
-            true => Ok(Vec::new()),
-            false => {
-                service
-                    .commit_in_transaction(transaction, producer?, &request.group_id, commit)
-                    .await
-            }
+        let results = if commit.offsets.is_empty() {
+            Ok(Vec::new())
+        } else {
+            service
+                .commit_in_transaction(transaction, producer?, &request.group_id, commit)
+                .await
         };
         Ok(plan.response(&results))
     };
@@ -241,16 +241,16 @@ pub(super) async fn list(
     let ids = &request.producer_id_filters;
     let listed = async {
         let pattern = request.transactional_id_pattern.as_ref();
-        let pattern = pattern.filter(|it| !it.is_empty());
+        let pattern = pattern.filter(|pattern| !pattern.is_empty());
         let filter = TransactionFilter {
             states: (!names.is_empty())
-                .then(|| names.iter().filter_map(|it| state_named(it)).collect()),
+                .then(|| names.iter().filter_map(|name| state_named(name)).collect()),
             producers: (!ids.is_empty()).then(|| {
                 let valid = ids.iter().filter_map(|id| u64::try_from(*id).ok());
                 valid.map(ProducerId).collect()
             }),
             older_than_ms: u64::try_from(request.duration_filter).ok(),
-            pattern: pattern.map(|it| Pattern::new(it)).transpose()?,
+            pattern: pattern.map(|pattern| Pattern::new(pattern)).transpose()?,
         };
         call.reserve_read().await;
         let reserve = async |bytes: usize| call.reserve(2 * bytes).await;
@@ -267,7 +267,7 @@ pub(super) async fn list(
         unknown_state_filters: names
             .iter()
             .filter(is_unknown)
-            .map(|it| (*it).clone())
+            .map(|name| (*name).clone())
             .collect(),
         transaction_states: collect_yielding(
             listed

@@ -73,7 +73,9 @@ impl Account {
     }
 
     pub fn limit(&self, shard: &Shard, rate: Rate) -> Option<RateLimit> {
-        let limit = self.read(shard, |it| shard.quotas.view.borrow().limit(it, rate));
+        let limit = self.read(shard, |tenant| {
+            shard.quotas.view.borrow().limit(tenant, rate)
+        });
         let state = &self.rates[rate as usize];
         if state.limit.replace(limit) != limit {
             state.bucket.borrow_mut().reset();
@@ -97,12 +99,13 @@ impl Account {
         let mut ticket: Option<Ticket<'_>> = None;
         while let Some(limit) = self.limit(shard, rate) {
             let now = clock::monotonic();
-            let mut wake = match now < deadline {
-                true => deadline,
-                false => now.plus_ms(RECHECK_MS),
+            let mut wake = if now < deadline {
+                deadline
+            } else {
+                now.plus_ms(RECHECK_MS)
             };
             let mut must_fail = shard.is_stopping() || now >= deadline.plus_ms(GRANT_TIMEOUT_MS);
-            if state.waiting.is_empty() || ticket.as_ref().is_some_and(|it| it.is_first()) {
+            if state.waiting.is_empty() || ticket.as_ref().is_some_and(|ticket| ticket.is_first()) {
                 let (mut bucket, cost) = (state.bucket.borrow_mut(), cost(limit).max(1));
                 if bucket.take(cost, now) {
                     bucket.refill(limit, None, now, send);
@@ -177,7 +180,8 @@ impl Account {
             let running = self.in_flight.get();
             let used = running.saturating_add(remote);
             let local = running + queue.len().max(1);
-            let is_first = queue.is_empty() || ticket.as_ref().is_some_and(|it| it.is_first());
+            let is_first =
+                queue.is_empty() || ticket.as_ref().is_some_and(|ticket| ticket.is_first());
             let may_start = match overflow {
                 Overflow::Delay => is_first && running < in_flight_share(limit, local, remote),
                 Overflow::Reject => used < limit,
@@ -189,9 +193,10 @@ impl Account {
             if overflow == Overflow::Reject || now >= deadline || shard.is_stopping() {
                 return Err(self.throttled(shard, quota, used, 0));
             }
-            let wake = match is_first {
-                true => deadline.min(now.plus_ms(RECHECK_MS)),
-                false => deadline,
+            let wake = if is_first {
+                deadline.min(now.plus_ms(RECHECK_MS))
+            } else {
+                deadline
             };
             ticket.get_or_insert_with(|| queue.join()).wait(wake).await;
             self.count_delay(quota, now);
@@ -225,9 +230,10 @@ impl Account {
         table.add_used(self.tenant, Quota::InFlightRequests, in_flight);
         table.add_used(self.tenant, Quota::Connections, self.connections.get());
         let usage = self.usage.take();
-        let idle_collections = match usage.iter().all(|it| *it == Usage::default()) {
-            true => self.idle_collections.get().saturating_add(1),
-            false => 0,
+        let idle_collections = if usage.iter().all(|usage| *usage == Usage::default()) {
+            self.idle_collections.get().saturating_add(1)
+        } else {
+            0
         };
         self.idle_collections.set(idle_collections);
         if idle_collections >= IDLE_COLLECTIONS {

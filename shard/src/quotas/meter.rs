@@ -104,7 +104,7 @@ impl Meter {
         let (shard, account) = (&self.shard, &self.account);
         if let Some(held) = permit
             .take()
-            .filter(|it| it.account.tenant == account.tenant)
+            .filter(|permit| permit.account.tenant == account.tenant)
         {
             permit.set(Some(held));
             return Ok(());
@@ -346,7 +346,8 @@ impl Meter {
                 })?;
             }
             let limit = account.limit(&self.shard, RATE);
-            let bytes_max = limit.map_or(usize::MAX, |it| it.tokens_in(FETCH_MS_MAX) as usize);
+            let bytes_max =
+                limit.map_or(usize::MAX, |limit| limit.tokens_in(FETCH_MS_MAX) as usize);
             // A fetch must not hold tokens while it waits for data.
             let (result, bytes) = read(bytes_max.max(1), !pays_first).await;
             let (bytes, paid) = (bytes as u64, self.prepaid[RATE as usize].get());

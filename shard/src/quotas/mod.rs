@@ -69,7 +69,7 @@ impl CoreQuotas {
                     account.recent_bytes.set(0);
                     account.recent_payload_bytes.set(0);
                 }
-                let groups = view.cluster.iter().filter(|it| it.1 == Quota::Groups);
+                let groups = view.cluster.iter().filter(|entry| entry.1 == Quota::Groups);
                 let remote = groups.map(|(id, quota, _)| (id, self.remote_amount(id, quota)));
                 shard.step(Event::RemoteGroups(remote.collect()));
                 let headroom =

@@ -5,9 +5,9 @@ use std::fmt::Display;
 
 use corelog_engine::catalog::{Catalog, TopicRef};
 use corelog_engine::ids::{PartitionId, TopicId};
-use corelog_engine::metadata::{DetailedRejection, Image};
+use corelog_engine::metadata::Image;
 use corelog_engine::objects::ObjectAction;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{GroupAction, GroupRequest, Request};
 use corelog_engine::tenant::{
     AccessPolicy, Action, Authorizer, GroupAccess, Principal, TopicAccess, TransactionAccess,
@@ -179,10 +179,12 @@ impl Service {
     /// Fails once the control lease has ended, except for an operator's diagnostic requests. Adapters
     /// check this for each request, because a filtered list would otherwise be empty without an error.
     pub fn check_control_lease(&self, is_diagnostic: bool) -> Result<(), Rejection> {
-        match self.is_revocable() && self.shard.has_stale_credentials() {
-            true if is_diagnostic => self.authorize(Action::DescribeCluster),
-            true => self.authorize(Action::AlterCluster),
-            false => Ok(()),
+        if !self.is_revocable() || !self.shard.has_stale_credentials() {
+            Ok(())
+        } else if is_diagnostic {
+            self.authorize(Action::DescribeCluster)
+        } else {
+            self.authorize(Action::AlterCluster)
         }
     }
 

@@ -6,8 +6,8 @@ use corelog_control::QuorumDescription;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
-use corelog_engine::metadata::{DetailedRejection, Image};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::Image;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_engine::time::Monotonic;
@@ -34,8 +34,9 @@ impl Service {
     pub fn require_mirrors(&self) -> Result<(), DetailedRejection> {
         let level = corelog_engine::metadata::FeatureLevel::MIRRORS;
         let supported = self.shard.image(|image| image.require_feature_level(level));
-        supported
-            .map_err(|it| DetailedRejection::new(Rejection::UnsupportedVersion, it.to_string()))
+        supported.map_err(|error| {
+            DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
+        })
     }
 
     /// Whether the broker runs without a cluster, and therefore without a controller.

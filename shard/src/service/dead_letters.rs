@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{DetailedRejection, FeatureLevel, Topic};
+use corelog_engine::metadata::{FeatureLevel, Topic};
 use corelog_engine::operation::DescribeGroup;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{FetchPartition, FetchRejection, GroupState, OffsetFetch, Sync};
 use corelog_engine::share::{
     ConsumerFailure, Contract, DeadLetter, DeadLetterFilter, DeliveryEncoder, DescribeShare,
@@ -214,7 +214,7 @@ impl Service {
                 for log in self.describe_partitions(&self.partition_ids(topic)).await {
                     scope
                         .ranges
-                        .push(log.map(|it| (it.log_start_offset, it.high_watermark))?);
+                        .push(log.map(|log| (log.log_start_offset, log.high_watermark))?);
                 }
             }
             Err(error)
@@ -241,10 +241,10 @@ impl Service {
             has_dead_letters |= statuses
                 .iter()
                 .flatten()
-                .any(|it| it.totals.dead_lettered > 0);
+                .any(|status| status.totals.dead_lettered > 0);
             let mut draining = statuses.into_iter().map(|status| {
-                status.is_ok_and(|it| {
-                    it.dead_letters_pending > 0 && it.stall != Some(Stall::DeadLetterTopic)
+                status.is_ok_and(|status| {
+                    status.dead_letters_pending > 0 && status.stall != Some(Stall::DeadLetterTopic)
                 })
             });
             logs.retain(|_| draining.next() == Some(true));
@@ -313,9 +313,14 @@ impl Service {
                 .offload(move || DeadLetter::read_fetched(&read, secret, 2 * READ_BYTES))
                 .await;
             let unread = offset..scope.ranges[partition.get() as usize].1;
-            found.retain(|it| unread.contains(&it.position) && filter.matches(it));
+            found.retain(|dead_letter| {
+                unread.contains(&dead_letter.position) && dead_letter.matches(filter)
+            });
             let remaining = size - entries.len();
-            let end = found.get(remaining).map(|it| it.position).or(read_end);
+            let end = found
+                .get(remaining)
+                .map(|dead_letter| dead_letter.position)
+                .or(read_end);
             next = scope.seek((partition, end.unwrap_or(offset)));
             let first = entries.len();
             entries.extend(
@@ -361,7 +366,12 @@ impl Service {
         let lookups = logs.iter().map(|(log, entries)| {
             (
                 *log,
-                FindRedriven(entries.iter().map(|it| it.dead_letter.sequence).collect()),
+                FindRedriven(
+                    entries
+                        .iter()
+                        .map(|entry| entry.dead_letter.sequence)
+                        .collect(),
+                ),
             )
         });
         let results = self.call_shares(lookups).await;
@@ -370,7 +380,7 @@ impl Service {
             for entry in entries {
                 entry.is_redriven = redriven
                     .as_ref()
-                    .map(|it| it.contains(&entry.dead_letter.sequence));
+                    .map(|sequences| sequences.contains(&entry.dead_letter.sequence));
             }
         }
     }
@@ -428,7 +438,7 @@ impl Service {
         let (read, mut reservation) = self
             .read_batches(source, offset, 1)
             .await
-            .map_err(|it| it.rejection)?;
+            .map_err(|error| error.rejection)?;
         let permit = self.shard.validation_permits.acquire().await;
         let batch = self
             .meter

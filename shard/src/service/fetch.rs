@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::batches;
+use corelog_engine::metadata::Isolation;
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
@@ -24,7 +25,6 @@ use corelog_engine::request::{
 };
 use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
-use corelog_engine::transaction::Isolation;
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{sleep, timeout};
 
@@ -175,7 +175,9 @@ impl Service {
             .retries()
             .then(|| shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS));
         let has_no_leader = |result: &Result<Fetched, FetchRejection>| {
-            result.as_ref().is_err_and(|it| is_retriable(it.rejection))
+            result
+                .as_ref()
+                .is_err_and(|error| is_retriable(error.rejection))
         };
         let partitions = loop {
             let results = self.fetch_once(requested, parameters).await;
@@ -185,7 +187,10 @@ impl Service {
             }
             sleep(RETRY_DELAY).await;
         };
-        let batches = partitions.iter().flatten().flat_map(|it| &it.batches);
+        let batches = partitions
+            .iter()
+            .flatten()
+            .flat_map(|fetched| &fetched.batches);
         let bytes: usize = batches.map(Bytes::len).sum();
         let reservation = match parameters.delivery {
             Delivery::ZeroCopy => Reservation::charged(shard, Pool::Responses, bytes),

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::ops::ControlFlow;
 
-use corelog_engine::group::{GroupProgress, GroupType};
+use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Topic};
+use corelog_engine::metadata::{FeatureLevel, GroupType, Topic};
 use corelog_engine::operation::{
     DescribeGroup, DescribeProgress, GroupOperation, JoinIncrementally, JoinOutcome,
     PartitionResults,
@@ -84,7 +84,7 @@ impl Service {
         let topics = join
             .protocols
             .first()
-            .and_then(|it| decode_subscription(&it.1).ok());
+            .and_then(|protocol| decode_subscription(&protocol.1).ok());
         for topic in topics.ok_or(Rejection::InconsistentGroupProtocol)? {
             consume_budget().await;
             self.authorize(Action::Topic(TopicAccess::Describe, &topic))?;
@@ -295,8 +295,9 @@ impl Service {
         let broker = self.shard.settings().broker;
         self.shard.image(|image| {
             let partitions = image.offsets_topic().into_iter().flat_map(Topic::iter);
-            let reachable =
-                partitions.filter(|(id, it)| !is_local || it.leader == broker && self.serves(*id));
+            let reachable = partitions.filter(|(id, partition)| {
+                !is_local || partition.leader == broker && self.serves(*id)
+            });
             reachable.map(|(id, _)| (id, action.clone())).collect()
         })
     }
@@ -369,7 +370,7 @@ impl Service {
         let errors = self.check_log_ends(&offsets_by_partition(&commit)).await;
         commit
             .offsets
-            .retain(|it| !errors.contains_key(&it.partition));
+            .retain(|offset| !errors.contains_key(&offset.partition));
         let mut results = Vec::new();
         for (partition, rejection) in errors {
             if matches!(rejection, Rejection::CommitPastEnd(_)) {
@@ -415,7 +416,10 @@ impl Service {
             .send_to_group(tenant, group, all.into_action(), None)
             .await?;
         let committed = OffsetFetch::response(response).ok_or(Rejection::CoordinatorUnavailable)?;
-        let topics: BTreeSet<TopicId> = committed.iter().map(|it| it.partition.topic).collect();
+        let topics: BTreeSet<TopicId> = committed
+            .iter()
+            .map(|offset| offset.partition.topic)
+            .collect();
         let mut positions: Positions = self.catalog(|catalog| {
             let topics = topics.iter().filter_map(|id| catalog.topic(*id).ok());
             topics

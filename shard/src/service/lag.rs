@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_engine::fairness::Share;
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::lag::LagSeries;
-use corelog_engine::metadata::FeatureLevel;
+use corelog_engine::metadata::{FeatureLevel, Isolation};
 use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, Scanner, search_read};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
 use corelog_engine::share::{DescribeShare, ShareStatus, SubscriptionKind};
 use corelog_engine::tenant::TopicAccess;
-use corelog_engine::transaction::Isolation;
 use corelog_runtime::channel::reply;
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
@@ -160,7 +158,7 @@ impl Service {
             return Vec::new();
         };
         let (tenant, level) = self.shard.image(|image| {
-            let share = Share::of_topic(image, first.partition.topic);
+            let share = image.share_of_topic(first.partition.topic);
             (share.tenant, image.feature_level())
         });
         let mut reads = self.plan_reads(positions, bytes_max).await.into_iter();

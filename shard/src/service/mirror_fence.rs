@@ -11,8 +11,7 @@ use std::rc::Rc;
 
 use corelog_batch::payload::parse_hex;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::peer::forward::MirrorFence;
 use corelog_runtime::tenants::consume_budget;
@@ -25,19 +24,19 @@ impl Service {
     /// # Errors
     /// [`Rejection::MirrorConflict`] if a topic has another source or none, or the error of its lookup.
     pub async fn fenced(&self, sources: Vec<(&str, &str)>) -> Result<Self, DetailedRejection> {
-        if sources.iter().all(|it| it.1.is_empty()) {
+        if sources.iter().all(|source| source.1.is_empty()) {
             return Ok(self.clone());
         }
         self.refresh_metadata().await?;
         let mut topics = Vec::new();
-        for (name, source) in sources.into_iter().filter(|it| !it.1.is_empty()) {
+        for (name, source) in sources.into_iter().filter(|source| !source.1.is_empty()) {
             consume_budget().await;
-            let (id, actual) = self.topic_for(TopicAccess::Read, name, |it| {
-                (it.id, it.settings.mirror_source())
+            let (id, actual) = self.topic_for(TopicAccess::Read, name, |topic| {
+                (topic.id, topic.settings.mirror_source())
             })?;
             let source = parse_hex(source)
                 .map(TopicId)
-                .filter(|it| Some(*it) == actual);
+                .filter(|source| Some(*source) == actual);
             let conflict = || {
                 let detail =
                     format!("topic {name} does not mirror this source; it may have been promoted");
@@ -64,7 +63,10 @@ impl Service {
         };
         let holds = self.shard.image(|image| {
             let source = |topic: TopicId| image.topic(topic)?.settings.mirror_source();
-            fence.0.iter().all(|it| source(it.0) == Some(it.1))
+            fence
+                .0
+                .iter()
+                .all(|expected| source(expected.0) == Some(expected.1))
         });
         holds.then_some(()).ok_or(Rejection::MirrorConflict)
     }

@@ -44,11 +44,11 @@ use corelog_engine::admission::{RequestClass, admit};
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::PartitionId;
-use corelog_engine::metadata::{DetailedRejection, Topic};
+use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{DescribePartition, PartitionOperation};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{PartitionDescription, Request};
-use corelog_engine::tenant::{Principal, TopicAccess};
+use corelog_engine::tenant::{Principal, Tenant, TopicAccess};
 use corelog_net::http::payloads::Grant;
 use corelog_net::peer::forward::MirrorFence;
 
@@ -107,7 +107,7 @@ impl Service {
         let tenant = self.principal.tenant_id;
         let share = self
             .shard
-            .image(|image| image.registry().tenant(tenant).map(Share::of));
+            .image(|image| image.registry().tenant(tenant).map(Tenant::share));
         let is_unauthenticated = self.principal.version.is_none()
             && self.grant.is_none()
             && self.shard.settings().requires_authentication;

@@ -10,11 +10,10 @@ use std::time::Duration;
 use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef};
 use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::metadata::settings::Setting;
 use corelog_engine::objects::{self, FindObject, FinishUpload, OpenUpload, Session};
 use corelog_engine::quota::Rate;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
@@ -48,8 +47,8 @@ impl Service {
             broker
                 .addresses
                 .iter()
-                .find(|it| it.listener == "http")
-                .map(|it| Endpoint::from(it).to_string())
+                .find(|address| address.listener == "http")
+                .map(|address| Endpoint::from(address).to_string())
         });
         format!(
             "{}://{}",

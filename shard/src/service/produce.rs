@@ -14,15 +14,15 @@ use bytes::Bytes;
 use corelog_batch::KeyHash;
 use corelog_engine::admission::RequestClass;
 use corelog_engine::batch_validation::{
-    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatch, VerifiedBatches,
+    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
 use corelog_engine::operation::DescribePartition;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
 use corelog_engine::time::{Monotonic, Now, Wall};
@@ -200,7 +200,7 @@ impl Produce {
         }
         let (partition, received) = (target.partition, records.len());
         let (batches, key_check) = self.prepare_batches(records, target).await?;
-        let is_transactional = |it: &VerifiedBatch| it.header.attributes.is_transactional();
+        let is_transactional = |batch: &VerifiedBatch| batch.header.attributes.is_transactional();
         let transaction = match &self.transaction {
             _ if !batches.batches().iter().any(is_transactional) => None,
             Some(transaction) => Some(Box::new(transaction.clone())),
@@ -394,8 +394,11 @@ impl Service {
 
     /// Whether a cutover may move the keys of such a topic.
     pub fn keeps_key_order(&self, topic: TopicId) -> bool {
-        self.shard
-            .image(|image| image.topic(topic).is_some_and(|it| it.keeps_key_order()))
+        self.shard.image(|image| {
+            image
+                .topic(topic)
+                .is_some_and(|topic| topic.keeps_key_order())
+        })
     }
 
     /// Waits a limited time for the partitions to have leaders. A batch cannot be retried after a
@@ -427,7 +430,7 @@ impl Service {
         let message = |reply| ToSupport::InitProducer(self.principal.tenant_id, previous, reply);
         let producer = self.shard.call_support(message).await?;
         // An unknown or exhausted producer receives a new id instead of a new epoch.
-        if previous.is_some_and(|it| it.id != producer.id) {
+        if previous.is_some_and(|previous| previous.id != producer.id) {
             self.meter.charge_producer_id().await?;
         }
         Ok(producer)

@@ -1,8 +1,8 @@
 //! The quotas of the principal's tenant.
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::quota::TenantUsage;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::tenant::{Action, Quota, Role};
 
 use super::Service;
@@ -43,14 +43,16 @@ impl Service {
     /// A tenant's usage across the cluster. The caller authorizes the request.
     pub fn tenant_usage(&self, tenant: TenantId) -> TenantUsage {
         let view = self.shard.quotas.view();
-        let quotas = Quota::ALL.into_iter().filter(|it| *it != Quota::BurstMs);
+        let quotas = Quota::ALL
+            .into_iter()
+            .filter(|quota| *quota != Quota::BurstMs);
         let mut usage: TenantUsage = quotas
-            .map(|it| (it, view.cluster.get(tenant, it)))
+            .map(|quota| (quota, view.cluster.get(tenant, quota)))
             .collect();
         // The view includes only partitions that have a leader.
         usage.entry(Quota::Partitions).or_default().used = self.shard.image(|image| {
             let tenant = image.registry().tenant(tenant);
-            tenant.map_or(0, |it| image.tenant_partition_count(&it.name))
+            tenant.map_or(0, |tenant| image.tenant_partition_count(&tenant.name))
         });
         usage
     }

@@ -9,8 +9,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
     DescribeShare, Redrive, RedriveId, RedriveState, ShareAction, ShareOperation, ShareStatus,
@@ -98,7 +97,8 @@ impl Service {
     fn check_shadow_group(&self, group: &str, source: TopicId) -> Result<(), DetailedRejection> {
         self.require_group(GroupAccess::Read, group)?;
         let subscriptions = self.all_subscriptions(group);
-        let is_regular = |it: &(_, _, SubscriptionKind)| it.2 != SubscriptionKind::Shadow;
+        let is_regular =
+            |subscription: &(_, _, SubscriptionKind)| subscription.2 != SubscriptionKind::Shadow;
         if self.retry_topic(group, source).is_none() && subscriptions.iter().any(is_regular) {
             let detail =
                 format!("group {group} consumes other topics; choose an unused shadow_group");
@@ -124,8 +124,11 @@ impl Service {
             }
         }
         self.add_progress(&mut found).await;
-        found.sort_by_key(|(_, it)| it.redrive.created_ms);
-        Ok(found.into_iter().map(|(_, it)| it).collect())
+        found.sort_by_key(|(_, description)| description.redrive.created_ms);
+        Ok(found
+            .into_iter()
+            .map(|(_, description)| description)
+            .collect())
     }
 
     /// Returns a redrive and its progress.
@@ -173,7 +176,9 @@ impl Service {
         self.require_group(access, group)?;
         if self.redrives_of(group, Some(id)).is_empty() {
             // Another broker may have just created it.
-            self.refresh_metadata().await.map_err(|it| it.rejection)?;
+            self.refresh_metadata()
+                .await
+                .map_err(|error| error.rejection)?;
         }
         let mut found = self
             .redrives_of(group, Some(id))
@@ -194,18 +199,18 @@ impl Service {
     /// Selects redrives of the tenant by their definition and the group that produced the dead letters.
     fn select_redrives(&self, matches: impl Fn(&Redrive, Option<&str>) -> bool) -> Vec<Found> {
         self.shard.image(|image| {
-            let name = |id| image.topic(id).map(|it| it.name.clone());
+            let name = |id| image.topic(id).map(|topic| topic.name.clone());
             let topics = image.retry_topics_in(&self.principal.tenant);
             let mut found = Vec::new();
             for (receiver, subscription) in
-                topics.filter_map(|it| Some((it.id, it.subscription.as_ref()?)))
+                topics.filter_map(|topic| Some((topic.id, topic.subscription.as_ref()?)))
             {
                 for redrive in &subscription.redrives {
                     if matches(
                         redrive,
                         image
                             .subscription(redrive.origin)
-                            .map(|it| it.group.as_str()),
+                            .map(|origin| origin.group.as_str()),
                     ) {
                         let description = RedriveDescription {
                             redrive: redrive.clone(),
@@ -234,7 +239,7 @@ impl Service {
                     let mut started = status.as_ref().ok()?.redrives.iter();
                     Some(
                         started
-                            .find(|it| it.id == description.redrive.id)
+                            .find(|progress| progress.id == description.redrive.id)
                             .cloned()
                             .unwrap_or_default(),
                     )
@@ -254,14 +259,16 @@ impl Service {
         let is_at_limit = |result: &Result<(), DetailedRejection>| {
             result
                 .as_ref()
-                .is_err_and(|it| it.rejection == Rejection::MetadataLimitReached)
+                .is_err_and(|error| error.rejection == Rejection::MetadataLimitReached)
         };
         let mut result = propose().await;
         if !is_at_limit(&result) {
             return result;
         }
-        let mut candidates = self.select_redrives(|it, _| !it.state.is_final());
-        candidates.sort_by_key(|(id, it)| (*id != receiver, Reverse(it.redrive.rate_per_s)));
+        let mut candidates = self.select_redrives(|redrive, _| !redrive.state.is_final());
+        candidates.sort_by_key(|(id, description)| {
+            (*id != receiver, Reverse(description.redrive.rate_per_s))
+        });
         for (topic, RedriveDescription { redrive, .. }) in candidates {
             if timeout(
                 Duration::from_millis(RETRY_TIMEOUT_MS),
@@ -284,8 +291,8 @@ impl Service {
     async fn has_completed(&self, receiver: TopicId, id: RedriveId) -> bool {
         let statuses = self.statuses_as_broker(receiver).await;
         statuses.iter().all(|status| {
-            let mut redrives = status.iter().flat_map(|it| &it.redrives);
-            redrives.any(|it| it.id == id && it.is_complete)
+            let mut redrives = status.iter().flat_map(|status| &status.redrives);
+            redrives.any(|progress| progress.id == id && progress.is_complete)
         })
     }
 

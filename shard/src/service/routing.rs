@@ -64,7 +64,7 @@ impl Service {
             let replica = match self.routing {
                 Routing::Broker => local,
                 Routing::VirtualNode(node) => {
-                    local.filter(|it| it.core.get() % settings.virtual_nodes.max(1) == node)
+                    local.filter(|owner| owner.core.get() % settings.virtual_nodes.max(1) == node)
                 }
                 // Without a leader, the local replica returns the appropriate error.
                 Routing::Cluster | Routing::ClusterWithoutRetries => {
@@ -102,9 +102,12 @@ impl Service {
         self,
         request: Request,
     ) -> (Option<RequestId>, impl Future<Output = RequestResult>) {
-        let retriable = |rejection: Rejection| match rejection.is_retriable() {
-            true => rejection,
-            false => Rejection::CredentialsStale,
+        let retriable = |rejection: Rejection| {
+            if rejection.is_retriable() {
+                rejection
+            } else {
+                Rejection::CredentialsStale
+            }
         };
         let allowed = self.authorize_request(&request).map_err(retriable);
         let allowed = allowed.and_then(|()| self.check_fence());
@@ -112,7 +115,7 @@ impl Service {
         (sent.as_ref().ok().map(PendingResponse::id), async move {
             let response = sent?.await?;
             if let Response::Fetched(partitions) = &response {
-                self.authorize_reads(partitions.iter().map(|it| it.partition))
+                self.authorize_reads(partitions.iter().map(|fetched| fetched.partition))
                     .map_err(retriable)?;
             }
             if let Response::ShareFetched(logs) = response {
@@ -120,7 +123,7 @@ impl Service {
                 leases
                     .logs()
                     .iter()
-                    .map(|it| it.log)
+                    .map(|fetched| fetched.log)
                     .try_for_each(self.lease_checker())
                     .map_err(retriable)?;
                 return Ok(Response::ShareFetched(leases.deliver()));

@@ -56,16 +56,18 @@ impl Service {
             let topics = image.retry_topics_of(tenant, group);
             topics
                 .filter_map(|topic| Some((topic, image.subscription(topic.id)?)))
-                .filter(|(_, it)| self.permits_topic(TopicAccess::Describe, it.source))
-                .flat_map(|(topic, it)| {
+                .filter(|(_, subscription)| {
+                    self.permits_topic(TopicAccess::Describe, subscription.source)
+                })
+                .flat_map(|(topic, subscription)| {
                     topic.iter().map(move |(log, _)| {
                         (
                             PartitionId {
-                                topic: it.source,
+                                topic: subscription.source,
                                 ..log
                             },
                             log,
-                            it.kind,
+                            subscription.kind,
                         )
                     })
                 })
@@ -212,7 +214,7 @@ impl Service {
                     .map(|receipt| (index, receipt)),
             );
         }
-        pending.sort_unstable_by_key(|(index, it)| (it.log, it.offset, *index));
+        pending.sort_unstable_by_key(|(index, receipt)| (receipt.log, receipt.offset, *index));
         // Consecutive receipts are settled as a range. A range fails as a whole, and is then split.
         for is_split in [false, true] {
             let ranges = Vec::from_iter(pending.chunk_by(|(_, a), (_, b)| {
@@ -333,10 +335,11 @@ impl Service {
                 .subscription(retry_topic)
                 .zip(image.topic(retry_topic));
             let (subscription, owner) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
-            self.authorize(match owner.tenant == self.principal.tenant {
-                true => Action::Group(group, &subscription.group),
+            self.authorize(if owner.tenant == self.principal.tenant {
+                Action::Group(group, &subscription.group)
+            } else {
                 // For the metrics. The next check denies an operator all but `Describe`.
-                false => Action::DescribeCluster,
+                Action::DescribeCluster
             })?;
             self.authorize_topic(topic, subscription.source)
         })
@@ -345,11 +348,11 @@ impl Service {
     fn audit_log_name(&self, log: PartitionId) -> String {
         self.shard
             .image(|image| match image.subscription(log.topic) {
-                Some(it) => format!(
+                Some(subscription) => format!(
                     "group {}/{} partition {}-{}",
                     self.principal.tenant,
-                    it.group,
-                    self.audit_name(it.source),
+                    subscription.group,
+                    self.audit_name(subscription.source),
                     log.partition
                 ),
                 None => log.to_string(),

@@ -117,13 +117,13 @@ impl Leases {
     /// The total size of the batches.
     pub fn bytes(&self) -> usize {
         self.results()
-            .flat_map(|it| &it.batches)
+            .flat_map(|leased| &leased.batches)
             .map(Bytes::len)
             .sum()
     }
 
     fn results(&self) -> impl Iterator<Item = &Leased> {
-        self.logs.iter().flat_map(|it| &it.result)
+        self.logs.iter().flat_map(|fetched| &fetched.result)
     }
 
     fn has_messages(&self) -> bool {
@@ -131,13 +131,17 @@ impl Leases {
     }
 
     fn take_errors(&mut self) -> impl Iterator<Item = ShareFetched> {
-        self.logs.extract_if(.., |it| it.result.is_err())
+        self.logs.extract_if(.., |fetched| fetched.result.is_err())
     }
 
     /// Replaces the messages that the principal may no longer read with an error.
     fn authorize(&mut self) {
         let mut check = self.service.lease_checker();
-        for fetched in self.logs.iter_mut().filter(|it| it.result.is_ok()) {
+        for fetched in self
+            .logs
+            .iter_mut()
+            .filter(|fetched| fetched.result.is_ok())
+        {
             if let Err(rejection) = check(fetched.log) {
                 self.service.return_messages(fetched);
                 fetched.result = Err(rejection);
@@ -296,7 +300,7 @@ impl Service {
             errors.extend(
                 leases
                     .take_errors()
-                    .filter_map(|it| Some((it.log, it.result.err()?))),
+                    .filter_map(|fetched| Some((fetched.log, fetched.result.err()?))),
             );
             let waited_ms = now().min(wait_until).ms_since(started);
             if lease.is_some()
@@ -313,7 +317,9 @@ impl Service {
                 count if count == logs.len() => wait_until.max(started.plus_ms(RETRY_TIMEOUT_MS)),
                 _ => wait_until.max(started.plus_ms(UNAVAILABLE_WAIT_MS_MIN)),
             };
-            let is_transient = |it: &Rejection| it.is_retriable() && *it != Rejection::Overloaded;
+            let is_transient = |rejection: &Rejection| {
+                rejection.is_retriable() && *rejection != Rejection::Overloaded
+            };
             if leases.has_messages()
                 || is_denied
                 || now() >= deadline
@@ -327,9 +333,10 @@ impl Service {
                 );
                 return leases;
             }
-            match errors.is_empty() {
-                true => yield_now().await,
-                false => sleep(RETRY_DELAY).await,
+            if errors.is_empty() {
+                yield_now().await
+            } else {
+                sleep(RETRY_DELAY).await
             }
         }
     }
@@ -347,7 +354,7 @@ impl Service {
             is_denied |= allowed.is_err();
             match allowed.and_then(|()| self.route(log)) {
                 Ok(_) if errors.contains_key(&log) => {}
-                Ok(owner) => match owners.iter_mut().find(|it| it.0 == owner) {
+                Ok(owner) => match owners.iter_mut().find(|candidate| candidate.0 == owner) {
                     Some((_, logs)) => logs.push(log),
                     None => owners.push((owner, vec![log])),
                 },
@@ -384,11 +391,11 @@ impl Service {
             lease,
             owners
                 .iter()
-                .map(|it| it.0)
+                .map(|owner| owner.0)
                 .zip(responses.iter().map(Leases::logs)),
         );
         let was_available = !requests.is_empty();
-        let is_isolated = |leases: &Leases| leases.results().any(|it| it.is_isolated);
+        let is_isolated = |leases: &Leases| leases.results().any(|leased| leased.is_isolated);
         for mut leases in self
             .exchange(requests, worker, self.shard.now().monotonic)
             .await
@@ -433,7 +440,7 @@ impl Service {
         }));
         let first = poll_fn(|context| {
             let is_ready = poll_all(&mut fetches, context).is_ready()
-                || fetches.iter().any(|it| !it.result.logs.is_empty());
+                || fetches.iter().any(|fetch| !fetch.result.logs.is_empty());
             if is_ready {
                 Poll::Ready(false)
             } else {
@@ -447,9 +454,9 @@ impl Service {
         let is_interrupted = or(first, interrupt).await;
         fetches
             .iter()
-            .flat_map(|it| &it.response)
+            .flat_map(|fetch| &fetch.response)
             .for_each(PendingResponse::complete_early);
-        let grace = if fetches.iter().all(|it| it.is_probe) {
+        let grace = if fetches.iter().all(|fetch| fetch.is_probe) {
             PROBE_GRACE
         } else {
             LEASE_GRACE
@@ -492,7 +499,7 @@ impl Service {
             .result
             .as_ref()
             .ok()
-            .filter(|it| !it.ranges.is_empty())
+            .filter(|leased| !leased.ranges.is_empty())
         else {
             return;
         };
@@ -521,12 +528,15 @@ fn divide_lease<'a>(
         let (mut logs, before) = (Vec::new(), total);
         for ShareFetched { log, result } in probed {
             match result {
-                Ok(it) if it.is_isolated && total == 0 => {
+                Ok(availability) if availability.is_isolated && total == 0 => {
                     return vec![(owner, vec![*log], Some(lease))];
                 }
-                Ok(it) if !it.is_isolated => {
+                Ok(availability) if !availability.is_isolated => {
                     logs.push(*log);
-                    total += it.available.max(1).min(lease.messages_max - total);
+                    total += availability
+                        .available
+                        .max(1)
+                        .min(lease.messages_max - total);
                 }
                 _ => {}
             }

@@ -14,14 +14,13 @@ use std::sync::Arc;
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::group::GroupType;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{
-    DetailedRejection, GroupConfig, GroupConfigChange, GroupSetting, Image, Setting, Topic,
+    GroupConfig, GroupConfigChange, GroupSetting, GroupType, Image, OffsetQuery, Setting, Topic,
 };
 use corelog_engine::operation::{ClaimShareGroup, DeleteGroup, DescribeGroup};
-use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{FindOffset, OffsetQuery};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::request::FindOffset;
 use corelog_engine::share::{Redrive, RedriveId, RedriveState, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::spawn_local;
@@ -198,7 +197,7 @@ impl Service {
             image
                 .retry_topic(group, source)
                 .filter(is_own)
-                .map(|it| it.id)
+                .map(|topic| topic.id)
         })
     }
 
@@ -222,7 +221,7 @@ impl Service {
             topic
                 .subscription
                 .as_ref()
-                .map(|it| (it.source, topic.id, it.kind))
+                .map(|subscription| (subscription.source, topic.id, subscription.kind))
         };
         self.shard.image(|image| {
             image
@@ -272,13 +271,13 @@ impl Service {
         let resource = format!("group {}/{group}", self.principal.tenant);
         self.audited("delete_group_metadata", resource, remove())
             .await
-            .map_err(|it| it.rejection)?;
+            .map_err(|error| error.rejection)?;
         match self.call_group(group, DeleteGroup).await {
             // A member joined after the state was removed, and has started a new group.
             Err(Rejection::NonEmptyGroup) if is_share_group => Ok(()),
             Err(Rejection::GroupIdNotFound) => Ok(()),
             // A worker may have subscribed between the two steps.
-            Ok(()) => remove().await.map_err(|it| it.rejection),
+            Ok(()) => remove().await.map_err(|error| error.rejection),
             Err(rejection) => Err(rejection),
         }
     }
@@ -287,9 +286,10 @@ impl Service {
     /// retry log is ignored, so that a damaged subscription can be removed.
     async fn require_no_leases(&self, retry_topic: TopicId) -> Result<(), Rejection> {
         let statuses = self.statuses_as_broker(retry_topic).await;
-        match statuses.iter().flatten().any(|it| it.leased > 0) {
-            true => Err(Rejection::NonEmptyGroup),
-            false => Ok(()),
+        if statuses.iter().flatten().any(|status| status.leased > 0) {
+            Err(Rejection::NonEmptyGroup)
+        } else {
+            Ok(())
         }
     }
 
@@ -396,7 +396,10 @@ impl Service {
             resource += ", all settings replaced";
         }
         for (name, value) in &change.values {
-            let value = value.as_deref().map(str::trim).filter(|it| !it.is_empty());
+            let value = value
+                .as_deref()
+                .map(str::trim)
+                .filter(|value| !value.is_empty());
             resource += &format!(", {name}={:.256}", value.unwrap_or("default"));
             // The broker later copies messages to this topic without a principal.
             if let Some(topic) = value.filter(|_| name == GroupSetting::DeadLetterTopic.name()) {

@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
 use corelog_engine::tenant::{
     Acl, AclFilter, Action, Author, Registry, RegistryChange, Role, Tenant, TenantAccess,
@@ -227,13 +226,13 @@ fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedReje
 /// The tenant and its changed settings, for the audit log.
 fn describe_patch(name: &str, patch: &TenantPatch) -> String {
     let mut text = format!("tenant {name:.128}");
-    text.extend(patch.weight.map(|it| format!(" weight={it}")));
+    text.extend(patch.weight.map(|weight| format!(" weight={weight}")));
     text.extend(
         patch
             .priority
-            .map(|it| format!(" priority={it:?}").to_lowercase()),
+            .map(|priority| format!(" priority={priority:?}").to_lowercase()),
     );
-    text.extend(patch.pool.iter().map(|it| format!(" pool={it:.128}")));
+    text.extend(patch.pool.iter().map(|pool| format!(" pool={pool:.128}")));
     text.extend(patch.quotas.iter().map(|(quota, limit)| match limit {
         Some(limit) => format!(" {}={limit}", quota.name()),
         None => format!(" {}=none", quota.name()),

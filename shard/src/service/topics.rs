@@ -6,8 +6,8 @@ use std::time::Duration;
 use corelog_engine::admission::RequestClass;
 use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::ids::{PartitionIndex, TopicId};
-use corelog_engine::metadata::{DetailedRejection, Image, Topic, TopicTag};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{Image, Topic, TopicTag};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
@@ -63,9 +63,10 @@ impl Service {
                 self.meter.count(error.rejection);
             })
         };
-        let plan = match validate_only {
-            true => creation.await?,
-            false => self.audited("create_topic", resource, creation).await?,
+        let plan = if validate_only {
+            creation.await?
+        } else {
+            self.audited("create_topic", resource, creation).await?
         };
         if !validate_only {
             self.wait_until_writable(plan.topic, plan.partitions).await;

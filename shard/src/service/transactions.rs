@@ -9,9 +9,9 @@ use corelog_engine::admission::RequestClass;
 use corelog_engine::controller;
 use corelog_engine::group::Pattern;
 use corelog_engine::ids::{PartitionId, Producer, ProducerId};
-use corelog_engine::metadata::{DetailedRejection, FeatureLevel, Topic};
+use corelog_engine::metadata::{FeatureLevel, Topic};
 use corelog_engine::operation::PartitionResults;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::Commit;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{
@@ -47,25 +47,25 @@ impl TransactionFilter {
     async fn matches(
         &mut self,
         service: &Service,
-        it: &TransactionDescription,
+        description: &TransactionDescription,
         now_ms: u64,
     ) -> bool {
-        let age_ms = now_ms.saturating_sub(it.started_ms.unwrap_or(0));
+        let age_ms = now_ms.saturating_sub(description.started_ms.unwrap_or(0));
         let is_selected = self
             .states
             .as_ref()
-            .is_none_or(|all| all.contains(&it.state))
+            .is_none_or(|all| all.contains(&description.state))
             && self
                 .producers
                 .as_ref()
-                .is_none_or(|all| all.contains(&it.producer.id))
+                .is_none_or(|all| all.contains(&description.producer.id))
             && self.older_than_ms.is_none_or(|ms| age_ms > ms);
         let Some(mut pattern) = self.pattern.take_if(|_| is_selected) else {
             return is_selected;
         };
         // The client determines the cost of a match, which can be tens of milliseconds.
         let _permit = service.shard.validation_permits.acquire().await;
-        let id = it.id.clone();
+        let id = description.id.clone();
         let matched = service
             .meter
             .offload(move || (pattern.matches(&id), pattern));
@@ -168,7 +168,10 @@ impl Service {
             .require_transaction_coordinator(TransactionAccess::Write, id)
             .await?;
         // Each partition gets a marker, which cannot be rejected, even if the producer publishes nothing.
-        let partitions = participants.iter().filter(|it| it.group.is_none()).count();
+        let partitions = participants
+            .iter()
+            .filter(|participant| participant.group.is_none())
+            .count();
         if partitions > 0 {
             self.admit(RequestClass::Publish)?;
             (self.meter.admit_storage()).map_err(|rejection| self.meter.count(rejection))?;
@@ -191,9 +194,10 @@ impl Service {
         let coordinator = self
             .require_transaction_coordinator(TransactionAccess::Write, id)
             .await?;
-        let unused_id = match protocol == Protocol::V2 && transaction::needs_unused_id(producer) {
-            true => Some(self.unused_producer_id().await?),
-            false => None,
+        let unused_id = if protocol == Protocol::V2 && transaction::needs_unused_id(producer) {
+            Some(self.unused_producer_id().await?)
+        } else {
+            None
         };
         let end = EndTransaction {
             producer,
@@ -285,8 +289,9 @@ impl Service {
         let broker = self.shard.settings().broker;
         let coordinators: Vec<PartitionId> = self.shard.image(|image| {
             let partitions = image.transactions_topic().into_iter().flat_map(Topic::iter);
-            let reachable =
-                partitions.filter(|(id, it)| !is_local || it.leader == broker && self.serves(*id));
+            let reachable = partitions.filter(|(id, partition)| {
+                !is_local || partition.leader == broker && self.serves(*id)
+            });
             reachable.map(|(id, _)| id).collect()
         });
         let now_ms = self.shard.now().wall.0;
@@ -296,7 +301,9 @@ impl Service {
                 let page = self
                     .call_transaction(coordinator, "", ListTransactions { after })
                     .await?;
-                after = page.get(LISTED_MAX - 1).map(|it| it.id.clone());
+                after = page
+                    .get(LISTED_MAX - 1)
+                    .map(|description| description.id.clone());
                 for description in page {
                     consume_budget().await;
                     if self.permits(Action::Transaction(
@@ -359,7 +366,9 @@ impl Service {
         self.meter.charge_producer_id().await?;
         let message = |reply| ToSupport::InitProducer(self.principal.tenant_id, None, reply);
         let producer = self.shard.call_support(message).await;
-        producer.map(|it| it.id).map_err(|error| error.rejection)
+        producer
+            .map(|producer| producer.id)
+            .map_err(|error| error.rejection)
     }
 
     /// Performs an operation on a coordinator, and reports partition errors as coordinator errors.
@@ -400,12 +409,14 @@ impl Service {
             }
             TransactionAction::Add(add) => {
                 require(TransactionAccess::Write)?;
-                add.participants.iter().try_for_each(|it| match &it.group {
-                    // A partition is one of the request's `topic_checks`.
-                    None => Ok(()),
-                    Some(group) if self.group_participant(group)? == *it => Ok(()),
-                    Some(_) => Err(Rejection::InvalidRequest),
-                })
+                add.participants
+                    .iter()
+                    .try_for_each(|participant| match &participant.group {
+                        // A partition is one of the request's `topic_checks`.
+                        None => Ok(()),
+                        Some(group) if self.group_participant(group)? == *participant => Ok(()),
+                        Some(_) => Err(Rejection::InvalidRequest),
+                    })
             }
         }
     }
@@ -421,12 +432,14 @@ impl Service {
             return Err(Rejection::ClusterAuthorizationFailed(None));
         }
         self.authorize_topic(TopicAccess::Describe, partition.topic)?;
-        match self
-            .shard
-            .image(|image| image.topic(partition.topic).is_some_and(|it| it.internal))
-        {
-            true => Err(Rejection::InvalidTopic),
-            false => Ok(()),
+        if self.shard.image(|image| {
+            image
+                .topic(partition.topic)
+                .is_some_and(|topic| topic.internal)
+        }) {
+            Err(Rejection::InvalidTopic)
+        } else {
+            Ok(())
         }
     }
 }

@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_batch::payload::ObjectId;
-use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::quota::Rate;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::Principal;
 use corelog_net::http::payloads::{Direction, Grant, PayloadHasher, payload_too_large};
 use corelog_runtime::timeout;
@@ -79,7 +78,7 @@ impl Transfer {
     ) -> Result<Upload, DetailedRejection> {
         self.reserve(size_max.min(UPLOAD_MEMORY_BYTES)).await?;
         self.path = self.service.payload_path(id);
-        let expected = sha256.map(|it| (size_max, it));
+        let expected = sha256.map(|digest| (size_max, digest));
         let object = self
             .service
             .store()
@@ -213,7 +212,7 @@ impl Download {
             let read = self
                 .transfer
                 .check_store(self.object.next().await.transpose())?;
-            let read = read.filter(|it| it.len() as u64 <= self.remaining_bytes);
+            let read = read.filter(|chunk| chunk.len() as u64 <= self.remaining_bytes);
             let read = read.ok_or_else(|| lost(&self.transfer.path, "has the wrong size"));
             self.buffer = self.transfer.check(read)?;
         }
@@ -279,7 +278,7 @@ impl Service {
         announced_size: Option<u64>,
     ) -> Result<Upload, DetailedRejection> {
         let mut transfer = self.transfer(Direction::Upload);
-        if let Some(size) = announced_size.filter(|it| *it != grant.size) {
+        if let Some(size) = announced_size.filter(|size| *size != grant.size) {
             return transfer.check(Err(wrong_size(size, grant.size)));
         }
         transfer

@@ -1,8 +1,7 @@
 //! Administration of users. Except for operators, a user of another tenant acts as unknown.
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{
     Action, RegistryChange, Role, ScramCredential, TenantAccess, User, UserDescription, UserPatch,
 };
@@ -53,9 +52,10 @@ impl Service {
 
     /// Describes a user. Every user may describe itself.
     pub fn user(&self, name: &str) -> Result<UserDescription, DetailedRejection> {
-        self.authorize(match name == self.principal.name {
-            true => Action::DescribeBrokers,
-            false => Action::Tenant(TenantAccess::DescribeUsers, &self.principal.tenant),
+        self.authorize(if name == self.principal.name {
+            Action::DescribeBrokers
+        } else {
+            Action::Tenant(TenantAccess::DescribeUsers, &self.principal.tenant)
         })?;
         self.registry(|registry| {
             let user = registry.require_user(name, self.user_scope())?;
@@ -156,8 +156,11 @@ impl Service {
             match registry.require_user(&name, scope) {
                 Ok(user) => {
                     if mode == PatchMode::DeleteAllCredentials {
-                        patch.delete_credentials =
-                            user.credentials.iter().map(|it| it.mechanism).collect();
+                        patch.delete_credentials = user
+                            .credentials
+                            .iter()
+                            .map(|credential| credential.mechanism)
+                            .collect();
                     }
                     Ok(RegistryChange::AlterUser {
                         name,
@@ -184,7 +187,7 @@ impl Service {
         let has_password = |user: &User| !user.credentials.is_empty();
         if name == self.principal.name
             && role.is_none()
-            && self.registry(|it| it.user(name).is_some_and(has_password))
+            && self.registry(|registry| registry.user(name).is_some_and(has_password))
         {
             return self.authorize(Action::DescribeBrokers);
         }
@@ -194,7 +197,8 @@ impl Service {
     /// Only an operator may change a user who is or becomes an operator or a monitor.
     fn authorize_user_change(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
         self.authorize_tenant(TenantAccess::AlterUsers, None)?;
-        let current = self.registry(|it| Some(it.require_user(name, self.user_scope()).ok()?.role));
+        let current = self
+            .registry(|registry| Some(registry.require_user(name, self.user_scope()).ok()?.role));
         if [current, role]
             .into_iter()
             .flatten()
@@ -223,13 +227,13 @@ fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
         patch
             .set_credentials
             .iter()
-            .map(|it| format!(" set={}", it.mechanism.name())),
+            .map(|credential| format!(" set={}", credential.mechanism.name())),
     );
     text.extend(
         patch
             .delete_credentials
             .iter()
-            .map(|it| format!(" delete={}", it.name())),
+            .map(|mechanism| format!(" delete={}", mechanism.name())),
     );
     text.extend((mode == PatchMode::DeleteAllCredentials).then_some(" delete=all"));
     text

@@ -21,7 +21,7 @@ use crate::quotas::Meter;
 pub(super) fn spawn(shard: &Rc<Shard>, id: CallId, partition: PartitionId, request: Box<Request>) {
     let shard = Rc::clone(shard);
     spawn_local(async move {
-        let share = shard.image(|image| Share::of_topic(image, partition.topic));
+        let share = shard.image(|image| image.share_of_topic(partition.topic));
         tenants::assign(share);
         // A cached read completes at once, so a scan would otherwise never enter the tenant's run queue.
         yield_now().await;
@@ -40,7 +40,7 @@ async fn call(shard: &Rc<Shard>, share: Share, id: PartitionId, request: Request
             .active_leader(partition)
             .or(partition.replica_on(shard.settings.broker));
         replica
-            .map(|it| (it.broker, it.core))
+            .map(|replica| (replica.broker, replica.core))
             .ok_or(Rejection::NotLeader)
     })?;
     if let Request::Publish(publish) = &request {

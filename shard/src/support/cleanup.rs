@@ -8,7 +8,8 @@ use corelog_control::ControlError;
 use corelog_engine::broker::{DeletionStep, StepOutcome, is_reassigned};
 use corelog_engine::controller::{delete_topic, may_be_last_replica};
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{DetailedRejection, Image, TopicTag};
+use corelog_engine::metadata::{Image, TopicTag};
+use corelog_engine::rejection::DetailedRejection;
 use corelog_runtime::channel::{Reply, reply};
 
 use super::{PROPOSAL_TIMEOUT, Support, SupportOptions, decide_with_retry, to_rejection};

@@ -84,9 +84,10 @@ pub(super) async fn watch_space(
 pub(super) async fn wait_for_directory_removal(data_dir: &Path) -> ControlError {
     let mut missed = 0;
     while missed < MISSING_CHECKS_MAX {
-        missed = match DataDirectory::is_removed(data_dir) {
-            true => missed + 1,
-            false => 0,
+        missed = if DataDirectory::is_removed(data_dir) {
+            missed + 1
+        } else {
+            0
         };
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

@@ -85,8 +85,8 @@ impl HealthMonitor {
         let now = clock::monotonic();
         self.loads.send_modify(|loads| {
             loads.retain(|_, (at, _)| now.ms_since(*at) < CONTACT_TIMEOUT_MS);
-            if let Some(load) =
-                load.filter(|it| it.leaders.len().max(it.followers.len()) <= LEADERS_REPORTED_MAX)
+            if let Some(load) = load
+                .filter(|load| load.leaders.len().max(load.followers.len()) <= LEADERS_REPORTED_MAX)
             {
                 loads.insert(from, (now, load));
             }

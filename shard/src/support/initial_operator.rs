@@ -47,9 +47,10 @@ impl InitialOperator {
             audit,
         } = self.clone();
         let plan = move |image: &Image| {
-            let records = match reset {
-                true => reset_initial_operator(image, &credentials)?,
-                false => ensure_initial_operator(image, &credentials)?,
+            let records = if reset {
+                reset_initial_operator(image, &credentials)?
+            } else {
+                ensure_initial_operator(image, &credentials)?
             };
             let is_changed = !records.is_empty();
             Ok((with_decoy_key(image, records), is_changed))

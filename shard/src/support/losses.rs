@@ -158,7 +158,9 @@ impl FloorWriter {
                     continue;
                 }
                 pruned.send_modify(|floors| {
-                    control.read(|image| floors.retain_assigned(image, broker));
+                    control.read(|image| {
+                        floors.retain_assigned(|id| Some(image.replica(id, broker)?.log_id))
+                    });
                 });
                 let (root, floors) = (root.clone(), changes.borrow_and_update().clone());
                 let write = tokio::task::spawn_blocking(move || write_floors(&root, &floors));

@@ -17,7 +17,7 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
     match applied {
         Applied::Several(parts) => parts
             .into_iter()
-            .for_each(|it| log_event(image, record, it)),
+            .for_each(|part| log_event(image, record, part)),
         Applied::BrokerStarted(id) => tracing::info!("broker {id} started"),
         Applied::Broker(id) => match (record, image.broker(id)) {
             (MetadataRecord::BrokerFenced { fenced: true, .. }, _) => {

@@ -52,7 +52,7 @@ impl QuotaDriver {
         let view = Arc::new(control.read(|image| {
             let peers = image
                 .brokers()
-                .filter(|(id, it)| *id != broker && !it.fenced);
+                .filter(|(id, peer)| *id != broker && !peer.fenced);
             state.set_peers(peers.map(|(id, _)| id));
             state.tick(now);
             state.view(image, now)

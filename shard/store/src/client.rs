@@ -116,7 +116,9 @@ impl Client {
                     .with_client_options(http.clone())
                     .with_retry(retry);
                 let entries = parse_keys(variables, entries)?.into_iter();
-                entries.fold(builder, |it, (key, value)| it.with_config(key, value))
+                entries.fold(builder, |builder, (key, value)| {
+                    builder.with_config(key, value)
+                })
             }};
         }
         self.objects = match url.scheme() {
@@ -218,7 +220,7 @@ impl Client {
         for secret in &self.secrets {
             message = message.replace(secret, "[redacted]");
         }
-        let characters = message.chars().filter(|it| !it.is_control());
+        let characters = message.chars().filter(|character| !character.is_control());
         characters.take(MESSAGE_CHARS_MAX).collect()
     }
 
@@ -257,7 +259,8 @@ impl Client {
     }
 
     pub async fn list(&self, mut page: Page) -> Result<Vec<ObjectInfo>, Error> {
-        let parent = String::from(&page.prefix[..page.prefix.rfind('/').map_or(0, |it| it + 1)]);
+        let parent =
+            String::from(&page.prefix[..page.prefix.rfind('/').map_or(0, |slash| slash + 1)]);
         let location = self.locate(&parent)?;
         if let Some(root) = self.object_directory() {
             self.check_directory()?;
@@ -275,7 +278,10 @@ impl Client {
             offset => (self.objects).list_with_offset(Some(&location), &self.locate(offset)?),
         };
         while page.objects.len() < page.limit
-            && let Some(object) = listing.try_next().await.map_err(|it| self.classify(it))?
+            && let Some(object) = listing
+                .try_next()
+                .await
+                .map_err(|error| self.classify(error))?
         {
             let path = object.location.as_ref().strip_prefix(&self.root);
             match path.filter(|path| *path > page.after.as_str()) {

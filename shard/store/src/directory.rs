@@ -76,7 +76,7 @@ impl Page {
 pub(crate) fn clean_up(directory: &Path) -> io::Result<()> {
     for entry in if_exists(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        if !is_staging(&entry) && !entry.file_type().is_ok_and(|it| it.is_dir()) {
+        if !is_staging(&entry) && !entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
             continue;
         }
         // The age is read first, because removing an entry updates the time of its directory.

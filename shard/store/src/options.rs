@@ -123,16 +123,20 @@ pub(crate) fn is_secret(key: &str) -> bool {
 fn parse<'a>(source: &str, items: impl Iterator<Item = &'a str>) -> Result<Entries, Error> {
     let is_key = |key: &str| {
         key.bytes()
-            .all(|it| it.is_ascii_alphanumeric() || it == b'_')
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
     };
     let items = items.map(str::trim).enumerate();
     items
         .filter(|(_, item)| !item.is_empty() && !item.starts_with('#'))
         .map(|(index, item)| match item.split_once('=') {
-            Some((key, value)) if is_key(key.trim()) && value.contains(|it| it != '=') => Ok((
-                key.trim().to_ascii_lowercase(),
-                String::from(value.trim().trim_matches('"')),
-            )),
+            Some((key, value))
+                if is_key(key.trim()) && value.contains(|character| character != '=') =>
+            {
+                Ok((
+                    key.trim().to_ascii_lowercase(),
+                    String::from(value.trim().trim_matches('"')),
+                ))
+            }
             _ => Err(Error::Invalid(format!(
                 "entry {} of {source} is not of the form key=value",
                 index + 1

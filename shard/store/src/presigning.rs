@@ -229,9 +229,10 @@ impl Presigner {
         }
         let url = self.get(path, PROBE_LIFETIME).await;
         let url = url.map_err(|error| client.classify(error))?;
-        match (self.is_accepted(client, (Method::GET, &url), &[], &[])).await? {
-            true => Ok(None),
-            false => defect("rejects a valid download"),
+        if (self.is_accepted(client, (Method::GET, &url), &[], &[])).await? {
+            Ok(None)
+        } else {
+            defect("rejects a valid download")
         }
     }
 }
@@ -280,7 +281,8 @@ async fn probe_once(
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let expired_ms = now.saturating_sub(PROBE_LIFETIME).as_millis() as i64;
     let leftovers = objects.into_iter();
-    let leftovers = leftovers.filter(|it| paths.contains(&it.path) || it.modified_ms < expired_ms);
+    let leftovers =
+        leftovers.filter(|object| paths.contains(&object.path) || object.modified_ms < expired_ms);
     let leftovers: Vec<String> = leftovers.map(|object| object.path).collect();
     client.delete(&leftovers).await?;
     let defect = presigner.find_defect(client, paths).await;

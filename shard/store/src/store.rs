@@ -230,7 +230,10 @@ impl Store {
         let path = String::from(path);
         let data = self.request(Operation::Get, |client| async move {
             match client.get(&path, Some(range)).await? {
-                (_, Some(response)) => response.bytes().await.map_err(|it| client.classify(it)),
+                (_, Some(response)) => response
+                    .bytes()
+                    .await
+                    .map_err(|error| client.classify(error)),
                 (_, None) => Ok(Bytes::new()),
             }
         });

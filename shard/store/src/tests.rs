@@ -30,7 +30,9 @@ fn open(name: &str) -> (Store, Directory) {
 
 fn count_files(path: &Path) -> usize {
     match fs::read_dir(path) {
-        Ok(entries) => entries.map(|it| count_files(&it.unwrap().path())).sum(),
+        Ok(entries) => entries
+            .map(|entry| count_files(&entry.unwrap().path()))
+            .sum(),
         Err(_) => 1,
     }
 }
@@ -69,7 +71,7 @@ async fn listing_is_sorted_and_paged() {
         ("v/", None, 9, &[]),
     ] {
         let objects = store.list(prefix, after, limit).await.unwrap();
-        let listed: Vec<_> = objects.into_iter().map(|it| it.path).collect();
+        let listed: Vec<_> = objects.into_iter().map(|object| object.path).collect();
         assert_eq!(listed, expected, "{prefix} after {after:?}");
     }
 }

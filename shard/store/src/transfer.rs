@@ -210,7 +210,9 @@ impl Writer {
         size_max: u64,
         expected: Option<Summary>,
     ) -> Result<Summary, Error> {
-        let capacity = expected.map_or(size_max, |it| it.0).min(PART_BYTES as u64) as usize;
+        let capacity = expected
+            .map_or(size_max, |summary| summary.0)
+            .min(PART_BYTES as u64) as usize;
         let (mut actual, mut hasher, mut part) = (0, Context::new(&SHA256), Vec::new());
         let canceled = || Error::unavailable("the upload was canceled");
         while let Some(chunk) = chunks.recv().await.ok_or_else(canceled)? {
@@ -309,7 +311,7 @@ async fn put<T>(
 fn body_of(response: GetResult, client: Arc<Client>) -> BoxStream<'static, Result<Bytes, Error>> {
     let file = match response.payload {
         GetResultPayload::Stream(body) => {
-            return body.map_err(move |it| client.classify(it)).boxed();
+            return body.map_err(move |error| client.classify(error)).boxed();
         }
         // `object_store` would switch threads for every 8 KiB.
         GetResultPayload::File(file, _) => Arc::new(file),

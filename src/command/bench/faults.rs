@@ -75,14 +75,17 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
         output.note(&format!("soak with --seed {seed}"));
     }
     let options = FaultOptions {
-        rows: match arguments.rows.is_empty() {
-            true => ROWS.iter().collect(),
-            false => arguments.rows.clone(),
+        rows: if arguments.rows.is_empty() {
+            ROWS.iter().collect()
+        } else {
+            arguments.rows.clone()
         },
         soak: arguments.soak.map(|duration| (duration, seed)),
         data_dir: arguments.data_dir.as_deref(),
         log_directory: directory,
-        secure: &|path| secure(path).map_err(|it| corelog_bench::Error::Failed(it.message)),
+        secure: &|path| {
+            secure(path).map_err(|failure| corelog_bench::Error::Failed(failure.message))
+        },
         note: &|line| output.note(line),
     };
     let report = faults::run(&options, &stop_on_signal()?)?;
@@ -107,7 +110,7 @@ pub fn run(arguments: &FaultsArguments, output: &Output) -> Result<(), Failure> 
         None if report.is_interrupted => {
             Err(Failure::interrupted("interrupted before the last row"))
         }
-        None => match report.soak.and_then(|it| it.too_short) {
+        None => match report.soak.and_then(|soak| soak.too_short) {
             Some(reason) => Err(Failure {
                 message: format!("{reason}; raise --soak"),
                 code: CODE_INCOMPLETE,
@@ -138,7 +141,7 @@ fn secure(directory: &Path) -> Result<Security, Failure> {
 }
 
 fn summary(report: &FaultReport) -> String {
-    let passed = report.rows.iter().filter(|it| it.violations().is_empty());
+    let passed = report.rows.iter().filter(|run| run.violations().is_empty());
     let mut text = format!(
         "{} of {} passed, with {}.",
         passed.count(),
@@ -200,14 +203,18 @@ fn markdown(report: &FaultReport) -> String {
 
 /// The results of each row that has run.
 fn by_row(report: &FaultReport) -> Vec<Vec<&RowResult>> {
-    let runs = |row: &Row| Vec::from_iter(report.rows.iter().filter(|it| it.row == row.name));
-    ROWS.iter().map(runs).filter(|it| !it.is_empty()).collect()
+    let runs = |row: &Row| Vec::from_iter(report.rows.iter().filter(|run| run.row == row.name));
+    ROWS.iter()
+        .map(runs)
+        .filter(|results| !results.is_empty())
+        .collect()
 }
 
 fn verdict(is_passed: bool) -> Cell {
-    match is_passed {
-        true => cell("ok").with_severity(Severity::Good),
-        false => cell("FAILED").with_severity(Severity::Bad),
+    if is_passed {
+        cell("ok").with_severity(Severity::Good)
+    } else {
+        cell("FAILED").with_severity(Severity::Bad)
     }
 }
 
@@ -232,9 +239,11 @@ fn assertion_table(rows: &[Vec<&RowResult>]) -> Table {
     let lines = rows.iter().map(|runs| {
         let [durable, complete, ordered, fenced, attributed] = ASSERTIONS.map(|name| {
             let verdicts = runs.iter().flat_map(|run| &run.verdicts);
-            let mut verdicts = verdicts.filter(|it| it.assertion == name).peekable();
+            let mut verdicts = verdicts
+                .filter(|verdict| verdict.assertion == name)
+                .peekable();
             match verdicts.peek() {
-                Some(_) => verdict(verdicts.all(|it| it.violations.is_empty())),
+                Some(_) => verdict(verdicts.all(|verdict| verdict.violations.is_empty())),
                 None => cell(""),
             }
         });
@@ -243,10 +252,10 @@ fn assertion_table(rows: &[Vec<&RowResult>]) -> Table {
             cell(runs.len()),
             cell(format!(
                 "{:.1}",
-                runs.iter().map(|it| it.seconds).sum::<f64>()
+                runs.iter().map(|run| run.seconds).sum::<f64>()
             )),
-            cell(runs.iter().map(|it| it.acknowledged).sum::<u64>()),
-            verdict(runs.iter().all(|it| it.error.is_none())),
+            cell(runs.iter().map(|run| run.acknowledged).sum::<u64>()),
+            verdict(runs.iter().all(|run| run.error.is_none())),
             durable,
             complete,
             ordered,
@@ -274,13 +283,16 @@ fn attribution_table(rows: &[Vec<&RowResult>]) -> Table {
     let mut lines = Vec::new();
     for runs in rows {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for it in runs.iter().flat_map(|run| &run.attributions) {
-            groups.entry((&it.event, &it.metric)).or_default().push(it);
+        for attribution in runs.iter().flat_map(|run| &run.attributions) {
+            groups
+                .entry((&attribution.event, &attribution.metric))
+                .or_default()
+                .push(attribution);
         }
         for ((event, metric), group) in groups {
             let rule = group
                 .iter()
-                .map(|it| it.rule)
+                .map(|attribution| attribution.rule)
                 .reduce(|sum, rule| match (sum, rule) {
                     (Rule::Equal { unseen_max: a }, Rule::Equal { unseen_max: b }) => {
                         Rule::Equal { unseen_max: a + b }
@@ -293,11 +305,21 @@ fn attribution_table(rows: &[Vec<&RowResult>]) -> Table {
             lines.push([
                 cell(runs[0].row),
                 cell(event),
-                cell(group.iter().map(|it| it.seen).sum::<u64>()),
-                cell(group.iter().map(|it| it.counted).sum::<u64>()),
+                cell(
+                    group
+                        .iter()
+                        .map(|attribution| attribution.seen)
+                        .sum::<u64>(),
+                ),
+                cell(
+                    group
+                        .iter()
+                        .map(|attribution| attribution.counted)
+                        .sum::<u64>(),
+                ),
                 optional_cell(metric.as_ref()),
                 optional_cell(rule),
-                verdict(group.iter().all(|it| it.holds())),
+                verdict(group.iter().all(|attribution| attribution.holds())),
             ]);
         }
     }
@@ -322,9 +344,10 @@ fn resource_table(soak: &SoakResult) -> Table {
         trends.map(|(resource, trend)| {
             let [early, late, limit] =
                 [trend.early, trend.late, trend.limit].map(|value| cell(format!("{value:.0}")));
-            let result = match usage.is_judged {
-                true => verdict(trend.is_flat()),
-                false => cell("not judged"),
+            let result = if usage.is_judged {
+                verdict(trend.is_flat())
+            } else {
+                cell("not judged")
             };
             [
                 cell(usage.process),

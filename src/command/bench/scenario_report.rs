@@ -18,9 +18,10 @@ pub fn result_text(result: &ScenarioResult) -> String {
         "; {}; steady rate {:.0} records/s ({})\n\n{}\n\n{}\n",
         result.durability,
         result.steady_records_per_s,
-        match result.is_steady_measured {
-            true => "25% of the measured maximum rate",
-            false => "configured",
+        if result.is_steady_measured {
+            "25% of the measured maximum rate"
+        } else {
+            "configured"
         },
         phases_table(&result.phases),
         groups_table(&result.phases),

@@ -146,9 +146,10 @@ pub fn settings(arguments: &SettingsArguments, output: &Output) -> Result<(), Fa
         arguments.connection.discover()?,
         group_path(&arguments.group, "/settings"),
     );
-    let response: Value = match changes.is_empty() {
-        true => brokers.get(&path)?,
-        false => brokers.patch_json(&path, &json!({ "settings": changes }))?,
+    let response: Value = if changes.is_empty() {
+        brokers.get(&path)?
+    } else {
+        brokers.patch_json(&path, &json!({ "settings": changes }))?
     };
     output.result(&response, |response| {
         match response["settings"].as_object() {

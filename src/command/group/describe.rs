@@ -101,7 +101,13 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
         members = group
             .members
             .iter()
-            .map(|it| member(&it.member_id, &it.client_id, &it.client_host))
+            .map(|described| {
+                member(
+                    &described.member_id,
+                    &described.client_id,
+                    &described.client_host,
+                )
+            })
             .collect();
         positions = Positions::new();
         details = http_group(arguments).await?;
@@ -111,7 +117,13 @@ pub async fn describe(arguments: &GroupArguments, output: &Output) -> Result<(),
         members = group
             .members
             .iter()
-            .map(|it| member(&it.member_id, &it.client_id, &it.client_host))
+            .map(|described| {
+                member(
+                    &described.member_id,
+                    &described.client_id,
+                    &described.client_host,
+                )
+            })
             .collect();
         positions = consumer_positions(&mut client, committed).await;
         // Other Kafka-compatible brokers have no HTTP API.

@@ -90,13 +90,15 @@ impl PlacementArguments {
 /// Runs the calibration and prints the results.
 pub fn run(arguments: &CalibrateArguments, output: &Output) -> Result<(), Failure> {
     let mut calibration = load_or_create(arguments)?;
-    let grid = match arguments.quick {
-        true => Grid::quick(),
-        false => Grid::full(),
+    let grid = if arguments.quick {
+        Grid::quick()
+    } else {
+        Grid::full()
     };
-    let trials = match arguments.keep_settings || !calibration.cells.is_empty() {
-        true => 0,
-        false => trials_left(&calibration.serve.trials),
+    let trials = if arguments.keep_settings || !calibration.cells.is_empty() {
+        0
+    } else {
+        trials_left(&calibration.serve.trials)
     };
     let runs = trials as f64 + grid.runs_left(&calibration.cells);
     let expected_s = runs * RUN_DURATION_S + trials as f64 * BROKER_STARTUP_S;
@@ -218,17 +220,20 @@ fn format_summary(calibration: &Calibration, arguments: &CalibrateArguments) -> 
         .iter()
         .map(|(name, value)| format!("{name} = {value}"))
         .collect();
-    let settings = match settings.is_empty() {
-        true if calibration.cells.is_empty() => "unknown (no measurements yet)".to_owned(),
-        true => "all defaults".to_owned(),
-        false => settings.join(", "),
+    let settings = if !settings.is_empty() {
+        settings.join(", ")
+    } else if calibration.cells.is_empty() {
+        "unknown (no measurements yet)".to_owned()
+    } else {
+        "all defaults".to_owned()
     };
-    let too_few_note = match calibration.cells.len() < CELLS_MIN {
-        true => format!(
+    let too_few_note = if calibration.cells.len() < CELLS_MIN {
+        format!(
             "\n`corelog tune plan` needs at least {CELLS_MIN} workloads for predictions; rerun \
              the command to measure more"
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
     let disturbance = calibration.disturbance_warning();
     let disturbance =

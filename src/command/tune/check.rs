@@ -57,9 +57,12 @@ pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
 fn table(results: &[ValidationResult]) -> Table {
     let rows = results.iter().map(|result| {
         let workload = &result.workload;
-        let verdict = |passed: bool| match passed {
-            true => cell("yes").with_severity(Severity::Good),
-            false => cell("no").with_severity(Severity::Bad),
+        let verdict = |passed: bool| {
+            if passed {
+                cell("yes").with_severity(Severity::Good)
+            } else {
+                cell("no").with_severity(Severity::Bad)
+            }
         };
         [
             cell(workload.record_bytes),

@@ -154,7 +154,8 @@ fn format_plan(plan: &Plan) -> String {
         format_number(demand.headroom * 100.0),
     );
     if let Some(local_s) = demand.local_retention_s {
-        let [local, outage] = [local_s, demand.store_outage_s].map(|it| Unit::Seconds.format(it));
+        let [local, outage] =
+            [local_s, demand.store_outage_s].map(|seconds| Unit::Seconds.format(seconds));
         text += &format!(
             "Tiered storage with a local retention of {local}, and a store outage of up to {outage}.\n"
         );

@@ -9,14 +9,29 @@ use super::source::SourceFile;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-batch", &[]),
     ("corelog-wire", &[]),
-    ("corelog-engine", &["corelog-batch"]),
+    ("corelog-base", &["corelog-batch"]),
+    ("corelog-log", &["corelog-batch", "corelog-base"]),
+    ("corelog-metadata", &["corelog-batch", "corelog-base"]),
+    (
+        "corelog-engine",
+        &[
+            "corelog-batch",
+            "corelog-base",
+            "corelog-log",
+            "corelog-metadata",
+        ],
+    ),
     (
         "corelog-net",
         &["corelog-batch", "corelog-wire", "corelog-engine"],
     ),
-    ("corelog-control", &["corelog-engine"]),
-    ("corelog-tuning", &["corelog-engine"]),
-    ("corelog-runtime", &["corelog-engine", "corelog-tuning"]),
+    // Only its tests use the engine.
+    (
+        "corelog-control",
+        &["corelog-base", "corelog-metadata", "corelog-engine"],
+    ),
+    ("corelog-tuning", &[]),
+    ("corelog-runtime", &["corelog-base"]),
     ("corelog-store", &[]),
     ("corelog-client", &["corelog-batch", "corelog-wire"]),
     (
@@ -52,6 +67,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 const ALL: &[&str] = &[
+    "corelog-base",
+    "corelog-log",
+    "corelog-metadata",
     "corelog-batch",
     "corelog-wire",
     "corelog-engine",

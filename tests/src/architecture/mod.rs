@@ -6,6 +6,7 @@
 mod documents;
 mod faults;
 mod manifests;
+mod modules;
 mod monitoring;
 pub mod rules;
 pub mod source;
@@ -20,6 +21,7 @@ use source::SourceFile;
 pub use documents::{check_dependencies_documented, check_documented_paths};
 pub use faults::check_fault_coverage;
 pub use manifests::{check_crate_layering, check_lints_inherited, check_versions_pinned};
+pub use modules::check_module_cycles;
 pub use monitoring::{
     check_alerts_documented, check_alerts_tested, check_features_monitored, check_monitored_metrics,
 };

@@ -23,7 +23,7 @@ const GUIDE: &str = "docs/operations.md";
 pub fn check_monitored_metrics(files: &[SourceFile]) -> Vec<Violation> {
     let reference = REFERENCES
         .iter()
-        .flat_map(|it| file_text(files, it).lines());
+        .flat_map(|path| file_text(files, path).lines());
     let rows = reference.filter(|line| line.starts_with("| `corelog_"));
     let known: BTreeSet<&str> = rows
         .filter_map(|line| line.split('|').nth(1))
@@ -80,12 +80,14 @@ pub fn check_features_monitored(files: &[SourceFile]) -> Vec<Violation> {
     for reference in REFERENCES {
         let lines = Vec::from_iter(file_text(files, reference).lines().zip(1..));
         for section in lines.chunk_by(|_, (next, _)| !next.starts_with("## ")) {
-            let rows = section.iter().filter(|it| it.0.starts_with("| `corelog_"));
+            let rows = section
+                .iter()
+                .filter(|line| line.0.starts_with("| `corelog_"));
             let cells = rows.filter_map(|(row, _)| row.split('|').nth(1));
-            let metrics = Vec::from_iter(cells.flat_map(|it| it.split('`').skip(1).step_by(2)));
+            let metrics = Vec::from_iter(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
             for path in [DASHBOARD, ALERTS] {
                 let text = file_text(files, path).replace("_bucket", "");
-                if !metrics.is_empty() && !metrics.iter().any(|it| has_word(&text, it)) {
+                if !metrics.is_empty() && !metrics.iter().any(|metric| has_word(&text, metric)) {
                     let reason = format!("{path} uses no metric of this section");
                     violations.push(Violation::new(reference, section[0].1, reason));
                 }

@@ -21,12 +21,26 @@ pub struct ApiRestriction {
     pub allowed: &'static [&'static str],
 }
 
+/// The source directories of the crates that make up the engine.
+const ENGINE_SOURCES: [&str; 4] = [
+    "engine/src/",
+    "engine/base/src/",
+    "engine/log/src/",
+    "engine/metadata/src/",
+];
+
 /// All API restrictions.
 pub const API_RESTRICTIONS: &[ApiRestriction] = &[
     ApiRestriction {
         subject: "std; the engine uses only core and alloc",
         patterns: &["std::"],
-        scope: &["engine/src/"],
+        scope: &ENGINE_SOURCES,
+        allowed: &[],
+    },
+    ApiRestriction {
+        subject: "changes of the metadata image that bypass its records",
+        patterns: &[".fields_for_tests("],
+        scope: &[],
         allowed: &[],
     },
     ApiRestriction {
@@ -175,23 +189,34 @@ fn applies(rule: &ApiRestriction, path: &str) -> bool {
     in_scope && !rule.allowed.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Checks that the engine crate declares `no_std`.
+/// Checks that each crate of the engine declares `no_std`.
 pub fn check_engine_no_std(files: &[SourceFile]) -> Vec<Violation> {
-    const CRATE_ROOT: &str = "engine/src/lib.rs";
-    let is_no_std = files.iter().any(|file| {
-        let code = code_only(&file.text);
-        let unconditional = code.contains("#![no_std]");
-        file.path == CRATE_ROOT
-            && (unconditional || code.contains("#![cfg_attr(not(test), no_std)]"))
-    });
-    if is_no_std {
-        return Vec::new();
+    let is_crate_root = |file: &&SourceFile| {
+        let directory = file.path.strip_suffix("lib.rs");
+        directory.is_some_and(|directory| ENGINE_SOURCES.contains(&directory))
+    };
+    let roots = files.iter().filter(is_crate_root);
+    roots
+        .filter(|file| !code_only(&file.text).contains("#![no_std]"))
+        .map(|file| Violation::new(&file.path, 1, "the engine must be `#![no_std]`"))
+        .collect()
+}
+
+/// Reports variables that are named `it`.
+pub fn check_variable_names(files: &[SourceFile]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for file in files.iter().filter(|file| file.is_rust()) {
+        for (index, line) in code_only(&file.text).lines().enumerate() {
+            if has_word(line, "it") {
+                violations.push(Violation::new(
+                    &file.path,
+                    index + 1,
+                    "name `it` after what it holds",
+                ));
+            }
+        }
     }
-    vec![Violation::new(
-        CRATE_ROOT,
-        1,
-        "the engine must be `#![no_std]`",
-    )]
+    violations
 }
 
 /// Reports file and type names that contain one of [`VAGUE_WORDS`].

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;
 #[cfg(feature = "broken-rules")]
-use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
+use corelog_engine::mutations::{Rule, break_rule};
 use corelog_tests::sim::cluster::plan::Mode;
 use corelog_tests::sim::cluster::scenarios;
 use corelog_tests::sim::features::{Feature, Features, PairCoverage, Selection};
@@ -126,9 +126,10 @@ fn workloads(arguments: &Arguments) -> Result<Vec<Workload>, &'static str> {
         .filter(|(variant, _)| arguments.variant.is_none_or(|only| only == *variant))
         .map(|(_, workload)| workload)
         .collect();
-    match selected.is_empty() {
-        true => Err("unknown scenario or variant; run `sim --list` to list them"),
-        false => Ok(selected),
+    if selected.is_empty() {
+        Err("unknown scenario or variant; run `sim --list` to list them")
+    } else {
+        Ok(selected)
     }
 }
 

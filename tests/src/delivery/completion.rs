@@ -70,14 +70,17 @@ impl History {
 
     /// The messages that are certainly not acknowledged, dead-lettered, skipped or expired.
     fn unfinished_offsets(&self) -> impl Iterator<Item = u64> {
-        let confirmed = self.resets.iter().filter(|it| it.is_confirmed);
-        let reset = confirmed.max_by_key(|it| it.span.start_us);
-        let (start, since_us) =
-            reset.map_or((self.start_offset, 0), |it| (it.offset, it.span.start_us));
+        let confirmed = self.resets.iter().filter(|reset| reset.is_confirmed);
+        let reset = confirmed.max_by_key(|reset| reset.span.start_us);
+        let (start, since_us) = reset.map_or((self.start_offset, 0), |reset| {
+            (reset.offset, reset.span.start_us)
+        });
         let offsets = self.messages.range(start..).map(|(offset, _)| *offset);
         offsets
-            .filter(move |it| !self.policy.is_shadow && self.finished_us(*it, since_us).is_none())
-            .filter(|it| self.dead_letters_of(*it).next().is_none())
+            .filter(move |offset| {
+                !self.policy.is_shadow && self.finished_us(*offset, since_us).is_none()
+            })
+            .filter(|offset| self.dead_letters_of(*offset).next().is_none())
     }
 
     fn unfinished(&self, invariant: &'static str, offset: u64) -> Violation {
@@ -112,22 +115,24 @@ impl History {
     }
 
     fn check_redrives(&self) -> CheckResult {
-        let complete = self.redrives.iter().filter(|it| it.is_complete);
+        let complete = self.redrives.iter().filter(|redrive| redrive.is_complete);
         let selected = complete
-            .flat_map(|it| &it.scope)
+            .flat_map(|redrive| &redrive.scope)
             .map(|(offset, count)| (*offset, count + 1));
         let delivered = self
             .deliveries
             .iter()
-            .map(|it| (it.message.offset, it.message.redrives));
+            .map(|delivery| (delivery.message.offset, delivery.message.redrives));
         for (offset, redrives) in selected.chain(delivered.filter(|(_, count)| *count > 0)) {
             // A shadow run omits a dead letter while it delivers another one of the same message.
             let is_match = |count: u32| count == redrives || self.policy.is_shadow;
-            let is_acked = |it: &Delivery| {
-                is_match(it.message.redrives) && it.earliest_us(Action::Ack).is_some()
+            let is_acked = |delivery: &Delivery| {
+                is_match(delivery.message.redrives) && delivery.earliest_us(Action::Ack).is_some()
             };
             if !self.deliveries_of(offset).any(is_acked)
-                && !self.dead_letters_of(offset).any(|it| is_match(it.redrives))
+                && !self
+                    .dead_letters_of(offset)
+                    .any(|letter| is_match(letter.redrives))
                 && self.skipped_us(offset).is_none()
                 && self.resets.is_empty()
             {
@@ -141,17 +146,20 @@ impl History {
         if self.policy.is_shadow {
             return Ok(());
         }
-        let reset_us = self.resets.iter().map(|it| it.span.start_us).min();
+        let reset_us = self.resets.iter().map(|reset| reset.span.start_us).min();
         let messages = self
             .messages
             .range(self.start_offset..)
             .map(|(&offset, message)| {
                 let original = self
                     .deliveries_of(offset)
-                    .filter(|it| it.message.redrives == 0);
-                let original =
-                    original.filter(|it| reset_us.is_none_or(|at_us| it.span.end_us < at_us));
-                let last_us = original.map(|it| self.release_us(it)).max().unwrap_or(0);
+                    .filter(|delivery| delivery.message.redrives == 0);
+                let original = original
+                    .filter(|delivery| reset_us.is_none_or(|at_us| delivery.span.end_us < at_us));
+                let last_us = original
+                    .map(|delivery| self.release_us(delivery))
+                    .max()
+                    .unwrap_or(0);
                 let failed_us = self.dead_letters_of(offset).next().map(|_| last_us);
                 let ends = [self.finished_us(offset, 0), failed_us, reset_us];
                 (
@@ -167,17 +175,21 @@ impl History {
             });
             // Timestamps need not ascend, and an earlier message may also be unfinished.
             let is_included = |(first, ..): &(u64, u64, u64)| {
-                let mut candidates = self.messages.range(..=first).map(|(_, it)| it.timestamp_ms);
+                let mut candidates = self
+                    .messages
+                    .range(..=first)
+                    .map(|(_, message)| message.timestamp_ms);
                 status
                     .oldest_timestamp_ms
-                    .is_some_and(|oldest| candidates.any(|it| oldest <= it))
+                    .is_some_and(|oldest| candidates.any(|timestamp_ms| oldest <= timestamp_ms))
             };
             let is_counted = unfinished.clone().count() as u64 <= status.lag;
             ensure(
                 is_counted && unfinished.clone().next().is_none_or(is_included),
                 LAG,
                 || {
-                    let unfinished: Vec<_> = unfinished.map(|it| (it.0, it.1)).collect();
+                    let unfinished: Vec<_> =
+                        unfinished.map(|message| (message.0, message.1)).collect();
                     format!("{status:?} omits some of these offsets and timestamps: {unfinished:?}")
                 },
             )?;
@@ -195,8 +207,8 @@ impl History {
         let deliveries = self.deliveries.iter();
         let confirmed = deliveries
             .clone()
-            .filter(|it| it.outcome() == Some(Action::Ack));
-        let possible = deliveries.filter_map(|it| it.earliest_us(Action::Ack));
+            .filter(|delivery| delivery.outcome() == Some(Action::Ack));
+        let possible = deliveries.filter_map(|delivery| delivery.earliest_us(Action::Ack));
         check(
             COUNTS,
             "acked",
@@ -209,9 +221,11 @@ impl History {
         let letters = &self.dead_letters;
         let failures: BTreeSet<_> = letters
             .iter()
-            .map(|it| (it.message.offset, it.message.redrives))
+            .map(|letter| (letter.message.offset, letter.message.redrives))
             .collect();
-        let is_one_topic = letters.iter().all(|it| it.topic == letters[0].topic);
+        let is_one_topic = letters
+            .iter()
+            .all(|letter| letter.topic == letters[0].topic);
         let min = if is_one_topic {
             letters.len()
         } else {
@@ -228,7 +242,7 @@ impl History {
             return Ok(());
         }
 
-        let skipped = self.skips.values().filter_map(|it| it.offset);
+        let skipped = self.skips.values().filter_map(|skip| skip.offset);
         let gaps = self.gaps.range(self.start_offset..);
         let compacted = gaps
             .clone()

@@ -40,27 +40,34 @@ impl Delivery {
     /// The settlements that may have taken effect.
     pub(super) fn possible(&self) -> impl Iterator<Item = &Settlement> + Clone {
         let all = self.settlements.iter();
-        all.filter(|it| it.is_confirmed() || it.reply == Reply::Unknown)
+        all.filter(|settlement| settlement.is_confirmed() || settlement.reply == Reply::Unknown)
     }
 
     /// When `action` can first have taken effect.
     pub(super) fn earliest_us(&self, action: Action) -> Option<u64> {
-        let matching = self.possible().filter(|it| it.action == action);
-        matching.map(|it| it.span.start_us).min()
+        let matching = self
+            .possible()
+            .filter(|settlement| settlement.action == action);
+        matching.map(|settlement| settlement.span.start_us).min()
     }
 
     /// The confirmed action that ended the lease.
     pub(super) fn outcome(&self) -> Option<Action> {
         let found = self
             .possible()
-            .find(|it| it.is_confirmed() && it.ends_lease());
-        found.map(|it| it.action)
+            .find(|settlement| settlement.is_confirmed() && settlement.ends_lease());
+        found.map(|settlement| settlement.action)
     }
 
     /// The latest time at which the broker still accepted the receipt.
     pub(super) fn accepted_until_us(&self) -> u64 {
-        let applied = self.possible().filter(|it| it.reply == Reply::Applied);
-        applied.map(|it| it.span.start_us).max().unwrap_or(0)
+        let applied = self
+            .possible()
+            .filter(|settlement| settlement.reply == Reply::Applied);
+        applied
+            .map(|settlement| settlement.span.start_us)
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -68,48 +75,56 @@ impl History {
     pub(super) fn deliveries_of(&self, offset: u64) -> impl Iterator<Item = &Delivery> + Clone {
         self.deliveries
             .iter()
-            .filter(move |it| it.message.offset == offset)
+            .filter(move |delivery| delivery.message.offset == offset)
     }
 
     pub(super) fn dead_letters_of(&self, offset: u64) -> impl Iterator<Item = &Received> + Clone {
-        let all = self.dead_letters.iter().map(|it| &it.message);
-        all.filter(move |it| it.offset == offset)
+        let all = self.dead_letters.iter().map(|letter| &letter.message);
+        all.filter(move |letter| letter.offset == offset)
     }
 
     /// The resets that may have taken effect at or after `from_us`.
     pub(super) fn resets_since(&self, from_us: u64) -> impl Iterator<Item = &Reset> {
         self.resets
             .iter()
-            .filter(move |it| it.span.end_us >= from_us)
+            .filter(move |reset| reset.span.end_us >= from_us)
     }
 
     /// Whether a reset or another shadow run may have restarted the attempts of a message.
     pub(super) fn may_restart(&self, offset: u64) -> bool {
-        self.policy.is_shadow || self.resets.iter().any(|it| it.offset <= offset)
+        self.policy.is_shadow || self.resets.iter().any(|reset| reset.offset <= offset)
     }
 
     /// The earliest time at which a lease can have ended.
     pub(super) fn release_us(&self, delivery: &Delivery) -> u64 {
         let start_us = delivery.span.start_us;
-        let extensions = delivery.possible().filter_map(|it| match it.action {
-            Action::Extend(ms) => Some((it, it.span.start_us + self.policy.shortest_us(ms))),
-            _ => None,
-        });
+        let extensions = delivery
+            .possible()
+            .filter_map(|settlement| match settlement.action {
+                Action::Extend(ms) => Some((
+                    settlement,
+                    settlement.span.start_us + self.policy.shortest_us(ms),
+                )),
+                _ => None,
+            });
         // An extension can also shorten the lease, so each one counts that may have been the last.
         let applied = extensions
             .clone()
-            .filter(|(it, _)| it.reply == Reply::Applied);
-        let extended_us = applied.map(|(it, _)| it.span.start_us).max();
-        let extensions = extensions.filter(|(it, _)| Some(it.span.end_us) >= extended_us);
+            .filter(|(extension, _)| extension.reply == Reply::Applied);
+        let extended_us = applied.map(|(extension, _)| extension.span.start_us).max();
+        let extensions =
+            extensions.filter(|(extension, _)| Some(extension.span.end_us) >= extended_us);
         let duration_ms = match extended_us {
             Some(_) => self.policy.lease_total_ms_max,
             None => self.policy.lease_total_ms_max.min(delivery.lease_ms),
         };
-        let settlements = delivery.possible().filter(|it| it.ends_lease());
+        let settlements = delivery
+            .possible()
+            .filter(|settlement| settlement.ends_lease());
         extensions
             .map(|(_, expiry_us)| expiry_us)
-            .chain(settlements.map(|it| it.span.start_us))
-            .chain(self.resets_since(start_us).map(|it| it.span.start_us))
+            .chain(settlements.map(|settlement| settlement.span.start_us))
+            .chain(self.resets_since(start_us).map(|reset| reset.span.start_us))
             .fold(start_us + self.policy.shortest_us(duration_ms), u64::min)
             .max(start_us)
     }
@@ -121,7 +136,7 @@ impl History {
             Some(skipped) => skipped == offset,
             None => self.policy.sequence(&skip.key) == self.policy.sequence(key),
         });
-        matching.map(|it| it.span.start_us).min()
+        matching.map(|skip| skip.span.start_us).min()
     }
 
     /// When a message can first have been acknowledged, skipped or expired. Considers only the
@@ -129,10 +144,11 @@ impl History {
     pub(super) fn finished_us(&self, offset: u64, since_us: u64) -> Option<u64> {
         let deliveries = self
             .deliveries_of(offset)
-            .filter(|it| it.span.end_us >= since_us);
+            .filter(|delivery| delivery.span.end_us >= since_us);
         // A retried message has a copy in the retry log, so neither retention nor compaction removes it.
-        let is_parked = |it: &Delivery| {
-            it.message.attempt > 1 && self.resets_since(it.span.start_us).next().is_none()
+        let is_parked = |delivery: &Delivery| {
+            delivery.message.attempt > 1
+                && self.resets_since(delivery.span.start_us).next().is_none()
         };
         let is_removed = offset < self.log_start_offset || self.gaps.contains(&offset);
         // A replica that has not removed the message yet can deliver it for the first time after a reset.
@@ -145,10 +161,12 @@ impl History {
         if is_removed && (may_reappear || !deliveries.clone().any(is_parked)) {
             return Some(0);
         }
-        let resets = self.resets_since(since_us).filter(|it| it.offset > offset);
+        let resets = self
+            .resets_since(since_us)
+            .filter(|reset| reset.offset > offset);
         deliveries
-            .filter_map(|it| it.earliest_us(Action::Ack))
-            .chain(resets.map(|it| it.span.start_us))
+            .filter_map(|delivery| delivery.earliest_us(Action::Ack))
+            .chain(resets.map(|reset| reset.span.start_us))
             .chain(self.skipped_us(offset))
             .min()
     }
@@ -156,7 +174,7 @@ impl History {
     /// The number of attempts before the latest redrive of a message.
     pub(super) fn attempts_before_redrive(&self, message: &Received) -> u32 {
         let mut letters = self.dead_letters_of(message.offset);
-        let previous = letters.find(|it| it.redrives + 1 == message.redrives);
-        previous.map_or(0, |it| it.attempt)
+        let previous = letters.find(|letter| letter.redrives + 1 == message.redrives);
+        previous.map_or(0, |letter| letter.attempt)
     }
 }

@@ -33,13 +33,13 @@ impl History {
         self.check_predecessors()?;
         self.dead_letters
             .iter()
-            .try_for_each(|it| self.check_dead_letter(it))
+            .try_for_each(|letter| self.check_dead_letter(letter))
     }
 
     fn check_contents(&self) -> CheckResult {
         let (mut ids, mut offsets) = (BTreeMap::new(), BTreeMap::new());
-        let delivered = self.deliveries.iter().map(|it| &it.message);
-        for received in delivered.chain(self.dead_letters.iter().map(|it| &it.message)) {
+        let delivered = self.deliveries.iter().map(|delivery| &delivery.message);
+        for received in delivered.chain(self.dead_letters.iter().map(|letter| &letter.message)) {
             let offset = received.offset;
             let source = self.messages.get(&offset);
             let is_equal = source.is_some_and(|source| {
@@ -64,13 +64,15 @@ impl History {
         let details = || format!("{delivery:?}");
         let endings = delivery
             .possible()
-            .filter(|it| it.is_confirmed() && it.ends_lease());
+            .filter(|settlement| settlement.is_confirmed() && settlement.ends_lease());
         let outcome = delivery.outcome().as_ref().map(discriminant);
-        let is_settled_once = endings.clone().all(|it| {
-            Some(discriminant(&it.action)) == outcome
-                && delivery.accepted_until_us() <= it.span.end_us
+        let is_settled_once = endings.clone().all(|ending| {
+            Some(discriminant(&ending.action)) == outcome
+                && delivery.accepted_until_us() <= ending.span.end_us
         });
-        let applied = endings.filter(|it| it.reply == Reply::Applied).count();
+        let applied = endings
+            .filter(|ending| ending.reply == Reply::Applied)
+            .count();
         let is_void = self.resets.iter().any(|reset| {
             reset.is_confirmed
                 && delivery.span.end_us < reset.span.start_us
@@ -94,7 +96,9 @@ impl History {
                 (Action::Extend(_), Reply::Applied) if span.start_us > limit_us => {
                     let lease = delivery.span.start_us..=span.end_us;
                     ensure(
-                        self.failovers_us.iter().any(|it| lease.contains(it)),
+                        self.failovers_us
+                            .iter()
+                            .any(|failover_us| lease.contains(failover_us)),
                         ATTEMPTS,
                         details,
                     )?;
@@ -119,8 +123,8 @@ impl History {
         if message.redrives > 0 || policy.is_shadow {
             let letter = (offset, message.redrives.wrapping_sub(1));
             let runs = self.redrives.iter();
-            let mut runs = runs.filter(|it| it.scope.contains(&letter));
-            ensure(runs.any(|it| it.start_us <= end_us), REDRIVES, details)?;
+            let mut runs = runs.filter(|run| run.scope.contains(&letter));
+            ensure(runs.any(|run| run.start_us <= end_us), REDRIVES, details)?;
         }
         if self.may_restart(offset) {
             return Ok(());
@@ -160,7 +164,7 @@ impl History {
         ensure(self.release_us(first) <= end_us, LEASES, details)?;
         ensure(first.accepted_until_us() <= end_us, RECEIPTS, details)?;
         let mut resets = self.resets_since(first.span.start_us);
-        if self.policy.is_shadow || resets.any(|it| it.span.start_us <= end_us) {
+        if self.policy.is_shadow || resets.any(|reset| reset.span.start_us <= end_us) {
             return Ok(());
         }
         if old.offset != new.offset {
@@ -199,12 +203,12 @@ impl History {
         if is_redriven || new.last_error == Some(Cause::LeaseExpired) {
             return Ok(());
         }
-        let is_due = first.possible().any(|it| match it.action {
+        let is_due = first.possible().any(|settlement| match settlement.action {
             Action::Nack(Cause::Transient, delay_ms) => {
                 let delay_us = self
                     .policy
                     .shortest_us(delay_ms.unwrap_or(self.policy.backoff_ms / 2));
-                self.policy.has_clock_steps || it.span.start_us + delay_us <= end_us
+                self.policy.has_clock_steps || settlement.span.start_us + delay_us <= end_us
             }
             _ => false,
         });
@@ -218,7 +222,7 @@ impl History {
             return ensure(delivery.outcome().is_none(), DURABILITY, details);
         }
         let is_reported = delivery.possible().any(
-            |it| matches!(it.action, Action::Nack(cause, _) if Some(cause) == reported.last_error),
+            |settlement| matches!(settlement.action, Action::Nack(cause, _) if Some(cause) == reported.last_error),
         );
         ensure(is_reported, IDENTITY, details)
     }
@@ -262,7 +266,7 @@ impl History {
             let key = &message.content.key;
             let mut deliveries = self.deliveries.iter();
             if let Some(first) =
-                deliveries.find(|it| key.is_some() && it.message.content.key == *key)
+                deliveries.find(|delivery| key.is_some() && delivery.message.content.key == *key)
             {
                 let finished_us = earlier.finished_us(offset, 0).unwrap_or(u64::MAX);
                 ensure(finished_us <= first.span.end_us, KEY_ORDER, || {
@@ -295,8 +299,8 @@ impl History {
         if self.may_restart(message.offset) {
             return Ok(());
         }
-        let copies = self.dead_letters.iter().filter(|it| {
-            (it.topic, it.message.offset, it.message.redrives)
+        let copies = self.dead_letters.iter().filter(|other| {
+            (other.topic, other.message.offset, other.message.redrives)
                 == (letter.topic, message.offset, message.redrives)
         });
         let copies = copies.count();

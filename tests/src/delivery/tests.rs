@@ -97,7 +97,7 @@ fn expect(invariant: Option<&str>, change: impl FnOnce(&mut History)) {
     change(&mut history);
     let violation = history.check_progress().and(history.check_complete()).err();
     assert_eq!(
-        violation.as_ref().map(|it| it.invariant),
+        violation.as_ref().map(|violation| violation.invariant),
         invariant,
         "{violation:?}"
     );
@@ -116,44 +116,52 @@ fn redeliver(history: &mut History, index: usize, second: u64) {
 #[test]
 fn unknown_outcomes_may_or_may_not_take_effect() {
     expect(None, |_| {});
-    expect(None, |it| it.deliveries.reverse());
-    expect(None, |it| drop(it.deliveries.remove(0)));
-    expect(None, |it| {
-        it.deliveries[2].settlements[0].reply = Reply::Unknown
+    expect(None, |history| history.deliveries.reverse());
+    expect(None, |history| drop(history.deliveries.remove(0)));
+    expect(None, |history| {
+        history.deliveries[2].settlements[0].reply = Reply::Unknown
     });
-    expect(None, |it| {
-        it.deliveries[4].settlements[0].reply = Reply::Unknown;
-        redeliver(it, 4, 50);
+    expect(None, |history| {
+        history.deliveries[4].settlements[0].reply = Reply::Unknown;
+        redeliver(history, 4, 50);
     });
 }
 
 #[test]
 fn each_invariant_has_a_violating_history() {
-    expect(Some(COMPLETION), |it| it.deliveries[3].settlements.clear());
-    expect(Some(COUNTS), |it| it.statuses[1].expired = 1);
-    expect(Some(RECEIPTS), |it| {
-        it.deliveries[0].settlements[0].span = at(21)
+    expect(Some(COMPLETION), |history| {
+        history.deliveries[3].settlements.clear()
     });
-    expect(Some(DURABILITY), |it| redeliver(it, 4, 50));
-    expect(Some(KEY_ORDER), |it| it.deliveries[2].settlements.clear());
-    expect(Some(LEASES), |it| redeliver(it, 4, 11));
-    expect(Some(ATTEMPTS), |it| it.deliveries[1].span = at(12));
-    expect(Some(IDENTITY), |it| {
-        it.dead_letters[0].message.first_seen_ms = 7
+    expect(Some(COUNTS), |history| history.statuses[1].expired = 1);
+    expect(Some(RECEIPTS), |history| {
+        history.deliveries[0].settlements[0].span = at(21)
     });
-    expect(Some(DEAD_LETTERS), |it| {
-        it.dead_letters.extend_from_within(..)
+    expect(Some(DURABILITY), |history| redeliver(history, 4, 50));
+    expect(Some(KEY_ORDER), |history| {
+        history.deliveries[2].settlements.clear()
     });
-    expect(Some(REDRIVES), |it| redeliver(it, 2, 35));
-    expect(Some(REDRIVES), |it| it.redrives[0].scope.clear());
-    expect(Some(MEMORY), |it| it.statuses[0].memory_bytes = 1);
-    expect(Some(STARVATION), |it| {
-        it.deliveries.truncate(2);
-        it.statuses[1].paused_keys = 1;
+    expect(Some(LEASES), |history| redeliver(history, 4, 11));
+    expect(Some(ATTEMPTS), |history| {
+        history.deliveries[1].span = at(12)
     });
-    expect(Some(ADMISSION), |it| {
-        it.deliveries[0].settlements[0].reply = Reply::Throttled
+    expect(Some(IDENTITY), |history| {
+        history.dead_letters[0].message.first_seen_ms = 7
     });
-    expect(Some(LAG), |it| it.statuses[0].lag = 1);
-    expect(Some(LAG), |it| it.statuses[0].oldest_timestamp_ms = Some(1));
+    expect(Some(DEAD_LETTERS), |history| {
+        history.dead_letters.extend_from_within(..)
+    });
+    expect(Some(REDRIVES), |history| redeliver(history, 2, 35));
+    expect(Some(REDRIVES), |history| history.redrives[0].scope.clear());
+    expect(Some(MEMORY), |history| history.statuses[0].memory_bytes = 1);
+    expect(Some(STARVATION), |history| {
+        history.deliveries.truncate(2);
+        history.statuses[1].paused_keys = 1;
+    });
+    expect(Some(ADMISSION), |history| {
+        history.deliveries[0].settlements[0].reply = Reply::Throttled
+    });
+    expect(Some(LAG), |history| history.statuses[0].lag = 1);
+    expect(Some(LAG), |history| {
+        history.statuses[0].oldest_timestamp_ms = Some(1)
+    });
 }

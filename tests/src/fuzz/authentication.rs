@@ -166,7 +166,7 @@ fn jwks(input: &[u8]) {
 }
 
 fn certificate(input: &[u8]) {
-    record_coverage(ClientCertificate::parse(input).map(|it| it.user.is_some()));
+    record_coverage(ClientCertificate::parse(input).map(|certificate| certificate.user.is_some()));
 }
 
 #[allow(deprecated, reason = "the broker uses the same provider")]

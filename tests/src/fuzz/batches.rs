@@ -166,7 +166,7 @@ fn validate(bytes: &[u8]) {
         let batch = accepted.bytes().slice(span.start..span.end);
         let body = decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX).unwrap_or_default();
         let records = record_refs(&span.header, &body).map_while(Result::ok);
-        references.extend(records.filter_map(|it| PayloadRef::from_headers(it.headers)));
+        references.extend(records.filter_map(|record| PayloadRef::from_headers(record.headers)));
         let mut batch = batch.to_vec();
         stamp(&mut batch, 1_000, 1);
         let walked = verify_all(Bytes::from(batch), BATCH_DECOMPRESSED_BYTES_MAX);

@@ -6,13 +6,12 @@ use corelog_engine::controller::{
 };
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::group::{
-    Coordinator, GroupEffect, GroupEffects, GroupMetadata, GroupRecord, GroupType, MemberHeartbeat,
-    Settings,
+    Coordinator, GroupEffect, GroupEffects, GroupMetadata, GroupRecord, MemberHeartbeat, Settings,
 };
 use corelog_engine::ids::{
     BrokerId, IncarnationId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId,
 };
-use corelog_engine::metadata::Image;
+use corelog_engine::metadata::{GroupType, Image};
 use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetToCommit, RequestId,
     Sync,

@@ -226,8 +226,8 @@ fn bodies(bytes: &[u8]) {
 }
 
 fn registry_change(body: &[u8]) {
-    check_rejection(&parse_body::<CreateTenantBody>(body).and_then(|it| it.settings()));
-    check_rejection(&parse_body::<ChangeTenantBody>(body).and_then(|it| it.patch()));
+    check_rejection(&parse_body::<CreateTenantBody>(body).and_then(|body| body.settings()));
+    check_rejection(&parse_body::<ChangeTenantBody>(body).and_then(|body| body.patch()));
     check_rejection(&parse_body::<CreateUserBody>(body));
     check_rejection(&parse_body::<ChangeUserBody>(body));
     check_rejection(&parse_body::<DeleteAclsBody>(body).map(DeleteAclsBody::into_filters));
@@ -248,7 +248,7 @@ fn publish(body: &[u8]) {
         inline_bytes_max: INLINE_BYTES_MAX,
         requires_keys: false,
         now: Wall(1_700_000_000_000),
-        delay_ms_max: corelog_engine::share::DELAY_MS_MAX,
+        delay_ms_max: corelog_engine::limits::DELAY_MS_MAX,
         timestamp_range_ms: (0, 1_700_003_600_000),
         unkeyed_partition_seed: 1,
         message_id_seed: 9,

@@ -2,11 +2,10 @@
 
 use corelog_batch::BatchHeader;
 use corelog_engine::disk::DiskRequest;
-use corelog_engine::effect::{Effect, Effects};
 use corelog_engine::ids::{LogId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::log::{
-    BatchChunks, DiskQueue, Log, LogError, LogProgress, LogSettings, OperationIds, ReadId,
-    ReadStatus,
+    BatchChunks, DiskQueue, Log, LogError, LogProgress, LogSettings, ReadId, ReadStatus,
+    RequestList,
 };
 use corelog_engine::time::{Monotonic, Now, Wall};
 
@@ -42,28 +41,23 @@ pub(super) struct LogHarness {
     pub disk: Disk,
     pub log: Log,
     pub progress: Vec<LogProgress>,
-    ids: OperationIds,
+    queue: RequestList,
     seconds: u64,
 }
 
 impl LogHarness {
     /// Opens a log and runs recovery.
     pub fn open(files: Files, initialized: bool) -> Self {
-        let mut ids = OperationIds::new();
-        let mut effects = Effects::new();
-        let mut queue = DiskQueue {
-            operations: &mut ids,
-            effects: &mut effects,
-        };
+        let mut queue = RequestList::default();
         let log = Log::open(PARTITION, LOG_ID, initialized, settings(), &mut queue);
         let mut harness = Self {
             disk: Disk::with_files(files),
             log,
             progress: Vec::new(),
-            ids,
+            queue,
             seconds: 1_000,
         };
-        harness.enqueue(effects);
+        harness.enqueue();
         harness.run();
         harness
     }
@@ -76,27 +70,17 @@ impl LogHarness {
     }
 
     /// Calls the log and queues its disk requests.
-    pub fn call<T>(&mut self, call: impl FnOnce(&mut Log, Now, &mut DiskQueue<'_>) -> T) -> T {
+    pub fn call<T>(&mut self, call: impl FnOnce(&mut Log, Now, &mut dyn DiskQueue) -> T) -> T {
         let now = self.now();
-        let mut effects = Effects::new();
-        let mut queue = DiskQueue {
-            operations: &mut self.ids,
-            effects: &mut effects,
-        };
-        let result = call(&mut self.log, now, &mut queue);
+        let result = call(&mut self.log, now, &mut self.queue);
         self.log.drain_progress(&mut self.progress);
-        self.enqueue(effects);
+        self.enqueue();
         result
     }
 
-    fn enqueue(&mut self, effects: Effects) {
-        for effect in effects {
-            match effect {
-                Effect::Disk {
-                    operation, request, ..
-                } => self.disk.enqueue(operation, request),
-                other => unreachable!("the log emitted a non-disk effect: {other:?}"),
-            }
+    fn enqueue(&mut self) {
+        for issued in self.queue.requests.drain(..) {
+            self.disk.enqueue(issued.operation, issued.request);
         }
     }
 
@@ -117,7 +101,7 @@ impl LogHarness {
             };
             assert_bounded(request);
             let (operation, result) = self.disk.complete(0);
-            assert_eq!(self.ids.finish(operation), Some(PARTITION));
+            assert_eq!(self.queue.operations.finish(operation), Some(PARTITION));
             let mut progress = Vec::new();
             self.seconds += 1;
             self.call(|log, now, queue| {

@@ -10,7 +10,7 @@ use corelog_engine::producer::{ProducerTable, SnapshotFormat};
 
 use super::{MemoryLimits, Target, golden_samples, record_coverage, record_result};
 
-const GOLDEN: &str = include_str!("../../../engine/src/metadata/tests/golden.txt");
+const GOLDEN: &str = include_str!("../../../engine/src/tests/metadata/golden.txt");
 pub(super) const MAGIC_BYTES: usize = 8;
 /// A partition is larger in memory than on disk, and maps allocate whole nodes.
 pub(super) const IMAGE_LIMITS: MemoryLimits = MemoryLimits {

@@ -54,9 +54,9 @@ fn objects(bytes: &[u8]) {
 fn names(bytes: &[u8]) {
     let name = ObjectName::parse(&String::from_utf8_lossy(bytes));
     let reference = PayloadRef::from_upload_id(bytes);
-    record_coverage((name.map(|it| it.kind as u8), reference.is_some()));
+    record_coverage((name.map(|name| name.kind as u8), reference.is_some()));
     assert_eq!(
-        name.and_then(|it| ObjectName::parse(&it.path(PARTITION))),
+        name.and_then(|name| ObjectName::parse(&name.path(PARTITION))),
         name
     );
     if let Some(reference) = reference {

@@ -30,9 +30,11 @@ pub(super) const TARGETS: &[Target] = &[
         name: "forwarded_requests",
         run: |bytes| {
             let decode_request = |bytes: &[u8]| forward::decode_request(bytes, Monotonic(0));
-            round_trip(bytes, decode_request, |it| encoding::encode(it, 0));
-            round_trip(bytes, forward::decode_response, |it| {
-                encoding::encode(it, 0)
+            round_trip(bytes, decode_request, |request| {
+                encoding::encode(request, 0)
+            });
+            round_trip(bytes, forward::decode_response, |response| {
+                encoding::encode(response, 0)
             });
         },
         samples: || samples(["request", "response"], LENGTH_BYTES),

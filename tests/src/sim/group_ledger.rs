@@ -91,7 +91,7 @@ impl GroupLedger {
         } = self.commits(name, partition);
         *arrived
             .iter()
-            .rfind(|it| !rejected.contains(it))
+            .rfind(|offset| !rejected.contains(offset))
             .unwrap_or(&0)
     }
 
@@ -185,7 +185,11 @@ impl GroupLedger {
 
     /// Whether a member received a partition of `topic` in `epoch` or earlier.
     pub fn is_assigned_by(&self, name: &str, topic: TopicId, epoch: u32) -> bool {
-        let mut partitions = self.groups.get(name).into_iter().flat_map(|it| &it.owners);
+        let mut partitions = self
+            .groups
+            .get(name)
+            .into_iter()
+            .flat_map(|group| &group.owners);
         partitions.any(|(id, owners)| id.topic == topic && owners.range(..=epoch).next().is_some())
     }
 
@@ -195,10 +199,10 @@ impl GroupLedger {
             .groups
             .get(name)
             .into_iter()
-            .flat_map(|it| it.owners.values());
+            .flat_map(|group| group.owners.values());
         partitions.any(|owners| {
-            owners.get(&epoch).is_some_and(|it| it == member)
-                && owners.range(epoch..).any(|(_, it)| it != member)
+            owners.get(&epoch).is_some_and(|owner| owner == member)
+                && owners.range(epoch..).any(|(_, owner)| owner != member)
         })
     }
 

@@ -132,12 +132,14 @@ impl Ledger {
 
     /// Whether the partition's topic is compacted.
     pub fn is_compacted(&self, partition: PartitionId) -> bool {
-        self.history(partition).is_some_and(|it| it.is_compacted)
+        self.history(partition)
+            .is_some_and(|history| history.is_compacted)
     }
 
     /// Whether only brokers write to the partition.
     pub fn is_internal(&self, partition: PartitionId) -> bool {
-        self.history(partition).is_some_and(|it| it.is_internal)
+        self.history(partition)
+            .is_some_and(|history| history.is_internal)
     }
 
     /// Records that the core has applied the deletion of the partition's topic.
@@ -415,9 +417,10 @@ impl Ledger {
         if self.is_compacted(partition) && self.covers(partition, base, end) {
             return Ok(end);
         }
-        let index = match self.has_markers && header.attributes.is_control() {
-            true => Some(self.find_marker(partition, header, bytes)),
-            false => self.find(partition, bytes),
+        let index = if self.has_markers && header.attributes.is_control() {
+            Some(self.find_marker(partition, header, bytes))
+        } else {
+            self.find(partition, bytes)
         };
         let index = index.ok_or_else(|| {
             Violation::new(
@@ -463,10 +466,10 @@ impl Ledger {
         bytes: &Bytes,
     ) -> BatchIndex {
         let history = self.history(partition);
-        let known = history.and_then(|it| it.by_offset.get(&(header.base_offset as u64)));
+        let known = history.and_then(|history| history.by_offset.get(&(header.base_offset as u64)));
         let known = known
             .copied()
-            .filter(|it| self.sent[*it].batch.bytes == bytes);
+            .filter(|index| self.sent[*index].batch.bytes == bytes);
         known.unwrap_or_else(|| {
             let marker = GeneratedBatch {
                 bytes: bytes.clone(),

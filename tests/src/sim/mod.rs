@@ -24,14 +24,14 @@
 
 pub mod batches;
 pub mod cluster;
-#[path = "../../../engine/src/log/tests/disk.rs"]
+#[path = "../../../engine/log/src/tests/disk.rs"]
 pub mod disk;
 pub mod features;
 pub mod group_ledger;
 pub mod ledger;
 pub mod mutants;
 mod producer_state;
-#[path = "../../../engine/src/log/tests/rng.rs"]
+#[path = "../../../engine/log/src/tests/rng.rs"]
 pub mod rng;
 mod runner;
 pub mod trace;

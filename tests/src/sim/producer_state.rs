@@ -78,7 +78,7 @@ impl Producer {
 
     /// Whether the broker has fenced the previous producer epoch.
     pub fn has_fenced_epoch(&self) -> bool {
-        self.identity.is_some_and(|it| it.epoch.0 > 0) && self.has_acknowledgement
+        self.identity.is_some_and(|identity| identity.epoch.0 > 0) && self.has_acknowledgement
     }
 
     /// Whether the current epoch has been used and all its batches are acknowledged.
@@ -100,18 +100,18 @@ impl Producer {
 
     /// Returns the idempotence fields for the next batch.
     pub fn producer_sequence(&self) -> Option<ProducerSequence> {
-        self.identity.map(|it| ProducerSequence {
-            id: it.id.0 as i64,
-            epoch: it.epoch.0 as i16,
+        self.identity.map(|identity| ProducerSequence {
+            id: identity.id.0 as i64,
+            epoch: identity.epoch.0 as i16,
             sequence: self.sequence,
         })
     }
 
     /// Returns the idempotence fields of a zombie producer from the previous epoch.
     pub fn fenced_sequence(&self) -> Option<ProducerSequence> {
-        self.identity.map(|it| ProducerSequence {
-            id: it.id.0 as i64,
-            epoch: it.epoch.0 as i16 - 1,
+        self.identity.map(|identity| ProducerSequence {
+            id: identity.id.0 as i64,
+            epoch: identity.epoch.0 as i16 - 1,
             sequence: self.fenced_sequence,
         })
     }

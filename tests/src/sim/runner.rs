@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, OnceLock};
 
 use clap::ValueEnum;
-use corelog_engine::partition::protocol::mutations::{Rule, holds};
+use corelog_engine::mutations::{Rule, holds};
 
 use super::cluster::plan::{Mode, Plan};
 use super::cluster::scenarios::Scenario;

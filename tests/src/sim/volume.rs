@@ -78,10 +78,12 @@ impl Volume {
     /// If it is corrupt. Only crashes and failed writes affect it.
     pub fn journal(&self) -> Replay {
         let directory = self.directories.first_key_value();
-        let directory = directory.filter(|it| is_journal_directory(it.0));
+        let directory = directory.filter(|directory| is_journal_directory(directory.0));
         let files = directory.into_iter().flat_map(|(&partition, disk)| {
             let files = disk.files.iter().flatten();
-            files.map(move |(&file, it)| (FileId { partition, file }, it.bytes.clone().into()))
+            files.map(move |(&file, contents)| {
+                (FileId { partition, file }, contents.bytes.clone().into())
+            })
         });
         let replay = Replay::new(files);
         assert_eq!(replay.loss, None, "the journal should be intact");

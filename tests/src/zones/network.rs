@@ -55,9 +55,10 @@ impl Host {
         if let Some(mut input) = nft.stdin.take() {
             input.write_all(rules.as_bytes())?;
         }
-        match nft.wait()?.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("nft rejected the rules: {rules}"))),
+        if nft.wait()?.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("nft rejected the rules: {rules}")))
         }
     }
 }

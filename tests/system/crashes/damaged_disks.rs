@@ -128,12 +128,12 @@ fn settlements_on_a_full_disk_succeed_or_can_be_repeated() {
     let rest = nack(&failed[confirmed..]);
     wait::for_state(
         || fixture.request("POST", path, &rest).1,
-        |it| it["failed"] == 0,
+        |response| response["failed"] == 0,
     );
     fixture.restart();
     let retried = fixture.lease("workers", "jobs", 500);
     assert_eq!(payloads(&retried), ["failed"; 500]);
-    assert!(retried.iter().all(|it| it["attempt"] == 2));
+    assert!(retried.iter().all(|message| message["attempt"] == 2));
     fixture.ack("workers", &retried);
     assert_eq!(fixture.get("/v1/groups/workers")["lag_records"], 0);
 }

@@ -54,7 +54,9 @@ fn await_compaction(broker: &Broker) {
     let mut connection = kafka::Connection::open(&broker.kafka_address()).unwrap();
     wait::until("compaction has removed a record", || {
         let records = check::read_partition(&mut connection, 0, &mut Vec::new()).unwrap();
-        (0..).zip(records).any(|(offset, it)| it.offset != offset)
+        (0..)
+            .zip(records)
+            .any(|(offset, record)| record.offset != offset)
     });
 }
 
@@ -156,7 +158,7 @@ fn journal_is_replayed_with_another_core_count_and_its_corruption_stops_the_brok
 
     let file = files(&journal)
         .into_iter()
-        .find(|it| it.ends_with("0.journal"))
+        .find(|path| path.ends_with("0.journal"))
         .unwrap();
     let original = fs::read(&file).unwrap();
     fs::write(&file, vec![0; original.len()]).unwrap();
@@ -198,9 +200,10 @@ fn run_power_cuts(seed: u64, is_randomized: bool, is_compacted: bool) {
         ..power_cut::Options::default()
     });
     let mut broker = disk.start_broker_with(options(seed));
-    match is_compacted {
-        true => create_compacted_topic(&broker),
-        false => create_topic(&broker),
+    if is_compacted {
+        create_compacted_topic(&broker)
+    } else {
+        create_topic(&broker)
     }
     let load = Load::start(&addresses(&broker), seed);
     await_journal(&broker, seed);

@@ -32,8 +32,7 @@ impl<'a> Group<'a> {
     /// Publishes messages whose key and payload are a number, and fails them permanently.
     #[track_caller]
     fn fail(&self, numbers: std::ops::Range<usize>) {
-        let message =
-            |it: usize| json!({ "message_key": it.to_string(), "payload": it.to_string() });
+        let message = |number: usize| json!({ "message_key": number.to_string(), "payload": number.to_string() });
         self.0
             .publish_json(self.1, numbers.clone().map(message).collect());
         self.0
@@ -57,7 +56,7 @@ impl<'a> Group<'a> {
 
     #[track_caller]
     fn wait_listed(&self, count: usize) -> Vec<Value> {
-        wait::for_state(|| self.list(""), |it| it.len() == count);
+        wait::for_state(|| self.list(""), |letters| letters.len() == count);
         self.list("")
     }
 
@@ -65,8 +64,8 @@ impl<'a> Group<'a> {
     fn wait_stalled(&self) {
         let share =
             || self.0.get(&format!("/v1/groups/{}", self.1))["partitions"][0]["share"].take();
-        wait::for_state(share, |it| {
-            it["stall"] == "dead_letter_topic" && it["dead_letters_pending"] == 1
+        wait::for_state(share, |share| {
+            share["stall"] == "dead_letter_topic" && share["dead_letters_pending"] == 1
         });
     }
 
@@ -81,7 +80,10 @@ impl<'a> Group<'a> {
     /// Waits for a redrive, and returns its counts `redriven`, `ignored` and `expired`.
     #[track_caller]
     fn finish(&self, path: &str) -> [u64; 3] {
-        wait::for_state(|| self.0.get(path), |it| it["state"] == "completed");
+        wait::for_state(
+            || self.0.get(path),
+            |redrive| redrive["state"] == "completed",
+        );
         let redrive = self.0.get(path);
         ["redriven", "ignored", "expired"].map(|name| redrive["progress"][name].as_u64().unwrap())
     }
@@ -104,7 +106,7 @@ impl<'a> Group<'a> {
 fn numbers(messages: &[Value]) -> Vec<usize> {
     let mut numbers: Vec<_> = payloads(messages)
         .iter()
-        .map(|it| it.parse().unwrap())
+        .map(|payload| payload.parse().unwrap())
         .collect();
     numbers.sort_unstable();
     numbers
@@ -222,7 +224,7 @@ fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
         );
         wait::for_state(
             || fixture.broker().counter(&series).unwrap(),
-            |it| *it == 3 - redriven,
+            |count| *count == 3 - redriven,
         );
     }
 }
@@ -313,7 +315,7 @@ fn filters_pages_and_redrive_controls() {
 #[test]
 fn shadow_run_needs_its_own_group_and_ends_with_its_origin() {
     let fixture = Fixture::standalone();
-    let [group, other] = ["g", "other"].map(|it| Group::create(&fixture, it, 1, "dead-letter"));
+    let [group, other] = ["g", "other"].map(|name| Group::create(&fixture, name, 1, "dead-letter"));
     other.assert_idle();
     let body = json!({ "topic": "other" });
     assert_eq!(
@@ -341,7 +343,7 @@ fn shadow_run_needs_its_own_group_and_ends_with_its_origin() {
     let path = group.start(json!({ "shadow_group": "trial", "rate_per_s": 10_000 }));
     wait::for_state(
         || fixture.get(&path),
-        |it| it["progress"]["redriven"] == 1_024,
+        |redrive| redrive["progress"]["redriven"] == 1_024,
     );
     fixture.call("DELETE", "/v1/groups/g", &Value::Null);
     wait::until("the tenant's rate is free", || {
@@ -536,9 +538,12 @@ fn dead_letters_are_stored_after_an_unsafe_recovery_of_the_retry_log() {
         crate::readme::run(&script, &fixture.broker().kafka_address())
     };
     let leaderless = format!("leaderless: {RETRY_TOPIC}-0");
-    wait::for_state(|| cluster("health"), |it| it.contains(&leaderless));
+    wait::for_state(|| cluster("health"), |output| output.contains(&leaderless));
     let recover = format!("unsafe-recover {RETRY_TOPIC} 0 --survivors 3 --accept-loss-from 0");
-    wait::for_state(|| cluster(&recover), |it| it.contains("change accepted"));
+    wait::for_state(
+        || cluster(&recover),
+        |output| output.contains("change accepted"),
+    );
     fixture.cluster.wait_fully_replicated().unwrap();
 
     // The next dead letter must not reuse the sequence numbers of the one that broker 3 missed.

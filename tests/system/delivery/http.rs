@@ -46,7 +46,7 @@ impl<'a> Queue<'a> {
             self.1,
             json!({ "topic": self.1, "lease_ms": LONG_LEASE_MS }),
         ));
-        messages.sort_by_key(|it| it["payload"].to_string());
+        messages.sort_by_key(|message| message["payload"].to_string());
         assert_eq!(payloads(&messages), expected);
         messages
     }
@@ -91,7 +91,9 @@ impl<'a> Queue<'a> {
                     .find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
             })
         };
-        wait::for_state(scrape, |value| value.is_some_and(|it| range.contains(&it)));
+        wait::for_state(scrape, |value| {
+            value.is_some_and(|value| range.contains(&value))
+        });
     }
 }
 
@@ -288,7 +290,7 @@ fn failed_partition_waits_for_a_skip(fixture: &Fixture) {
     queue.expect_nothing();
     wait::for_state(
         || queue.describe(),
-        |it| it["partitions"][0]["share"]["stall"] == "failed_message",
+        |group| group["partitions"][0]["share"]["stall"] == "failed_message",
     );
     fixture.post(&queue.path("keys:skip"), skip);
     queue.expect(&["b"]);
@@ -342,7 +344,7 @@ fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
         leased.extend(fixture.lease("spread", "spread", count));
     }
     assert_eq!(
-        BTreeSet::from_iter(leased.iter().map(|it| it["message_id"].as_str())).len(),
+        BTreeSet::from_iter(leased.iter().map(|message| message["message_id"].as_str())).len(),
         1_200
     );
     fixture.ack("spread", &leased);
@@ -389,7 +391,7 @@ fn messages_of_one_response_get_an_isolated_attempt(fixture: &Fixture) {
     });
     fixture.settle("mates", "extend", &leased, json!({ "lease_ms": 100 }));
     let again = fixture.lease("mates", "mates", 3);
-    assert!(again.iter().all(|it| it["attempt"] == 2));
+    assert!(again.iter().all(|message| message["attempt"] == 2));
 }
 
 fn unsent_messages_lose_no_attempt(fixture: &Fixture) {
@@ -410,7 +412,7 @@ fn unsent_messages_lose_no_attempt(fixture: &Fixture) {
     let mut leased = fixture.fetch("unsent", small);
     assert_eq!(leased.len(), 1);
     leased.extend(fixture.lease("unsent", "unsent", 2));
-    assert!(leased.iter().all(|it| it["attempt"] == 1));
+    assert!(leased.iter().all(|message| message["attempt"] == 1));
 }
 
 fn lag_is_reported_for_both_group_types(fixture: &Fixture) {
@@ -438,7 +440,10 @@ fn lag_is_reported_for_both_group_types(fixture: &Fixture) {
         }
         wait::for_state(
             || queue.describe(),
-            |it| it["catch_up_ms"].as_u64() > Some(0) && it["lag_ms"].as_u64() >= Some(6 * DAY_MS),
+            |group| {
+                group["catch_up_ms"].as_u64() > Some(0)
+                    && group["lag_ms"].as_u64() >= Some(6 * DAY_MS)
+            },
         );
         queue.await_metric("group_catch_up_seconds", "", 1..);
         queue.await_metric("group_lag_bytes", "", 600..);
@@ -499,7 +504,7 @@ fn state_survives(fixture: &mut Fixture, fault: impl FnOnce(&mut Fixture)) {
             .as_array()
             .unwrap()
             .iter()
-            .filter(|it| it["message_key"] != "a")
+            .filter(|message| message["message_key"] != "a")
             .count(),
         6
     );
@@ -536,7 +541,7 @@ fn state_survives_a_crash_and_settlements_work_on_a_full_disk() {
         wait::until("the disk is full", || {
             broker
                 .counter("corelog_disk_level{level=\"full\"}")
-                .is_ok_and(|it| it == 1)
+                .is_ok_and(|gauge| gauge == 1)
         });
         let publish = json!({ "messages": [{ "payload": "x" }] });
         assert_eq!(

@@ -53,7 +53,7 @@ impl Fixture {
         self.cluster
             .brokers
             .iter()
-            .find(|it| it.process_id().is_some())
+            .find(|broker| broker.process_id().is_some())
             .unwrap()
     }
 
@@ -89,7 +89,7 @@ impl Fixture {
             let response = self
                 .broker()
                 .http()
-                .and_then(|mut it| it.request(method, path, body.as_bytes()));
+                .and_then(|mut connection| connection.request(method, path, body.as_bytes()));
             let response = response
                 .unwrap_or_else(|error| panic!("{path}: {error}\n{}", self.broker().log_tail()));
             (!matches!(response.status, 503 | 504))
@@ -212,12 +212,15 @@ impl Fixture {
 }
 
 pub fn receipts(messages: &[Value]) -> Value {
-    messages.iter().map(|it| it["receipt"].clone()).collect()
+    messages
+        .iter()
+        .map(|message| message["receipt"].clone())
+        .collect()
 }
 
 pub fn payloads(messages: &[Value]) -> Vec<&str> {
     messages
         .iter()
-        .map(|it| it["payload"].as_str().unwrap())
+        .map(|message| message["payload"].as_str().unwrap())
         .collect()
 }

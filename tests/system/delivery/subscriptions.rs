@@ -18,7 +18,10 @@ fn leader(fixture: &Fixture, topic: &str) -> u64 {
     wait::for_value("the partition has a leader", || {
         let topic = fixture.get(&format!("/v1/topics/{topic}"));
         let replicas = topic["partition_states"][0]["replicas"].as_array()?;
-        replicas.iter().find(|it| it["role"] == "leader")?["broker"].as_u64()
+        replicas
+            .iter()
+            .find(|replica| replica["role"] == "leader")?["broker"]
+            .as_u64()
     })
 }
 
@@ -27,8 +30,9 @@ fn assert_deletion_removes_retry_logs(fixture: &Fixture, path: &str) {
     let topic = fixture.get(&format!("/v1/topics/{RETRY_TOPIC}"));
     let has_files = || {
         let mut brokers = fixture.cluster.brokers.iter();
-        brokers.any(|it| {
-            it.data_directory()
+        brokers.any(|broker| {
+            broker
+                .data_directory()
                 .join("topics")
                 .join(topic["id"].as_str().unwrap())
                 .exists()
@@ -54,10 +58,13 @@ fn racing_workers_share_one_subscription_that_follows_its_source() {
                 response.json().unwrap()["messages"].get(0).cloned()
             }))
         }));
-        workers.into_iter().map(|it| it.join().unwrap()).collect()
+        workers
+            .into_iter()
+            .map(|worker| worker.join().unwrap())
+            .collect()
     });
     assert_eq!(
-        BTreeSet::from_iter(messages.iter().map(|it| it["offset"].as_u64())).len(),
+        BTreeSet::from_iter(messages.iter().map(|message| message["offset"].as_u64())).len(),
         64
     );
 
@@ -127,8 +134,8 @@ fn settings_precede_the_group_and_are_deleted_with_it() {
             .request("GET", "/v1/topics/orders.workers.dlq", &Null)
             .1
     };
-    wait::for_state(dead_letters, |it| {
-        it["partition_states"][0]["high_watermark"] == 1
+    wait::for_state(dead_letters, |topic| {
+        topic["partition_states"][0]["high_watermark"] == 1
     });
 
     let mut kafka = fixture.broker().kafka().unwrap();
@@ -158,7 +165,8 @@ fn settings_precede_the_group_and_are_deleted_with_it() {
         listed
             .config_resources
             .iter()
-            .any(|it| it.resource_type == resource_type && it.resource_name == "workers")
+            .any(|resource| resource.resource_type == resource_type
+                && resource.resource_name == "workers")
     );
 
     let metadata = kafka

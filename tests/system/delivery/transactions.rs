@@ -21,7 +21,7 @@ pub fn transact(fixture: &Fixture, topic: &str, records: &[(&str, &str)], commit
         producer_epoch,
         ..
     } = wait::for_value("the producer has an id", || {
-        Some(kafka.request(&request, 4).unwrap()).filter(|it| it.error_code.is_none())
+        Some(kafka.request(&request, 4).unwrap()).filter(|response| response.error_code.is_none())
     });
     let mut builder = BatchBuilder::new(BatchOptions {
         producer_id,
@@ -103,7 +103,7 @@ fn workers_receive_only_the_records_of_their_isolation_level() {
                     fixture.get(&format!("/v1/groups/{group}")),
                 )
             },
-            |(leased, it)| leased.is_empty() && it["partitions"][0]["committed_offset"] == 12,
+            |(leased, group)| leased.is_empty() && group["partitions"][0]["committed_offset"] == 12,
         );
     }
 }

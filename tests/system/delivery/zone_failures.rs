@@ -42,7 +42,7 @@ fn content(message: &Value) -> Content {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let headers = items(&message["headers"])
         .iter()
-        .map(|it| (text(&it["name"]), text(&it["value"])));
+        .map(|header| (text(&header["name"]), text(&header["value"])));
     Content {
         key: message["message_key"].as_str().map(String::from),
         value: text(&message["payload"]),
@@ -140,7 +140,7 @@ impl Workload {
             .cluster
             .brokers
             .iter()
-            .map(|it| it.http_address())
+            .map(|broker| broker.http_address())
             .collect();
         Self {
             name,
@@ -160,11 +160,18 @@ impl Workload {
     /// Sends one request to a random running broker. Returns `Null` if there is no response.
     fn send(&self, verb: &str, body: &Value, rng: &mut Rng) -> Value {
         let addresses = self.addresses.iter().cycle().skip(rng.below(3) as usize);
-        let connection = addresses.take(3).find_map(|it| Connection::open(it).ok());
+        let connection = addresses
+            .take(3)
+            .find_map(|address| Connection::open(address).ok());
         let path = self.path(&format!("/messages:{verb}"));
-        let response = connection
-            .and_then(|mut it| it.request("POST", &path, body.to_string().as_bytes()).ok());
-        response.and_then(|it| it.json().ok()).unwrap_or_default()
+        let response = connection.and_then(|mut connection| {
+            connection
+                .request("POST", &path, body.to_string().as_bytes())
+                .ok()
+        });
+        response
+            .and_then(|response| response.json().ok())
+            .unwrap_or_default()
     }
 
     /// Fetches and processes some messages. `receipts` has the worker's earlier deliveries.
@@ -209,7 +216,7 @@ impl Workload {
             }
             self.settle(
                 &receipt,
-                failure.map_or(Action::Ack, |it| Action::Nack(it, None)),
+                failure.map_or(Action::Ack, |cause| Action::Nack(cause, None)),
                 rng,
             );
         }
@@ -266,7 +273,9 @@ impl Workload {
                 end_offset: partition["high_watermark"].as_u64()?,
                 lag: partition["lag_records"].as_u64()?,
                 oldest_timestamp_ms: Some(
-                    partition["lag_ms"].as_u64().map_or(0, |it| start_ms - it),
+                    partition["lag_ms"]
+                        .as_u64()
+                        .map_or(0, |lag_ms| start_ms - lag_ms),
                 ),
                 paused_keys: total("paused_keys")?,
                 acked: total("acked")?,
@@ -306,37 +315,40 @@ impl Workload {
             letters.extend_from_slice(items(&page["dead_letters"]));
             next = page["next_page_token"]
                 .as_str()
-                .map(|it| format!("{first_page}&page_token={it}"));
+                .map(|token| format!("{first_page}&page_token={token}"));
         }
         let state = self.state();
         let mut histories = state.histories.clone();
         for (partition, history) in histories.iter_mut().enumerate() {
-            let letters = letters.iter().filter(|it| it["partition"] == partition);
-            let parse = |it| DeadLetter {
+            let letters = letters
+                .iter()
+                .filter(|letter| letter["partition"] == partition);
+            let parse = |letter| DeadLetter {
                 topic: 0,
-                message: received(it, "attempts", it),
+                message: received(letter, "attempts", letter),
             };
             history.dead_letters = letters.clone().map(parse).collect();
             for redrive in items(&redrives["redrives"]) {
-                let scope = letters.clone().filter(|it| {
-                    let range =
-                        &redrive["scope"]["ranges"][number(it, "dead_letter_partition") as usize];
-                    number(it, "dead_letter_offset") < number(range, "end_offset")
+                let scope = letters.clone().filter(|letter| {
+                    let range = &redrive["scope"]["ranges"]
+                        [number(letter, "dead_letter_partition") as usize];
+                    number(letter, "dead_letter_offset") < number(range, "end_offset")
                 });
                 history.redrives.push(Redrive {
                     start_us: state.repaired_us.unwrap(),
                     scope: scope
                         .map(parse)
-                        .map(|it| (it.message.offset, it.message.redrives))
+                        .map(|letter| (letter.message.offset, letter.message.redrives))
                         .collect(),
                     is_complete: redrive["state"] == "completed",
                 });
             }
             // An HTTP delivery has no redrive count.
             for Delivery { message, .. } in &mut history.deliveries {
-                let letters = history.dead_letters.iter().map(|it| &it.message);
-                let earlier = letters
-                    .filter(|it| it.offset == message.offset && it.attempt < message.attempt);
+                let letters = history.dead_letters.iter().map(|letter| &letter.message);
+                let earlier = letters.filter(|letter| {
+                    letter.offset == message.offset && letter.attempt < message.attempt
+                });
                 message.redrives = earlier.count() as u32;
             }
         }
@@ -347,7 +359,7 @@ impl Workload {
         let redrives = fixture.get(&self.path("/redrives"));
         items(&redrives["redrives"])
             .iter()
-            .all(|it| it["state"] == "completed")
+            .all(|redrive| redrive["state"] == "completed")
     }
 }
 
@@ -410,7 +422,9 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
     }
     kill_zone(&mut fixture, &workloads, 1);
     // The second redrive overlaps the first, and must not deliver a dead letter again.
-    workloads.iter().for_each(|it| it.redrive(&fixture, 100));
+    workloads
+        .iter()
+        .for_each(|workload| workload.redrive(&fixture, 100));
     for workload in &workloads {
         wait::until(workload.name, || {
             let is_complete = workload.are_redrives_complete(&fixture);
@@ -423,14 +437,19 @@ fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
         });
     }
     drop(running);
-    workers.into_iter().for_each(|it| it.join().unwrap());
+    workers
+        .into_iter()
+        .for_each(|worker| worker.join().unwrap());
 
     for workload in &workloads {
         for (partition, history) in workload.histories(&fixture).iter().enumerate() {
             let context = format!("{}, partition {partition}", workload.name);
             assert_eq!(history.check_complete(), Ok(()), "{context}");
             assert!(
-                history.deliveries.iter().any(|it| it.message.redrives > 0),
+                history
+                    .deliveries
+                    .iter()
+                    .any(|delivery| delivery.message.redrives > 0),
                 "{context}"
             );
         }

@@ -23,7 +23,7 @@ fn publish(broker: &Broker, topic: &str, partition: u32) {
     let body = json!({ "messages": [{ "partition": partition, "payload": "text" }] });
     wait::until("the record is acknowledged", || {
         let response = broker.http().unwrap().post(&path, &body);
-        response.is_ok_and(|it| it["failed"] == 0)
+        response.is_ok_and(|response| response["failed"] == 0)
     });
 }
 
@@ -40,7 +40,10 @@ fn leader_reports_ingress_and_follower_lag_of_a_partition() {
     ]
     .map(|name| series(name, TOPIC, 0));
     let total = |brokers: &[Broker], series: &str| -> u64 {
-        brokers.iter().map(|it| it.counter(series).unwrap()).sum()
+        brokers
+            .iter()
+            .map(|broker| broker.counter(series).unwrap())
+            .sum()
     };
     publish(&zones.brokers[0], TOPIC, 0);
     zones.wait_converged(TOPIC).unwrap();

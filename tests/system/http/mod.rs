@@ -187,8 +187,9 @@ fn messages_and_commits_survive_a_kill() {
 #[test]
 fn fetch_from_a_backlog_reads_little_more_than_it_returns() {
     let mut fixture = Fixture::start();
-    let egress = |it: &Fixture| {
-        it.broker
+    let egress = |fixture: &Fixture| {
+        fixture
+            .broker
             .counter("corelog_tenant_egress_bytes_total")
             .unwrap()
     };
@@ -205,7 +206,9 @@ fn fetch_from_a_backlog_reads_little_more_than_it_returns() {
         let fetched = fixture.fetch("g", json!({ "topic": topic, "max_messages": count }));
         assert_eq!(payloads(&fetched).len(), count);
         let read = wait::for_value("the fetch is counted", || {
-            egress(&fixture).checked_sub(before).filter(|it| *it > 0)
+            egress(&fixture)
+                .checked_sub(before)
+                .filter(|bytes| *bytes > 0)
         });
         assert!(topic == "c" || read < 150 * bytes as u64, "{read}");
     }

@@ -259,7 +259,7 @@ fn command_line_publishes_reads_and_aborts_transactions() {
     let check = |script: &str, expected: &[&str]| {
         let output = fixture.run(script);
         assert!(
-            expected.iter().all(|it| output.contains(it)),
+            expected.iter().all(|text| output.contains(text)),
             "{script}: {output}"
         );
     };

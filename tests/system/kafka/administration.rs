@@ -29,7 +29,7 @@ fn describe_configs(kafka: &mut Connection) -> BTreeMap<String, String> {
     assert_eq!(described.error_code, ErrorCode::NONE);
     let configs = described.configs.into_iter();
     configs
-        .map(|it| (it.name.to_string(), it.value.unwrap().to_string()))
+        .map(|config| (config.name.to_string(), config.value.unwrap().to_string()))
         .collect()
 }
 

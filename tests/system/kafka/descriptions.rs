@@ -26,7 +26,11 @@ fn described_partitions_and_log_dirs_match_metadata() {
             assert_eq!(topic.error_code, ErrorCode::NONE);
             let name = topic.name.unwrap().to_string();
             let partitions = topic.partitions.into_iter();
-            described.extend(partitions.map(|it| (name.clone(), it.partition_index, it.leader_id)));
+            described.extend(
+                partitions.map(|partition| {
+                    (name.clone(), partition.partition_index, partition.leader_id)
+                }),
+            );
         }
         match page.next_cursor {
             Some(next) => request.cursor = Some(next),
@@ -41,7 +45,10 @@ fn described_partitions_and_log_dirs_match_metadata() {
     for topic in topics {
         let name = topic.name.unwrap().to_string();
         let partitions = topic.partitions.into_iter();
-        expected.extend(partitions.map(|it| (name.clone(), it.partition_index, it.leader_id)));
+        expected.extend(
+            partitions
+                .map(|partition| (name.clone(), partition.partition_index, partition.leader_id)),
+        );
     }
     assert!(expected.len() > 4 && expected.contains(&(TOPIC.to_owned(), 0, 1)));
     assert_eq!(described, expected);
@@ -135,7 +142,7 @@ fn topic_is_auto_created_if_broker_and_client_allow_it() {
         .topics;
     let listed = topics
         .iter()
-        .map(|it| (it.name.as_deref().unwrap(), it.is_internal));
+        .map(|topic| (topic.name.as_deref().unwrap(), topic.is_internal));
     let listed: Vec<(&str, bool)> = listed.collect();
     assert_eq!(listed, [("__consumer_offsets", true), (TOPIC, false)]);
 }

@@ -87,13 +87,14 @@ impl Member {
             group_instance_id: self.instance_id.map(Into::into),
             protocol_type: joined.protocol_type.clone(),
             protocol_name: joined.protocol_name.clone(),
-            assignments: match joined.skip_assignment {
-                true => Vec::new(),
-                false => joined
+            assignments: if joined.skip_assignment {
+                Vec::new()
+            } else {
+                joined
                     .members
                     .iter()
-                    .map(|it| assignment(&it.member_id))
-                    .collect(),
+                    .map(|member| assignment(&member.member_id))
+                    .collect()
             },
         };
         let synced = self.kafka.request(&request, 5).unwrap();

@@ -299,7 +299,7 @@ fn virtual_node_serves_only_its_own_partitions() {
     let ports: Vec<(i32, i32)> = metadata
         .brokers
         .iter()
-        .map(|it| (it.node_id, it.port))
+        .map(|broker| (broker.node_id, broker.port))
         .collect();
     let expected = [(1, nodes.ports[0]), (1_001, nodes.ports[1])];
     assert_eq!(ports, expected.map(|(id, port)| (id, i32::from(port))));
@@ -314,9 +314,10 @@ fn virtual_node_serves_only_its_own_partitions() {
             let index = partition.partition_index;
             let response = connection.produce(TOPIC, index, batch.clone()).unwrap();
             let fetched = connection.fetch(TOPIC, index, 0).unwrap();
-            let expected = match *node == partition.leader_id {
-                true => ErrorCode::NONE,
-                false => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            let expected = if *node == partition.leader_id {
+                ErrorCode::NONE
+            } else {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
             };
             assert_eq!(
                 (response.error_code, fetched.error_code),
@@ -344,7 +345,11 @@ fn not_leader_response_includes_current_leader() {
     let mut bootstrap = nodes.connect(nodes.ports[0]);
     let metadata = bootstrap.request(&MetadataRequest::default(), 12).unwrap();
     let name = Some(TOPIC.into());
-    let topic = metadata.topics.iter().find(|it| it.name == name).unwrap();
+    let topic = metadata
+        .topics
+        .iter()
+        .find(|topic| topic.name == name)
+        .unwrap();
     let (leader, epoch) = (
         topic.partitions[0].leader_id,
         topic.partitions[0].leader_epoch,
@@ -352,13 +357,13 @@ fn not_leader_response_includes_current_leader() {
     let leader_node = metadata
         .brokers
         .iter()
-        .find(|it| it.node_id == leader)
+        .find(|broker| broker.node_id == leader)
         .unwrap();
     let leader_node = (leader, leader_node.port);
     let other_node = metadata
         .brokers
         .iter()
-        .find(|it| it.node_id != leader)
+        .find(|broker| broker.node_id != leader)
         .unwrap();
     let mut connection = nodes.connect(other_node.port as u16);
 
@@ -383,7 +388,9 @@ fn not_leader_response_includes_current_leader() {
     let current = &partition.current_leader;
     assert_eq!((current.leader_id, current.leader_epoch), (leader, epoch));
     let endpoints = rejected.node_endpoints.iter();
-    let endpoints: Vec<_> = endpoints.map(|it| (it.node_id, it.port)).collect();
+    let endpoints: Vec<_> = endpoints
+        .map(|endpoint| (endpoint.node_id, endpoint.port))
+        .collect();
     assert_eq!(endpoints, [leader_node]);
 
     let fetch = FetchRequest {
@@ -404,6 +411,8 @@ fn not_leader_response_includes_current_leader() {
     let current = &partition.current_leader;
     assert_eq!((current.leader_id, current.leader_epoch), (leader, epoch));
     let endpoints = rejected.node_endpoints.iter();
-    let endpoints: Vec<_> = endpoints.map(|it| (it.node_id, it.port)).collect();
+    let endpoints: Vec<_> = endpoints
+        .map(|endpoint| (endpoint.node_id, endpoint.port))
+        .collect();
     assert_eq!(endpoints, [leader_node]);
 }

@@ -61,7 +61,7 @@ fn error_of(response: &impl Debug) -> ErrorCode {
     let text = format!("{response:?}");
     let fields = text.split(" error_code: ").skip(1);
     let mut codes =
-        fields.map(|it| ErrorCode(it.split(['(', ')']).nth(1).unwrap().parse().unwrap()));
+        fields.map(|field| ErrorCode(field.split(['(', ')']).nth(1).unwrap().parse().unwrap()));
     codes.find(|code| !code.is_none()).unwrap_or_default()
 }
 
@@ -102,9 +102,10 @@ impl Producer {
     ) -> R::Response {
         let mut is_first = true;
         wait::for_value(&format!("{}: {}", self.id, R::API.name()), || {
-            let address = match std::mem::take(&mut is_first) {
-                true => self.addresses[0].clone(),
-                false => self.locate(key_type)?,
+            let address = if std::mem::take(&mut is_first) {
+                self.addresses[0].clone()
+            } else {
+                self.locate(key_type)?
             };
             let response = Connection::open(&address)
                 .ok()?
@@ -160,7 +161,8 @@ impl Producer {
     /// Waits until no markers are outstanding.
     fn state(&self) -> State {
         let transaction = wait::for_value("the markers are written", || {
-            Some(self.describe()).filter(|it| !it.transaction_state.starts_with("Prepare"))
+            Some(self.describe())
+                .filter(|transaction| !transaction.transaction_state.starts_with("Prepare"))
         });
         let fetched = self
             .call(None, 12, &self.fetch_request())
@@ -169,7 +171,9 @@ impl Producer {
             .partitions
             .remove(0);
         let aborted = fetched.aborted_transactions.iter().flatten();
-        let mut visibility = Visibility::new(aborted.map(|it| (it.producer_id, it.first_offset)));
+        let mut visibility = Visibility::new(
+            aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)),
+        );
         let batches = corelog_batch::batches(fetched.records.to_bytes()).map(Result::unwrap);
         let visible = batches.filter(|(header, batch)| visibility.is_visible(header, batch));
         let topic = message!(OffsetFetchRequestTopic {
@@ -205,7 +209,7 @@ impl Producer {
         let (who, step) = step.split_once(':').unwrap_or(("", step));
         let (name, version) = step
             .split_once('/')
-            .map_or((step, None), |it| (it.0, it.1.parse().ok()));
+            .map_or((step, None), |parts| (parts.0, parts.1.parse().ok()));
         let (latest, id) = (
             self.identities.last().copied().unwrap_or((1, 0)),
             self.id.as_str(),
@@ -253,7 +257,8 @@ impl Producer {
                 let results = self
                     .call(coordinator, version.unwrap_or(3), &request)
                     .results;
-                let mut names = Vec::from_iter(results.iter().map(|it| outcome(error_of(it))));
+                let mut names =
+                    Vec::from_iter(results.iter().map(|result| outcome(error_of(result))));
                 names.sort_unstable();
                 return names.join("+");
             }
@@ -417,7 +422,7 @@ impl Producer {
             ErrorCode::NONE => &transaction.transaction_state,
             code => code.name(),
         };
-        let offset = offset.map_or_else(|code| code.name().into(), |it| it.to_string());
+        let offset = offset.map_or_else(|code| code.name().into(), |offset| offset.to_string());
         format!(
             "{} | {name}, stable {stable}/{end}, records {records:?}, offset {offset}",
             outcomes.join(" ")
@@ -476,7 +481,7 @@ fn check_listings(address: &str) {
         ["listed-open", "listed-idle"].map(|id| Producer::new(&[address.into()], id, 0));
     producers
         .iter_mut()
-        .for_each(|it| assert_eq!(it.step("init"), "new"));
+        .for_each(|producer| assert_eq!(producer.step("init"), "new"));
     let [open, idle] = &mut producers;
     assert_eq!(open.step("add"), "ok");
     let described = open.describe();
@@ -504,9 +509,15 @@ fn check_listings(address: &str) {
         let ids = response
             .transaction_states
             .iter()
-            .map(|it| it.transactional_id.as_str());
-        let mut words =
-            Vec::from_iter(ids.chain(response.unknown_state_filters.iter().map(|it| it.as_str())));
+            .map(|transaction| transaction.transactional_id.as_str());
+        let mut words = Vec::from_iter(
+            ids.chain(
+                response
+                    .unknown_state_filters
+                    .iter()
+                    .map(|filter| filter.as_str()),
+            ),
+        );
         words.sort_unstable();
         format!("{} {}", outcome(response.error_code), words.join(" "))
     };
@@ -546,7 +557,7 @@ fn check_listings(address: &str) {
     let feature = versions
         .finalized_features
         .iter()
-        .find(|it| &*it.name == TRANSACTION_VERSION_FEATURE);
+        .find(|feature| &*feature.name == TRANSACTION_VERSION_FEATURE);
     assert_eq!(feature.unwrap().max_version_level, 2);
 }
 
@@ -590,8 +601,13 @@ fn fetch_session_reports_a_new_last_stable_offset() {
         let response = fixture.kafka.request(&request, 12).unwrap();
         (request.session_id, request.session_epoch) =
             (response.session_id, request.session_epoch + 1);
-        let partitions = response.responses.into_iter().flat_map(|it| it.partitions);
-        Vec::from_iter(partitions.map(|it| (it.last_stable_offset, it.high_watermark)))
+        let partitions = response
+            .responses
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        Vec::from_iter(
+            partitions.map(|partition| (partition.last_stable_offset, partition.high_watermark)),
+        )
     };
     assert_eq!((fetch(), fetch()), (vec![(0, 1)], vec![]));
     producer.run("commit/5");
@@ -613,12 +629,12 @@ fn only_partitions_with_pending_offsets_are_unstable() {
     });
     let response = fixture.kafka.request(&request, 7).unwrap();
     let topics = response.topics.iter();
-    let offsets = BTreeMap::from_iter(topics.map(|it| {
+    let offsets = BTreeMap::from_iter(topics.map(|topic| {
         (
-            it.name.as_str(),
+            topic.name.as_str(),
             (
-                it.partitions[0].error_code,
-                it.partitions[0].committed_offset,
+                topic.partitions[0].error_code,
+                topic.partitions[0].committed_offset,
             ),
         )
     }));
@@ -675,7 +691,7 @@ fn open_transaction_survives_a_coordinator_failover() {
     let index = zones
         .addresses()
         .iter()
-        .position(|it| *it == coordinator)
+        .position(|address| *address == coordinator)
         .unwrap();
     zones.brokers[index].kill9().unwrap();
     assert_eq!(

@@ -99,7 +99,7 @@ fn broker_configs_are_read_only() {
     let reported = describe_broker(kafka, "1");
     assert_eq!(reported.error_code, ErrorCode::NONE);
     let value = |name: &str| {
-        let config = reported.configs.iter().find(|it| it.name == name);
+        let config = reported.configs.iter().find(|config| config.name == name);
         config.unwrap_or_else(|| panic!("{name}")).value.clone()
     };
     assert_eq!(value("broker.id"), Some("1".into()));

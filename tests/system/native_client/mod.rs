@@ -247,7 +247,10 @@ async fn client_routes_requests_to_virtual_nodes<R: Runtime>((broker, address): 
     publish(&producer, 0..1_000).await;
     let mut client = client().await.unwrap();
     let topic = client.topic(TOPIC).await.unwrap();
-    let leaders = topic.partitions.values().filter_map(|it| it.leader);
+    let leaders = topic
+        .partitions
+        .values()
+        .filter_map(|partition| partition.leader);
     assert_eq!(
         BTreeSet::from_iter(leaders).len(),
         2,

@@ -140,11 +140,11 @@ impl Target {
             .configs;
         configs
             .into_iter()
-            .filter(|it| !it.name.starts_with("corelog."))
-            .map(|it| {
+            .filter(|config| !config.name.starts_with("corelog."))
+            .map(|config| {
                 (
-                    it.name.to_string(),
-                    (it.config_type, it.value.unwrap().to_string()),
+                    config.name.to_string(),
+                    (config.config_type, config.value.unwrap().to_string()),
                 )
             })
             .collect()
@@ -310,7 +310,7 @@ fn zones_with(key: &str, value: &str) -> TestCluster {
 fn wait_for_setting(zones: &TestCluster, key: &str, value: &str) {
     for broker in &zones.brokers {
         wait::for_value(key, || {
-            get_json(broker, "/v1/topics/orders").filter(|it| it["settings"][key] == value)
+            get_json(broker, "/v1/topics/orders").filter(|topic| topic["settings"][key] == value)
         });
     }
 }

@@ -79,7 +79,7 @@ async fn read_all<R: Runtime>(address: &str, topic: &str, isolation: Isolation) 
     (consumer.assign_topic(topic, StartAt::Earliest).await).unwrap();
     while !consumer.is_at_end() {
         let batch = consumer.next(20).await.unwrap();
-        numbers.extend(batch.iter().flat_map(|it| &it.records).map(number));
+        numbers.extend(batch.iter().flat_map(|batch| &batch.records).map(number));
     }
     assert!(consumer.lags().all(|(_, _, lag)| lag == 0));
     numbers.sort_unstable();
@@ -131,13 +131,17 @@ async fn only_committed_transactions_are_visible<R: Runtime>(broker: Broker) {
     assert_eq!(all, Vec::from_iter(0..60));
 
     let stable = admin.partition_offsets_with(TOPIC, Isolation::ReadCommitted);
-    let stable = Vec::from_iter(stable.await.unwrap().iter().map(|it| it.latest));
+    let stable = Vec::from_iter(stable.await.unwrap().iter().map(|offsets| offsets.latest));
     let listed = admin.open_transactions(TOPIC).await.unwrap();
     assert_eq!(
-        Vec::from_iter(listed.iter().map(|it| it.first_offset)),
+        Vec::from_iter(listed.iter().map(|transaction| transaction.first_offset)),
         stable
     );
-    assert!(listed.iter().all(|it| it.id.as_deref() == Some("a")));
+    assert!(
+        listed
+            .iter()
+            .all(|transaction| transaction.id.as_deref() == Some("a"))
+    );
     assert_eq!(admin.transactions().await.unwrap()[0].state, "Ongoing");
     admin.abort_transaction("a").await.unwrap();
     assert!(matches!(
@@ -219,7 +223,7 @@ fn offsets_follow_the_outcome_of_their_transaction() {
         consumer.rewind();
         while !consumer
             .stall_reason()
-            .is_some_and(|it| it.contains("transaction"))
+            .is_some_and(|reason| reason.contains("transaction"))
         {
             assert!(consumer.next(20).await.unwrap().is_none());
         }

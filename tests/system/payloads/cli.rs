@@ -41,7 +41,9 @@ fn run_in_little_memory(fixture: &Fixture, arguments: &str, last: &str) -> Vec<u
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix("RssAnon:"));
-        let kib = line.map_or(0, |it| it.trim_end_matches("kB").trim().parse().unwrap());
+        let kib = line.map_or(0, |line| {
+            line.trim_end_matches("kB").trim().parse().unwrap()
+        });
         peak_kib = peak_kib.max(kib);
         thread::sleep(Duration::from_millis(5));
     }
@@ -115,7 +117,7 @@ fn every_format_prints_the_payload_in_place_of_its_reference() {
     );
     for group in ["", "-g readers", "-g workers --share"] {
         let output = run(&fixture, &format!("{consume} {group} --json"));
-        let mut records = Vec::<Value>::from_iter(output.lines().map(|it| it.parse().unwrap()));
+        let mut records = Vec::<Value>::from_iter(output.lines().map(|line| line.parse().unwrap()));
         records.sort_by_key(|record| record["offset"].as_u64());
         assert!(
             records[0]["value_base64"] == BASE64_STANDARD.encode(&binary),

@@ -192,13 +192,13 @@ async fn small_and_large_values_keep_their_order<R: Runtime>() {
                 .await
                 .unwrap()
                 .into_iter()
-                .flat_map(|it| it.records),
+                .flat_map(|batch| batch.records),
         );
     }
     assert!(
         records
             .iter()
-            .map(|it| it.value.as_ref().unwrap())
+            .map(|record| record.value.as_ref().unwrap())
             .eq(&bodies)
     );
     assert_eq!(commit(&fixture, &mut consumer, "readers").await, Some(7));
@@ -461,7 +461,7 @@ fn store_outage_fails_no_publish_and_uses_no_attempts() {
         let deadline = Instant::now() + wait::TIMEOUT;
         while !consumer
             .stall_reason()
-            .is_some_and(|it| it.contains("failed to read a payload"))
+            .is_some_and(|reason| reason.contains("failed to read a payload"))
         {
             assert!(consumer.next(50).await.unwrap().is_none() && Instant::now() < deadline);
         }

@@ -275,9 +275,15 @@ fn damaged_objects_are_never_returned_whole() {
     fs::write(&file, &body).unwrap();
     assert!(read().iter().all(Result::is_err));
     fs::write(&file, &body[1..]).unwrap();
-    assert_eq!(read().map(|it| error(&it.unwrap())), ["object_lost"; 2]);
+    assert_eq!(
+        read().map(|response| error(&response.unwrap())),
+        ["object_lost"; 2]
+    );
     fs::remove_file(&file).unwrap();
-    assert_eq!(read().map(|it| error(&it.unwrap())), ["object_lost"; 2]);
+    assert_eq!(
+        read().map(|response| error(&response.unwrap())),
+        ["object_lost"; 2]
+    );
     assert_eq!(fixture.counter(TRANSFERS, &["download", "object_lost"]), 6);
 }
 
@@ -333,7 +339,7 @@ fn s3_serves_presigned_urls_that_bind_the_payload() {
     let body = sample(LARGE_BYTES, 1);
     let is_presigned = |url: &Value| split_url(url).0 == server.proxy.address();
     let session = wait::for_value("the probe has passed", || {
-        Some(fixture.open("videos", &body)).filter(|it| is_presigned(&it["url"]))
+        Some(fixture.open("videos", &body)).filter(|session| is_presigned(&session["url"]))
     });
     for wrong in [&sample(LARGE_BYTES, 2), &body[1..]] {
         assert!(put(&session, wrong).status >= 400);
@@ -363,7 +369,7 @@ fn s3_serves_presigned_urls_that_bind_the_payload() {
         server
             .objects()
             .iter()
-            .filter(|it| it.contains("/payloads/"))
+            .filter(|object| object.contains("/payloads/"))
             .count(),
         2
     );

@@ -41,7 +41,7 @@ pub fn sha256(bytes: &[u8]) -> String {
 pub fn split_url(url: &Value) -> (&str, &str) {
     let rest = url
         .as_str()
-        .and_then(|it| it.strip_prefix("http://"))
+        .and_then(|url| url.strip_prefix("http://"))
         .unwrap_or_else(|| panic!("{url}"));
     rest.split_at(rest.find('/').unwrap())
 }
@@ -129,7 +129,10 @@ impl Fixture {
     /// The files of all payloads in the store, including incomplete ones.
     pub fn objects(&self) -> Vec<PathBuf> {
         let mut paths = all_files(self.directory.path());
-        paths.retain(|path| path.components().any(|it| it.as_os_str() == "payloads"));
+        paths.retain(|path| {
+            path.components()
+                .any(|component| component.as_os_str() == "payloads")
+        });
         paths
     }
 
@@ -232,7 +235,10 @@ impl Fixture {
             .map(|broker| self.secured.metrics(broker))
             .collect();
         let series = text.lines().filter(|line| {
-            line.starts_with(name) && labels.iter().all(|it| line.contains(&format!("=\"{it}\"")))
+            line.starts_with(name)
+                && labels
+                    .iter()
+                    .all(|label| line.contains(&format!("=\"{label}\"")))
         });
         series
             .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
@@ -255,5 +261,8 @@ pub fn success(response: &Response) -> Value {
 /// The value of a message's `corelog.object` header.
 pub fn object_header(message: &Value) -> Value {
     let mut headers = message["headers"].as_array().unwrap().iter();
-    headers.find(|it| it["name"] == "corelog.object").unwrap()["value"].clone()
+    headers
+        .find(|header| header["name"] == "corelog.object")
+        .unwrap()["value"]
+        .clone()
 }

@@ -96,7 +96,7 @@ fn quotas_limit_stored_payloads_and_transfer_rates() {
     let session = fixture.open("videos", &body);
     wait::for_state(
         || usage(&fixture, "payload_bytes"),
-        |it| it["used"] == 2 * LARGE_BYTES,
+        |usage| usage["used"] == 2 * LARGE_BYTES,
     );
     let open = json!({ "size": LARGE_BYTES, "sha256": sha256(&body) });
     for response in [
@@ -116,7 +116,7 @@ fn quotas_limit_stored_payloads_and_transfer_rates() {
     ]) {
         wait::for_state(
             || usage(&fixture, rate),
-            |it| it["throttled_ms"].as_u64() > Some(0),
+            |usage| usage["throttled_ms"].as_u64() > Some(0),
         );
         wait::for_state(
             || fixture.counter(counter, &["shop"]),
@@ -166,13 +166,13 @@ fn quota_of_tiered_bytes_rejects_only_publishes_to_tiered_topics() {
     }
     wait::for_state(
         || usage(&fixture, "tiered_bytes"),
-        |it| it["used"].as_u64() > Some(0),
+        |usage| usage["used"].as_u64() > Some(0),
     );
     fixture
         .secured
         .set_quotas("shop", &json!({ "tiered_bytes": 1_000 }));
     let rejected = wait::for_value("the quota applies", || {
-        Some(fixture.publish_raw("tiered", b"x")).filter(|it| it.status != 200)
+        Some(fixture.publish_raw("tiered", b"x")).filter(|response| response.status != 200)
     });
     assert_eq!(error(&rejected), "quota_exceeded");
     success(&fixture.publish_raw("videos", &body));

@@ -15,7 +15,7 @@ use super::{for_each_client, groups};
 fn clients() -> Vec<&'static Client> {
     installed()
         .into_iter()
-        .filter(|it| it.with_consumer_protocol().is_some())
+        .filter(|client| client.with_consumer_protocol().is_some())
         .collect()
 }
 
@@ -42,7 +42,7 @@ fn groups_migrate_online_on_kafka() {
 #[ignore = "requires the full client matrix"]
 fn members_rebalance_during_leader_changes() {
     let (cluster, clients) = (ClusterFixture::three_zones(), clients());
-    let topics = Vec::from_iter(clients.iter().map(|it| groups::topic(it)));
+    let topics = Vec::from_iter(clients.iter().map(|client| groups::topic(client)));
     for (client, topic) in clients.iter().zip(&topics) {
         let settings = [
             ("consumer.heartbeat.interval.ms", "500"),
@@ -76,7 +76,7 @@ fn group_type(brokers: &str, group: &str) -> Option<String> {
     let listed = brokers
         .split(',')
         .flat_map(list)
-        .find(|it| it.group_id == group)?;
+        .find(|listed| listed.group_id == group)?;
     Some(listed.group_type.to_lowercase())
 }
 
@@ -102,12 +102,14 @@ fn check_migration(classic: &Client, brokers: &str) {
         let (newest, others) = members.split_last_mut().unwrap();
         newest.wait(&format!("an even assignment when {prefix}"), |newest| {
             let assigned = Vec::from_iter(others.iter().chain([newest]).map(Consumer::assigned));
-            assigned.iter().all(|it| it.len() == 4 / count)
+            assigned
+                .iter()
+                .all(|partitions| partitions.len() == 4 / count)
                 && BTreeSet::from_iter(assigned.iter().flatten()).len() == 4
         });
         wait::for_state(
             || group_type(brokers, name),
-            |it| it.as_deref() == Some(expected_type),
+            |reported| reported.as_deref() == Some(expected_type),
         );
         let load = Load {
             topic: name,
@@ -119,7 +121,7 @@ fn check_migration(classic: &Client, brokers: &str) {
         classic.produce(brokers, &load);
         let consumed = |newest: &Consumer| {
             let records = others.iter().chain([newest]).flat_map(Consumer::records);
-            Vec::from_iter(records.filter(|it| it.key.starts_with(prefix)))
+            Vec::from_iter(records.filter(|record| record.key.starts_with(prefix)))
         };
         newest.wait(&format!("the records when {prefix}"), |newest| {
             consumed(newest).len() >= load.len()
@@ -132,7 +134,7 @@ fn check_migration(classic: &Client, brokers: &str) {
             .remove(0)
             .close()
             .iter()
-            .all(|it| !it.key.starts_with("classic")),
+            .all(|record| !record.key.starts_with("classic")),
         "{name}"
     );
 }

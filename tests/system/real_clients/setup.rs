@@ -19,7 +19,7 @@ pub fn start_kafka() -> Option<Kafka> {
         "group.share.min.heartbeat.interval.ms=500",
         "group.consumer.min.heartbeat.interval.ms=500",
     ];
-    Kafka::start_with(&settings.map(|it| format!("--set {it}")).join(" "))
+    Kafka::start_with(&settings.map(|setting| format!("--set {setting}")).join(" "))
 }
 
 fn connect(brokers: &str) -> Connection {

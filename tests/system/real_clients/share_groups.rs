@@ -33,7 +33,7 @@ const RENEW_MS: u64 = LEASE_MS + 2_000;
 fn clients() -> Vec<&'static Client> {
     installed()
         .into_iter()
-        .filter(|it| it.supports_share_groups())
+        .filter(|client| client.supports_share_groups())
         .collect()
 }
 
@@ -83,9 +83,9 @@ fn attempts(consumer: &Consumer, keys: &str) -> Vec<(i64, u32)> {
     let deliveries = consumer
         .deliveries()
         .into_iter()
-        .filter(|(_, it)| keys.contains(&it.key));
+        .filter(|(_, record)| keys.contains(&record.key));
     deliveries
-        .map(|(attempt, it)| (it.offset, attempt))
+        .map(|(attempt, record)| (record.offset, attempt))
         .collect()
 }
 
@@ -99,7 +99,7 @@ fn wait_until_finished(consumer: &mut Consumer, brokers: &str, group: &str) {
         response.groups[0]
             .topics
             .first()
-            .is_some_and(|topic| topic.partitions.iter().all(|it| it.lag == 0))
+            .is_some_and(|topic| topic.partitions.iter().all(|partition| partition.lag == 0))
     });
 }
 
@@ -226,17 +226,14 @@ fn consumers_retry_dead_letter_and_redrive_under_each_contract() {
     let fixture = Fixture::standalone();
     let brokers = &fixture.broker().kafka_address();
     for_each_contract(&fixture, "3", |client, name, contract| {
-        let dead_letters = || {
-            let path = format!("/v1/groups/{name}/dead-letters?topic={name}");
-            let page = fixture.request("GET", &path, &json!(null)).1;
-            Vec::from_iter(
-                page["dead_letters"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .map(|it| json!([it["offset"], it["attempts"], it["error_class"]])),
-            )
-        };
+        let dead_letters =
+            || {
+                let path = format!("/v1/groups/{name}/dead-letters?topic={name}");
+                let page = fixture.request("GET", &path, &json!(null)).1;
+                Vec::from_iter(page["dead_letters"].as_array().into_iter().flatten().map(
+                    |letter| json!([letter["offset"], letter["attempts"], letter["error_class"]]),
+                ))
+            };
         let redrive = || {
             fixture.post(
                 &format!("/v1/groups/{name}/redrives"),
@@ -265,10 +262,12 @@ fn consumers_retry_dead_letter_and_redrive_under_each_contract() {
                 &[(4, 1)],
             ),
         };
-        consumer.wait("the retries", |it| {
-            it.deliveries().len() >= a.len() + b.len() + c.len()
+        consumer.wait("the retries", |consumer| {
+            consumer.deliveries().len() >= a.len() + b.len() + c.len()
         });
-        wait::for_state(dead_letters, |it| *it == [json!([2, 3, "transient"])]);
+        wait::for_state(dead_letters, |letters| {
+            *letters == [json!([2, 3, "transient"])]
+        });
         assert_eq!(
             ["a", "b", "c"].map(|key| attempts(&consumer, key)),
             [a, b, c],
@@ -281,13 +280,17 @@ fn consumers_retry_dead_letter_and_redrive_under_each_contract() {
         } else {
             &[(2, 4)]
         };
-        consumer.wait("the redrive", |it| it.deliveries().len() >= 9);
+        consumer.wait("the redrive", |consumer| consumer.deliveries().len() >= 9);
         assert_eq!(attempts(&consumer, "b"), [b, resumed].concat(), "{name}");
 
         publish(brokers, name, &[("d", "reject renew")]);
-        wait::for_state(dead_letters, |it| it[1..] == [json!([5, 1, "permanent"])]);
+        wait::for_state(dead_letters, |letters| {
+            letters[1..] == [json!([5, 1, "permanent"])]
+        });
         redrive();
-        consumer.wait("the second redrive", |it| it.deliveries().len() >= 11);
+        consumer.wait("the second redrive", |consumer| {
+            consumer.deliveries().len() >= 11
+        });
         wait_until_finished(&mut consumer, brokers, name);
         assert_eq!(attempts(&consumer, "abcd")[9..], [(5, 1), (5, 2)], "{name}");
         for (attempt, record) in consumer.deliveries() {
@@ -312,7 +315,7 @@ fn consumers_keep_each_contract_during_leader_changes() {
     let topics = Vec::from_iter(
         clients()
             .iter()
-            .flat_map(|client| CONTRACTS.map(|it| format!("{}-{it}", client.name))),
+            .flat_map(|client| CONTRACTS.map(|contract| format!("{}-{contract}", client.name))),
     );
     while_leaders_move(&fixture.cluster, &topics, || {
         for_each_contract(&fixture, "100", |client, name, contract| {
@@ -327,8 +330,11 @@ fn consumers_keep_each_contract_during_leader_changes() {
                     &[("a", "release accept"), ("b", "accept"), ("a", "accept")],
                 );
                 count += 3;
-                consumer.wait("the next records", |it| {
-                    it.records().iter().any(|record| record.offset >= count - 1)
+                consumer.wait("the next records", |consumer| {
+                    consumer
+                        .records()
+                        .iter()
+                        .any(|record| record.offset >= count - 1)
                 });
                 leaders.extend(zones::leader(&fixture.cluster.addresses(), name, 0));
                 leaders.dedup();

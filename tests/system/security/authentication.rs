@@ -233,8 +233,9 @@ fn certificate_identifies_a_user_until_it_expires() {
         let identity = secured.authority.issue_with("alice", change).unwrap();
         secured.authority.access(Some(&identity)).unwrap()
     };
-    let two_names = issue(|it| {
-        it.distinguished_name
+    let two_names = issue(|parameters| {
+        parameters
+            .distinguished_name
             .push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), OPERATOR)
     });
     assert_eq!(whoami(&secured, &two_names), Err(401));
@@ -242,7 +243,9 @@ fn certificate_identifies_a_user_until_it_expires() {
     let alice = secured.certificate("alice");
     assert_eq!(whoami(&secured, &alice).unwrap(), "alice");
     let mut silent = secured.kafka(0, &alice);
-    let short = issue(|it| it.not_after = (SystemTime::now() + Duration::from_secs(10)).into());
+    let short = issue(|parameters| {
+        parameters.not_after = (SystemTime::now() + Duration::from_secs(10)).into()
+    });
     let mut expiring = secured.kafka(0, &short);
     assert!(is_served(&mut expiring));
     wait_for_closed_sessions(&secured, "expired", 1);
@@ -306,7 +309,7 @@ fn tls_overhead_and_discarded_bodies_count_toward_the_login_limit() {
         let sent = head
             .as_bytes()
             .chunks(record_bytes)
-            .try_for_each(|it| stream.write_all(it));
+            .try_for_each(|chunk| stream.write_all(chunk));
         assert_eq!(
             sent.and_then(|()| stream.read_exact(&mut [0])).is_ok(),
             is_served
@@ -382,7 +385,7 @@ fn broker_without_an_operator_is_not_ready() {
             .ok()?
             .request("GET", "/health/ready", b"")
             .ok()
-            .filter(|it| !String::from_utf8_lossy(&it.body).contains("starting"))
+            .filter(|response| !String::from_utf8_lossy(&response.body).contains("starting"))
     });
     assert_eq!(response.status, 503);
     assert!(String::from_utf8_lossy(&response.body).contains("no operator"));

@@ -51,8 +51,9 @@ pub(super) fn assert_audited(secured: &Secured, expected: &[Value]) {
             .cluster
             .brokers
             .iter()
-            .map(|it| it.data_directory().join("audit"));
-        let files = directories.flat_map(|it| [it.join("admin.log"), it.join("denied.log")]);
+            .map(|broker| broker.data_directory().join("audit"));
+        let files = directories
+            .flat_map(|directory| [directory.join("admin.log"), directory.join("denied.log")]);
         let text: String = files.flat_map(fs::read_to_string).collect();
         assert!(
             !text.contains(&password("")),
@@ -164,9 +165,9 @@ fn names_and_ids_are_scoped_by_tenant() {
     secured.cluster.brokers[0].restart().unwrap();
     let [mut shop, mut bank, mut operator] =
         users.map(|user| secured.kafka(0, &secured.user(user)));
-    let offsets = [&mut shop, &mut bank, &mut operator].map(|it| {
+    let offsets = [&mut shop, &mut bank, &mut operator].map(|kafka| {
         wait::for_value("the offsets are loaded", || {
-            it.committed("billing", "orders", 0).ok()
+            kafka.committed("billing", "orders", 0).ok()
         })
     });
     assert_eq!(offsets, [0, 1, 2]);
@@ -299,7 +300,10 @@ fn repeated_request_entries_do_not_multiply_the_response() {
     });
     let results = shop.request(&configs, 4).unwrap().results;
     assert_eq!(
-        results.iter().filter(|it| !it.configs.is_empty()).count(),
+        results
+            .iter()
+            .filter(|result| !result.configs.is_empty())
+            .count(),
         1
     );
 }
@@ -330,7 +334,7 @@ fn action_flood_does_not_rotate_the_audit_entries_of_other_tenants() {
     secured.create_topic("bank", "later", 1);
     assert_audited(
         &secured,
-        &["topic bank/orders", "topic bank/later"].map(|it| json!({ "resource": it })),
+        &["topic bank/orders", "topic bank/later"].map(|resource| json!({ "resource": resource })),
     );
     let directory = secured.broker(0).data_directory().join("audit");
     assert!(fs::metadata(directory.join("admin.log")).unwrap().len() < 2 << 20);
@@ -477,8 +481,9 @@ fn control_lease_ends_sessions() {
     }
     wait::until("the control lease ends", || {
         let response = secured.http(0, &shop).request("GET", "/v1/topics", b"");
-        response
-            .is_ok_and(|it| it.status == 503 && it.json().unwrap()["type"] == "credentials_stale")
+        response.is_ok_and(|response| {
+            response.status == 503 && response.json().unwrap()["type"] == "credentials_stale"
+        })
     });
     assert!(connection.request(&MetadataRequest::default(), 12).is_err());
     wait::until("the cluster is reported as unavailable", || {
@@ -590,7 +595,10 @@ fn audit_entries_describe_list_edits_replacements_and_acls() {
         "topic shop/orders, all settings replaced",
         r#"tenant shop: permission=allow operation=read user="bob" host="*" resource_type=topic pattern_type=literal resource="a b""#,
     ];
-    assert_audited(&secured, &resources.map(|it| json!({ "resource": it })));
+    assert_audited(
+        &secured,
+        &resources.map(|resource| json!({ "resource": resource })),
+    );
 }
 
 #[test]

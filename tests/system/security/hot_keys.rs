@@ -59,7 +59,7 @@ fn hot_key_is_shown_to_readers_only(setup: Setup) {
         String::from_utf8_lossy(&output.stdout).contains(KEY)
     });
     until("the leader exports its rate", &|| {
-        let metrics = String::from_iter(secured.running().map(|it| secured.metrics(it)));
+        let metrics = String::from_iter(secured.running().map(|broker| secured.metrics(broker)));
         assert!(!metrics.contains(KEY));
         let name = r#"corelog_topic_hot_key_bytes_per_second{tenant="shop",topic="orders"} "#;
         let mut rates = metrics.lines().filter_map(|line| line.strip_prefix(name));

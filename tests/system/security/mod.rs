@@ -137,9 +137,10 @@ impl Setup {
             .into_iter()
             .flat_map(|(flag, value)| [flag, value])
             .collect();
-        let anonymous = match self.has_tls {
-            true => authority.access(None).unwrap(),
-            false => Access::default(),
+        let anonymous = if self.has_tls {
+            authority.access(None).unwrap()
+        } else {
+            Access::default()
         };
         let operator = anonymous
             .clone()

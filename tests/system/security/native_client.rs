@@ -42,9 +42,9 @@ fn start() -> Shop {
 fn tls(authority: &Authority, identity: Option<Identity>) -> ClientSettings {
     let settings = TlsSettings {
         ca_file: Some(authority.ca_file()),
-        certificate: identity.map(|it| CertificateFiles {
-            chain_file: it.certificate_file,
-            key_file: it.key_file,
+        certificate: identity.map(|identity| CertificateFiles {
+            chain_file: identity.certificate_file,
+            key_file: identity.key_file,
         }),
     };
     ClientSettings {
@@ -124,8 +124,9 @@ on_both_runtimes!(valid_credentials_work_and_invalid_ones_report_the_cause(
 ));
 async fn valid_credentials_work_and_invalid_ones_report_the_cause<R: Runtime>(shop: Shop) {
     let (authority, other) = (&shop.secured.authority, Authority::new().unwrap());
-    let with_password =
-        |password: &str| MECHANISMS.map(|it| sasl(&shop, Credentials::new(it, "bob", password)));
+    let with_password = |password: &str| {
+        MECHANISMS.map(|mechanism| sasl(&shop, Credentials::new(mechanism, "bob", password)))
+    };
     let mut valid = with_password(&password("bob")).to_vec();
     valid.push(sasl(&shop, Credentials::token(&token("bob", 3_600))));
     valid.push(tls(authority, authority.issue("bob").ok()));
@@ -136,7 +137,7 @@ async fn valid_credentials_work_and_invalid_ones_report_the_cause<R: Runtime>(sh
     }
 
     let mut invalid = with_password("guessed")
-        .map(|it| (it, "SASL_AUTHENTICATION_FAILED"))
+        .map(|settings| (settings, "SASL_AUTHENTICATION_FAILED"))
         .to_vec();
     invalid.push((
         sasl(&shop, Credentials::token("a.b.c")),
@@ -171,9 +172,10 @@ async fn sessions_are_renewed_without_losing_or_reordering_records<R: Runtime>(s
     let is_down = Arc::new(AtomicBool::new(false));
     let fails = is_down.clone();
     let provider = Credentials::token_provider(move || {
-        std::future::ready(match fails.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("the issuer is down")),
-            false => Ok(token("bob", 4)),
+        std::future::ready(if fails.load(Ordering::Relaxed) {
+            Err(io::Error::other("the issuer is down"))
+        } else {
+            Ok(token("bob", 4))
         })
     });
     let mut pair = pair::<R>(&shop, &sasl(&shop, provider)).await;
@@ -310,7 +312,7 @@ async fn admin_calls_manage_users_acls_and_quotas<R: Runtime>(shop: Shop) {
     let identity = shop.secured.get("carol", "/v1/whoami");
     assert!(identity["tenant"] == TENANT && identity["role"] == "user");
     let credentials = alice.scram_credentials().await.unwrap();
-    let users = Vec::from_iter(credentials.iter().map(|it| &it.user));
+    let users = Vec::from_iter(credentials.iter().map(|credential| &credential.user));
     assert_eq!(users, ["alice", "alice", "bob", "bob", "carol"]);
     shop.secured.create_user("default", "dave", "user");
     let takeover = alice

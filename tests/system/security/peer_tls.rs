@@ -273,7 +273,7 @@ fn only_a_broker_with_a_valid_certificate_and_its_own_session_can_join() {
     }
     wait::for_state(
         || ["tls_required", "secret"].map(|reason| failures(&first, "peer", reason)),
-        |it| *it == [1, 2],
+        |counts| *counts == [1, 2],
     );
     second.restart().unwrap();
 }

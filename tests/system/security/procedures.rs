@@ -60,7 +60,7 @@ fn running_cluster_is_secured_by_the_documented_rolling_restarts() {
         include_str!("../../../docs/security.md").replace("/etc/corelog", etc.to_str().unwrap());
     let section = document
         .split("\n## ")
-        .find(|it| it.starts_with("Secure a running cluster"))
+        .find(|section| section.starts_with("Secure a running cluster"))
         .unwrap();
     let mut stages = section
         .split("```")

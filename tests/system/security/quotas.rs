@@ -61,7 +61,7 @@ impl<'a> Tenant<'a> {
                 self.secured
                     .request(broker, &self.access, "POST", path, &body),
             )
-            .filter(|it| it.status != 503)
+            .filter(|response| response.status != 503)
         })
     }
 
@@ -187,7 +187,9 @@ fn many_connections_share_the_byte_rate(secured: &Secured) {
             produce(&mut kafka, 0, batch(1, 60_000));
         });
     });
-    tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |it| it > 0);
+    tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |throttled_ms| {
+        throttled_ms > 0
+    });
 }
 
 fn pipelined_publishes_without_acks_share_the_message_rate(secured: &Secured) {
@@ -216,7 +218,9 @@ fn pipelined_requests_wait_for_the_in_flight_quota(secured: &Secured) {
         kafka.produce(TOPIC, 0, batch(1, 10)).unwrap().base_offset,
         100
     );
-    tenant.wait_for_usage("in_flight_requests", "throttled_ms", |it| it > 0);
+    tenant.wait_for_usage("in_flight_requests", "throttled_ms", |throttled_ms| {
+        throttled_ms > 0
+    });
 }
 
 fn heartbeat(kafka: &mut kafka::Connection) {
@@ -256,8 +260,12 @@ fn oversized_batch_passes_without_expiring_a_group_session(secured: &Secured) {
             .contains("ingress_bytes_per_s")
     );
     heartbeat(&mut kafka);
-    tenant.wait_for_usage("ingress_bytes_per_s", "rejections", |it| it == 2);
-    tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |it| it < 15_000);
+    tenant.wait_for_usage("ingress_bytes_per_s", "rejections", |rejections| {
+        rejections == 2
+    });
+    tenant.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |throttled_ms| {
+        throttled_ms < 15_000
+    });
 
     secured.set_quotas("debt", &json!({"ingress_bytes_per_s": null}));
     let overtaking = kafka
@@ -300,7 +308,7 @@ fn fetches_are_clamped_and_throttled(secured: &Secured) {
             let bytes = response
                 .responses
                 .first()
-                .map_or(0, |it| it.partitions[0].records.bytes_len());
+                .map_or(0, |topic| topic.partitions[0].records.bytes_len());
             assert!(
                 bytes <= 25_000 && (bytes > 0 || response.throttle_time_ms > 0),
                 "{bytes}"
@@ -315,7 +323,7 @@ fn fetches_are_clamped_and_throttled(secured: &Secured) {
     secured.set_quotas("egress", &json!({"egress_bytes_per_s": 10}));
     let rejected = wait::for_value("a fetch is rejected", || {
         Some(tenant.post(0, FETCH, json!({"topic": TOPIC, "from": "earliest"})))
-            .filter(|it| it.status != 200)
+            .filter(|response| response.status != 200)
     });
     assert_names_quota(&rejected, 429, "egress_bytes_per_s", 10);
 }
@@ -329,7 +337,8 @@ fn producer_ids_are_throttled(secured: &Secured) {
     });
     let mut http = secured.http(0, &tenant.access);
     let rejected = wait::for_value("a request is rejected", || {
-        Some(http.request("POST", "/v1/producers", b"{}").unwrap()).filter(|it| it.status >= 300)
+        Some(http.request("POST", "/v1/producers", b"{}").unwrap())
+            .filter(|response| response.status >= 300)
     });
     assert_names_quota(&rejected, 429, "producer_ids_per_s", 2);
 }
@@ -346,7 +355,7 @@ fn uploads_that_start_together_do_not_bypass_quotas(secured: &Secured) {
         }
         let body = vec![b'x'; 200_000];
         assert_eq!(uploads[0].finish_upload(&body).unwrap().status, 200);
-        tenant.wait_for_usage("stored_bytes", "used", |it| it >= 200_000);
+        tenant.wait_for_usage("stored_bytes", "used", |used| used >= 200_000);
         assert_names_quota(
             &uploads[1].finish_upload(&body).unwrap(),
             status,
@@ -381,7 +390,11 @@ fn topic_changes_are_paced(secured: &Secured) {
     assert_limited(600, 100, || {
         in_parallel(connections, |mut kafka| {
             let results = kafka.request(&request, 5).unwrap().topics;
-            assert!(results.iter().all(|it| it.error_code == ErrorCode::NONE));
+            assert!(
+                results
+                    .iter()
+                    .all(|result| result.error_code == ErrorCode::NONE)
+            );
         })
     });
 }
@@ -418,7 +431,7 @@ fn floods_wait_for_the_cpu_time_of_recompression(secured: &Secured) {
     secured.set_quotas("floods", &json!({"request_cpu_percent": 1}));
     // Compressing this text takes more than ten seconds of the quota.
     let text: String = (0..120_000_u64)
-        .map(|it| (it * it % 9_999_991).to_string())
+        .map(|number| (number * number % 9_999_991).to_string())
         .collect();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.append(0, None, Some(text.as_bytes()), &[]).unwrap();
@@ -447,7 +460,7 @@ fn user_without_write_access_reserves_no_ingress(secured: &Secured) {
     let mut socket = secured.kafka(0, &reader).into_socket().unwrap();
     // The length and the API key of a Produce request of 1 MiB.
     socket.write_all(&[0, 16, 0, 0, 0, 0]).unwrap();
-    tenant.wait_for_usage("in_flight_requests", "used", |it| it == 1);
+    tenant.wait_for_usage("in_flight_requests", "used", |used| used == 1);
     assert_eq!(tenant.publish(0, 500).status, 200);
 }
 
@@ -506,8 +519,8 @@ fn stored_bytes_count_one_replica_and_can_be_freed(secured: &Secured) {
     for broker in 0..3 {
         assert_eq!(tenant.publish(broker, 40_000).status, 200);
     }
-    tenant.wait_for_usage("stored_bytes", "used", |it| {
-        (120_000..130_000).contains(&it)
+    tenant.wait_for_usage("stored_bytes", "used", |used| {
+        (120_000..130_000).contains(&used)
     });
     for broker in 0..3 {
         assert_names_quota(&tenant.publish(broker, 1), 409, "stored_bytes", 100_000);
@@ -538,7 +551,7 @@ fn groups_are_limited(secured: &Secured) {
     for group in ["a", "b"] {
         wait::until("the group exists", || commit(group).status == 200);
     }
-    tenant.wait_for_usage("groups", "used", |it| it == 2);
+    tenant.wait_for_usage("groups", "used", |used| used == 2);
     // Groups are created implicitly, by a commit or a join.
     for group in ["c", "d", "e"] {
         assert_names_quota(&commit(group), 409, "groups", 2);
@@ -546,7 +559,7 @@ fn groups_are_limited(secured: &Secured) {
     let joined = tenant.post(1, "/v1/groups/f/members:join", json!({"topics": [TOPIC]}));
     assert_names_quota(&joined, 409, "groups", 2);
     assert_eq!(commit("a").status, 200);
-    tenant.wait_for_usage("groups", "rejections", |it| it == 4);
+    tenant.wait_for_usage("groups", "rejections", |rejections| rejections == 4);
     secured.call(tenant.name, "DELETE", "/v1/groups/a", &Value::Null);
     wait::until("a new group is accepted", || commit("c").status == 200);
 }
@@ -554,10 +567,10 @@ fn groups_are_limited(secured: &Secured) {
 fn connections_are_limited(secured: &Secured) {
     let tenant = Tenant::new(secured, "connections", json!({"connections": 1_000}));
     // The connections that created the topic must not be mistaken for the idle ones.
-    tenant.wait_for_usage("connections", "used", |it| it == 0);
+    tenant.wait_for_usage("connections", "used", |used| used == 0);
     let idle = [tenant.kafka(0), tenant.kafka(1)];
     secured.set_quotas("connections", &json!({"connections": 2}));
-    tenant.wait_for_usage("connections", "used", |it| it == 2);
+    tenant.wait_for_usage("connections", "used", |used| used == 2);
     assert_names_quota(&tenant.publish(2, 1), 429, "connections", 2);
     let connect = || kafka::Connection::open_as(&secured.broker(2).kafka_address(), &tenant.access);
     let error = connect().map(drop).unwrap_err().to_string();
@@ -578,7 +591,7 @@ fn connections_are_limited(secured: &Secured) {
     );
     drop(idle);
     wait::until("a connection is accepted", || {
-        connect().is_ok_and(|mut it| it.init_producer().is_ok())
+        connect().is_ok_and(|mut connection| connection.init_producer().is_ok())
     });
 }
 
@@ -586,7 +599,8 @@ fn in_flight_requests_are_limited(secured: &Secured) {
     let tenant = Tenant::new(secured, "requests", json!({"in_flight_requests": 1}));
     thread::scope(|scope| {
         let poll = json!({"topic": TOPIC, "from": "earliest", "max_wait_ms": 20_000});
-        let has_messages = |it: http::Response| it.json().unwrap()["messages"][0].is_object();
+        let has_messages =
+            |response: http::Response| response.json().unwrap()["messages"][0].is_object();
         let tenant = &tenant;
         scope.spawn(move || {
             wait::until("a message arrives", || {
@@ -595,7 +609,7 @@ fn in_flight_requests_are_limited(secured: &Secured) {
         });
         let rejected = wait::for_value("a request is rejected", || {
             Some(secured.request(1, &tenant.access, "GET", "/v1/topics", &Value::Null))
-                .filter(|it| it.status != 200)
+                .filter(|response| response.status != 200)
         });
         secured.set_quotas("requests", &json!({"in_flight_requests": 5}));
         assert_eq!(tenant.publish(1, 1).status, 200);

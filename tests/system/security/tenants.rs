@@ -37,7 +37,9 @@ fn expect(secured: &Secured, user: &str, requests: &[(&str, Value, &str)]) {
 
 fn names(list: &Value) -> Vec<&str> {
     let entries = list.as_array().unwrap().iter();
-    entries.map(|it| it["name"].as_str().unwrap()).collect()
+    entries
+        .map(|entry| entry["name"].as_str().unwrap())
+        .collect()
 }
 
 fn read_acl(topic: &str) -> Value {

@@ -219,7 +219,10 @@ fn client_certificates_are_verified_and_can_be_required() {
         clients.each_ref().map(is_served),
         [true, false, false, false]
     );
-    wait::for_state(|| failures(broker, "client", "certificate"), |it| *it == 3);
+    wait::for_state(
+        || failures(broker, "client", "certificate"),
+        |count| *count == 3,
+    );
 }
 
 #[test]
@@ -293,7 +296,7 @@ fn reload_follows_a_symlink_swap_and_rejects_a_mismatched_pair() {
     wait::until("the new certificate is in use", || presents(&second));
     wait::for_state(
         || ["reloads_total", "reload_failures_total", "files_invalid"].map(metric),
-        |it| *it == [1, 1, 0],
+        |counts| *counts == [1, 1, 0],
     );
     assert_eq!(
         metric("certificate_expiry_timestamp_seconds"),

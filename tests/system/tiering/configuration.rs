@@ -127,10 +127,11 @@ fn minio_fails_the_probe_if_it_accepts_forged_signatures() {
         .arg("--version")
         .output();
     let version = String::from_utf8(version.unwrap().stdout).unwrap();
-    let release = version.split_once("RELEASE.").map(|it| it.1);
-    let expected = match release.is_some_and(|it| it < "2025-04-03") {
-        true => "accepts a chunked upload with an invalid signature",
-        false => "supports presigned URLs",
+    let release = version.split_once("RELEASE.").map(|parts| parts.1);
+    let expected = if release.is_some_and(|release| release < "2025-04-03") {
+        "accepts a chunked upload with an invalid signature"
+    } else {
+        "supports presigned URLs"
     };
     let s3 = S3Server::minio().unwrap();
     s3.proxy.forward_unsigned_trailers();

@@ -162,7 +162,7 @@ fn recreated_topic_shares_no_objects_with_its_predecessor() {
     new.append(&fixture, 300);
     new.wait_until_tiered(&fixture);
     wait::until("the old objects are deleted", || {
-        !old_objects.iter().any(|it| it.exists())
+        !old_objects.iter().any(|path| path.exists())
     });
     new.read(&fixture, 0..300);
 }
@@ -224,7 +224,7 @@ fn missing_truncated_and_corrupt_objects_fail_only_their_own_offsets() {
         .spawn()
         .unwrap();
     let mut notices = BufReader::new(consumer.stderr.take().unwrap()).lines();
-    assert!(notices.any(|it| it.unwrap().contains("corelog store check")));
+    assert!(notices.any(|notice| notice.unwrap().contains("corelog store check")));
     for index in [0, 2, 4] {
         partition.read(
             &fixture,

@@ -63,7 +63,7 @@ fn start(arguments: Vec<String>, setup: Option<&str>) -> Fixture {
 /// Returns the files below `directory` that have this extension.
 fn objects(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut paths = files(directory);
-    paths.retain(|path| path.extension().is_some_and(|it| it == extension));
+    paths.retain(|path| path.extension().is_some_and(|actual| actual == extension));
     paths
 }
 
@@ -169,7 +169,10 @@ impl Partition {
         let local_start = |state: &Value| state["remote"]["local_start_offset"].as_i64();
         wait::for_state(
             || describe(fixture),
-            |state| local_start(state).is_some_and(|it| it > 0 && it >= self.end - segment_records),
+            |state| {
+                local_start(state)
+                    .is_some_and(|offset| offset > 0 && offset >= self.end - segment_records)
+            },
         );
         local_start(&describe(fixture)).unwrap()
     }

@@ -53,7 +53,10 @@ fn descriptions_and_metrics_report_each_tier() {
     let local_start = partition.wait_until_tiered(&fixture);
     let broker = fixture.broker();
     let stored = objects(&broker.data_directory().join("objects"), "log");
-    let remote_bytes: u64 = stored.iter().map(|it| it.metadata().unwrap().len()).sum();
+    let remote_bytes: u64 = stored
+        .iter()
+        .map(|path| path.metadata().unwrap().len())
+        .sum();
     let state = describe(&fixture);
     let local_bytes = state["log_bytes"].as_u64().unwrap();
     assert!(local_bytes <= SEGMENT_BYTES, "{state}");
@@ -61,7 +64,7 @@ fn descriptions_and_metrics_report_each_tier() {
     // A scrape omits a core that responds late.
     let names = ["topic_remote_bytes", "remote_upload_lag_bytes"];
     wait::for_state(
-        || names.map(|it| broker.counter(&format!("corelog_{it}")).unwrap()),
+        || names.map(|name| broker.counter(&format!("corelog_{name}")).unwrap()),
         |values| *values == [remote_bytes, 0],
     );
 

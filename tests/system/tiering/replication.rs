@@ -38,7 +38,7 @@ fn leader_is_killed_and_its_replacement_copies_only_the_local_tier() {
     fixture.cluster.brokers[2].kill9().unwrap();
     let survivors = fixture.cluster.addresses()[..2].to_vec();
     wait::until("another broker leads", || {
-        leader(&survivors, TOPIC, 0).is_some_and(|it| survivors.contains(&it))
+        leader(&survivors, TOPIC, 0).is_some_and(|address| survivors.contains(&address))
     });
     partition.append(&fixture, 500);
     let local_start = partition.wait_until_tiered(&fixture);

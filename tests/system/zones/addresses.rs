@@ -79,7 +79,7 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
         assert!(
             nodes
                 .iter()
-                .map(|it| it.host.as_str())
+                .map(|node| node.host.as_str())
                 .eq(["::1", "::1", "localhost"])
         );
         let mut connection = Connection::open(&external).unwrap();
@@ -95,7 +95,7 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
         assert!(
             nodes
                 .iter()
-                .map(|it| (it.host.as_str(), it.port))
+                .map(|node| (node.host.as_str(), node.port))
                 .eq(expected)
         );
     }

@@ -29,7 +29,7 @@ fn busy_partitions_get_different_leaders() {
     std::thread::sleep(std::time::Duration::from_secs(60));
     wait::until("a busy partition moves", || {
         publish(&cluster.brokers[0], &[0, 3]);
-        let [first, second] = [0, 3].map(|it| leader(&addresses, "orders", it));
+        let [first, second] = [0, 3].map(|partition| leader(&addresses, "orders", partition));
         first.is_some() && second.is_some() && first != second
     });
 }

@@ -20,9 +20,10 @@ pub fn corelog(arguments: &str, data_dir: Option<&Path>) -> Result<String, Strin
     command.args(arguments.split_whitespace());
     command.envs(data_dir.map(|path| ("CORELOG_DATA_DIR", path)));
     let output = command.output().unwrap();
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
+    if output.status.success() {
+        Ok(String::from_utf8(output.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(output.stderr).unwrap())
     }
 }
 
@@ -58,7 +59,7 @@ fn publish(zones: &TestCluster, topic: &str, producer: (i64, i16), number: usize
                 .ok()
         };
         wait::until("a publish", || {
-            attempt().is_some_and(|it| it.error_code == ErrorCode::NONE)
+            attempt().is_some_and(|response| response.error_code == ErrorCode::NONE)
         });
     }
 }
@@ -201,7 +202,10 @@ fn other_survivors_rejoin_with_their_logs() {
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     publish(&zones, TOPIC, new_producer(&zones.brokers[0]), 0);
     zones.wait_converged(TOPIC).unwrap();
-    zones.brokers.iter_mut().for_each(|it| it.kill9().unwrap());
+    zones
+        .brokers
+        .iter_mut()
+        .for_each(|broker| broker.kill9().unwrap());
     let audit = recover(&zones.brokers[3], "--accept-data-loss --survivors 1").unwrap();
     let error = recover(&zones.brokers[3], "--accept-data-loss --survivors 1,2").unwrap_err();
     assert!(error.contains("already recovered"), "{error}");
@@ -239,11 +243,11 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
         1 + zones
             .addresses()
             .iter()
-            .position(|it| *it == address)
+            .position(|candidate| *candidate == address)
             .unwrap()
     };
     let lost: Vec<_> = (0..PARTITIONS)
-        .map(|it| (it, host(it)))
+        .map(|partition| (partition, host(partition)))
         .filter(|(_, id)| *id != 1)
         .collect();
     zones.brokers[0].kill9().unwrap();

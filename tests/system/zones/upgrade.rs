@@ -212,7 +212,11 @@ fn rolling_upgrade_is_transparent_to_clients() {
         });
         wait::for_state(
             || get_json(&zones.brokers[0], &format!("/v1/groups/{group}")),
-            |described| described.as_ref().is_some_and(|it| it["lag_records"] == 0),
+            |described| {
+                described
+                    .as_ref()
+                    .is_some_and(|group| group["lag_records"] == 0)
+            },
         );
     }
     // The default contract of a share group does not order keys.

@@ -67,9 +67,10 @@ async fn measure(
             ..ConsumerSettings::default()
         },
     );
-    let start_at = match options.tail {
-        true => StartAt::Latest,
-        false => StartAt::Earliest,
+    let start_at = if options.tail {
+        StartAt::Latest
+    } else {
+        StartAt::Earliest
     };
     consumer.assign_topic(&options.topic, start_at).await?;
     let cpu_before = broker.as_ref().map_or(Ok(0.0), BrokerProcesses::cpu_s)?;

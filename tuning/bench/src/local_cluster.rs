@@ -312,9 +312,12 @@ impl BrokerProcess {
         }
         argv.extend([program.into(), "serve".into()]);
         argv.extend(["--data-dir".into(), directory.into()]);
-        let listen_address = |port| match options.is_proxied {
-            true => format!("{PROXIED_HOST}:{port}"),
-            false => loopback_address(port),
+        let listen_address = |port| {
+            if options.is_proxied {
+                format!("{PROXIED_HOST}:{port}")
+            } else {
+                loopback_address(port)
+            }
         };
         let mut settings = vec![
             ("--broker-id", id.to_string()),
@@ -486,9 +489,10 @@ pub fn shell_quote(argument: &OsStr) -> String {
     let argument = argument.to_string_lossy();
     let is_plain =
         |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
-    match !argument.is_empty() && argument.chars().all(is_plain) {
-        true => argument.into_owned(),
-        false => format!("'{}'", argument.replace('\'', "'\\''")),
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        argument.into_owned()
+    } else {
+        format!("'{}'", argument.replace('\'', "'\\''"))
     }
 }
 
@@ -500,7 +504,7 @@ fn last_error(log: &Path) -> String {
     let is_error = |line: &&String| {
         ["error: ", "{\"error\":"]
             .iter()
-            .any(|it| line.starts_with(it))
+            .any(|prefix| line.starts_with(prefix))
     };
     let error_line = lines.iter().rfind(is_error);
     let Some(last) = error_line.or(lines.last()) else {
@@ -509,7 +513,7 @@ fn last_error(log: &Path) -> String {
     let error_line = last.parse::<Value>().ok();
     let message = error_line
         .as_ref()
-        .and_then(|it| it.get("error").or(it.get("note"))?.as_str());
+        .and_then(|line| line.get("error").or(line.get("note"))?.as_str());
     message.map_or(last.clone(), str::to_owned)
 }
 

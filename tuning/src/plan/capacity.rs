@@ -202,8 +202,10 @@ fn keyed_cell<'a>(
     let applies = (0.9..=1.1).contains(&(demand.record_bytes / workload.record_bytes as f64))
         && profile
             .batch_bytes
-            .is_none_or(|it| it == workload.batch_bytes)
-        && profile.producers.is_none_or(|it| it == workload.producers);
+            .is_none_or(|bytes| bytes == workload.batch_bytes)
+        && profile
+            .producers
+            .is_none_or(|producers| producers == workload.producers);
     let mut cells = calibration.cells.iter();
     cells.find(|cell| applies && cell.workload == workload)
 }

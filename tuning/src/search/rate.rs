@@ -50,9 +50,10 @@ pub fn next_run(start: Option<f64>, runs: &[Run], target_ack_p99_us: u64) -> Nex
     let mut failed: Option<&Run> = None;
     let mut step = 1.0;
     for run in counted {
-        match meets_target(run, target_ack_p99_us) {
-            true => passed = Some(run.scheduled_records_per_s),
-            false => failed = Some(run),
+        if meets_target(run, target_ack_p99_us) {
+            passed = Some(run.scheduled_records_per_s)
+        } else {
+            failed = Some(run)
         }
         step = if step == 1.0 { STEP } else { step * step };
         step = step.min(STEP_MAX);

@@ -494,7 +494,9 @@ impl ConsumerCore {
             _ => data.high_watermark,
         });
         let aborted = data.aborted_transactions.iter().flatten();
-        let mut visibility = Visibility::new(aborted.map(|it| (it.producer_id, it.first_offset)));
+        let mut visibility = Visibility::new(
+            aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)),
+        );
         let was_empty = position.fetched.is_empty();
         for batch in batches(data.records.to_bytes()) {
             let batch = batch.and_then(|(header, batch)| {

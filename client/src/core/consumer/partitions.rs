@@ -105,7 +105,10 @@ impl PartitionState {
     /// freed.
     pub fn drop_fetched(&mut self) -> usize {
         self.fetch_offset = self.next_offset;
-        self.fetched.drain(..).map(|(_, it, _)| it.len()).sum()
+        self.fetched
+            .drain(..)
+            .map(|(_, batch, _)| batch.len())
+            .sum()
     }
 }
 
@@ -221,8 +224,8 @@ impl ConsumerCore {
     pub fn lags(&self) -> impl Iterator<Item = (&str, i32, u64)> {
         self.positions
             .iter()
-            .filter_map(|((topic, partition), it)| {
-                let lag = it.end_offset?.saturating_sub(it.next_offset);
+            .filter_map(|((topic, partition), position)| {
+                let lag = position.end_offset?.saturating_sub(position.next_offset);
                 Some((topic.as_str(), *partition, lag.try_into().unwrap_or(0)))
             })
     }
@@ -230,7 +233,8 @@ impl ConsumerCore {
     /// The offsets to which start positions such as [`StartAt::Latest`] were resolved.
     #[cfg(any(feature = "monoio", feature = "tokio"))]
     pub(crate) fn initial_offsets(&self) -> impl Iterator<Item = ((WireString, i32), i64)> {
-        (self.positions.iter()).filter_map(|(key, it)| Some((key.clone(), it.initial_offset?)))
+        (self.positions.iter())
+            .filter_map(|(key, position)| Some((key.clone(), position.initial_offset?)))
     }
 
     /// All assigned partitions, including those with an unresolved start offset.

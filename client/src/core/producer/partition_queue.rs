@@ -162,7 +162,7 @@ impl PartitionQueue {
 
     /// Whether the queue waits for a new slot table.
     pub fn is_moved(&self) -> bool {
-        (self.in_flight.front()).is_some_and(|it| it.state == BatchState::Moved)
+        (self.in_flight.front()).is_some_and(|batch| batch.state == BatchState::Moved)
     }
 
     /// Whether no pending batch is stored or can still be. The batches after a moved one have a sequence gap.

@@ -24,7 +24,9 @@ impl ProducerCore {
             self.set_topic(name, table.partitions());
         }
         let index = self.topics_by_name.get(name).copied();
-        if let Some((index, topic)) = index.and_then(|it| Some((it, self.topics.get_mut(it)?))) {
+        if let Some((index, topic)) =
+            index.and_then(|index| Some((index, self.topics.get_mut(index)?)))
+        {
             topic.offer_table(table);
             self.reroute_if_resolved(index, self.last_request_ms);
         }
@@ -38,7 +40,9 @@ impl ProducerCore {
             return false;
         };
         let is_own = |(record, _): (Record, i64)| {
-            (record.key).is_none_or(|it| topic.partition_of_key(&it) as usize == key.partition)
+            (record.key).is_none_or(|record_key| {
+                topic.partition_of_key(&record_key) as usize == key.partition
+            })
         };
         decode(batch).into_iter().all(is_own)
     }
@@ -55,11 +59,11 @@ impl ProducerCore {
                 self.buffered_bytes -= batch.buffered_bytes;
                 let deadline_ms = batch.deadline_ms;
                 let records = batch.entries.iter().copied().zip(decode(&batch));
-                pending.extend(records.map(|it| (it.0, it.1, partition, deadline_ms)));
+                pending.extend(records.map(|record| (record.0, record.1, partition, deadline_ms)));
             }
         }
         topic.apply_next_table(&self.settings);
-        pending.sort_unstable_by_key(|it| it.0.id);
+        pending.sort_unstable_by_key(|record| record.0.id);
         for (entry, (record, timestamp_ms), partition, deadline_ms) in pending {
             let partition = match &record.key {
                 Some(key) if !entry.has_explicit_partition => topic.partition_of_key(key),
@@ -114,7 +118,7 @@ fn decode(batch: &ClosedBatch) -> Vec<(Record, i64)> {
             let timestamp_ms = record.timestamp_ms(&header);
             (record, timestamp_ms)
         };
-        let records = records(&header, body).map(|it| it.ok().map(with_timestamp));
+        let records = records(&header, body).map(|record| record.ok().map(with_timestamp));
         records.collect::<Option<Vec<_>>>()
     };
     decoded().unwrap_or_else(|| unreachable!("a locally built batch is valid"))

@@ -92,7 +92,8 @@ impl ProducerCore {
         let can_bump_epoch = self.transactional_id.is_none();
         let durability = self.topics.get(key.topic).map(|topic| topic.durability);
         let is_moved = code == WRONG_PARTITION
-            && (self.sent_batch(id, key).map(|it| it.1)).is_some_and(|it| self.is_moved(key, it));
+            && (self.sent_batch(id, key).map(|sent| sent.1))
+                .is_some_and(|batch| self.is_moved(key, batch));
         let Some((queue, index)) = self.sent_batch(id, key) else {
             return;
         };

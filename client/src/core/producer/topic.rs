@@ -79,7 +79,9 @@ impl TopicQueues {
         };
         if is_newer {
             self.next_table = Some(table.clone());
-            self.queues.iter_mut().for_each(|it| it.is_held = true);
+            self.queues
+                .iter_mut()
+                .for_each(|queue| queue.is_held = true);
         }
     }
 
@@ -90,7 +92,9 @@ impl TopicQueues {
     /// Switches to the next table. The queues must be empty.
     pub fn apply_next_table(&mut self, settings: &ProducerSettings) {
         if let Some(table) = self.next_table.take() {
-            self.queues.iter_mut().for_each(|it| it.is_held = false);
+            self.queues
+                .iter_mut()
+                .for_each(|queue| queue.is_held = false);
             self.grow(table.partitions(), settings);
             self.table = Some(table);
         }
@@ -118,7 +122,9 @@ impl TopicQueues {
         self.partition_count = partition_count;
         self.sticky = None;
         (self.table, self.next_table) = (None, None);
-        self.queues.iter_mut().for_each(|it| it.is_held = false);
+        self.queues
+            .iter_mut()
+            .for_each(|queue| queue.is_held = false);
     }
 
     /// Applies the settings that concern producers. Other Kafka-compatible brokers have none of them

@@ -159,9 +159,10 @@ impl Fetcher {
             .range(self.next_broker..)
             .chain(self.leaders.range(..self.next_broker));
         let (&broker, _) = leaders.find(|(broker, leader)| {
-            let is_useful = match leader.has_messages {
-                true => free > 0,
-                false => capacity > 0 && leader.requests_in_flight == 0,
+            let is_useful = if leader.has_messages {
+                free > 0
+            } else {
+                capacity > 0 && leader.requests_in_flight == 0
             };
             is_useful
                 && !leader.topics.is_empty()

@@ -181,9 +181,10 @@ impl<E: Error + 'static> From<E> for Nack {
     fn from(error: E) -> Self {
         let first: &(dyn Error + 'static) = &error;
         let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
-        match causes.any(|cause| cause.downcast_ref().is_some_and(PayloadError::is_retriable)) {
-            true => Self::unprocessed(),
-            false => Self::transient(error.to_string()),
+        if causes.any(|cause| cause.downcast_ref().is_some_and(PayloadError::is_retriable)) {
+            Self::unprocessed()
+        } else {
+            Self::transient(error.to_string())
         }
     }
 }

@@ -119,7 +119,11 @@ impl Consumer {
             .iter();
         assert_eq!(
             batches
-                .map(|it| (it.first_offset, it.last_offset, it.acknowledge_types[0]))
+                .map(|batch| (
+                    batch.first_offset,
+                    batch.last_offset,
+                    batch.acknowledge_types[0]
+                ))
                 .collect::<Vec<_>>(),
             expected
         );

@@ -209,9 +209,14 @@ impl<R: Runtime> Consumer<R> {
         };
         let membership = self.membership.as_mut().ok_or_else(|| stale("(none)"))?;
         let group = membership.settings.group.clone();
-        let member = request.map(|it| (it.member_id.to_string(), it.generation_id_or_member_epoch));
+        let member = request.map(|request| {
+            (
+                request.member_id.to_string(),
+                request.generation_id_or_member_epoch,
+            )
+        });
         let generation = member.as_ref().map(|(_, generation)| *generation);
-        if (membership.delivery_generation).is_some_and(|it| Some(it) != generation) {
+        if (membership.delivery_generation).is_some_and(|delivered| Some(delivered) != generation) {
             return Err(stale(&group));
         }
         membership.delivery_generation = None;

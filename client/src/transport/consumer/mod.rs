@@ -177,7 +177,7 @@ impl<R: Runtime> Consumer<R> {
     /// A partition, group or client error. After a partition error, the next call continues with
     /// the other partitions.
     pub async fn next(&mut self, wait_ms: u64) -> Result<Option<ConsumedRecords>, ClientError> {
-        let take = |it: &mut Self| it.loader.next_records(&mut it.core);
+        let take = |consumer: &mut Self| consumer.loader.next_records(&mut consumer.core);
         self.poll_until(wait_ms, take).await
     }
 
@@ -187,7 +187,8 @@ impl<R: Runtime> Consumer<R> {
     /// # Errors
     /// See [`Consumer::next`].
     pub async fn next_batch(&mut self, wait_ms: u64) -> Result<Option<ConsumedBatch>, ClientError> {
-        self.poll_until(wait_ms, |it| it.core.next_batch()).await
+        self.poll_until(wait_ms, |consumer| consumer.core.next_batch())
+            .await
     }
 
     /// Drives the consumer until `take` returns an item or the wait expires. There is no await
@@ -439,9 +440,10 @@ impl<R: Runtime> Consumer<R> {
 
     fn schedule_refresh(&mut self) {
         let now_ms = self.client.clock.now_ms();
-        self.refresh_at_ms = match self.whole_topics.is_empty() {
-            true => u64::MAX,
-            false => now_ms.saturating_add(self.metadata_max_age_ms),
+        self.refresh_at_ms = if self.whole_topics.is_empty() {
+            u64::MAX
+        } else {
+            now_ms.saturating_add(self.metadata_max_age_ms)
         };
     }
 

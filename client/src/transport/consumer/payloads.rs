@@ -46,8 +46,8 @@ impl<R: Runtime> CurrentLoad<R> {
     fn is_awaited(&self, core: &ConsumerCore) -> bool {
         let (topic, partition) = (self.load.payload.topic.as_str(), self.partition);
         core.positions()
-            .any(|it| it == (topic, partition, self.offset))
-            && !core.paused().any(|it| it == (topic, partition))
+            .any(|position| position == (topic, partition, self.offset))
+            && !core.paused().any(|paused| paused == (topic, partition))
     }
 }
 

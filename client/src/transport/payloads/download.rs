@@ -85,9 +85,10 @@ impl<R: Runtime> PayloadReader<R> {
         self.position += chunk.len() as u64;
         if self.position >= self.payload.size {
             self.response = None;
-            let verdict = match self.hasher.finalize_reset()[..] == self.payload.sha256 {
-                true => Ok(()),
-                false => Err(self.corrupt("has a different SHA-256 digest")),
+            let verdict = if self.hasher.finalize_reset()[..] == self.payload.sha256 {
+                Ok(())
+            } else {
+                Err(self.corrupt("has a different SHA-256 digest"))
             };
             self.verdict.insert(verdict).clone()?;
         }
@@ -156,9 +157,10 @@ impl<R: Runtime> PayloadReader<R> {
                 let reason = exchange.describe(status).await;
                 // The status alone is ambiguous: it may be that of a proxy, or of a missing bucket.
                 let is_lost = reason.contains("NoSuchKey") || reason.contains(r#""object_lost""#);
-                let kind = match is_lost {
-                    true => PayloadErrorKind::Missing,
-                    false => PayloadErrorKind::Unavailable,
+                let kind = if is_lost {
+                    PayloadErrorKind::Missing
+                } else {
+                    PayloadErrorKind::Unavailable
                 };
                 return Err(self.error(kind, reason));
             }

@@ -59,7 +59,7 @@ impl<'a> Url<'a> {
     pub fn request_head(&self, method: &str, headers: &[UploadHeader]) -> io::Result<String> {
         let mut head = format!("{method} {} HTTP/1.1\r\n", self.target);
         let mut names: Vec<&str> = Vec::new();
-        let given = headers.iter().map(|it| (&*it.name, &*it.value));
+        let given = headers.iter().map(|header| (&*header.name, &*header.value));
         for (name, value) in given.chain([("host", self.authority), ("connection", "close")]) {
             if name.contains(char::is_control) || value.contains(char::is_control) {
                 return Err(invalid("a request header contains a control character"));

@@ -157,9 +157,10 @@ impl<R: Runtime> Payloads<R> {
                 Err(PayloadError::new(PayloadErrorKind::Unavailable, error))
             }
             Err(error) => {
-                let code = error.code().unwrap_or(match error.is_access_denied() {
-                    true => ErrorCode::SASL_AUTHENTICATION_FAILED,
-                    false => ErrorCode::UNKNOWN_SERVER_ERROR,
+                let code = error.code().unwrap_or(if error.is_access_denied() {
+                    ErrorCode::SASL_AUTHENTICATION_FAILED
+                } else {
+                    ErrorCode::UNKNOWN_SERVER_ERROR
                 });
                 Err(PayloadError::new(PayloadErrorKind::Rejected(code), error))
             }

@@ -124,17 +124,19 @@ impl<R: Runtime> Producer<R> {
             on_progress,
             timeout_ms,
         };
-        let upload_id = match self.is_inline(topic, size)? {
-            true => None,
-            false => self.payloads.upload(&mut upload).await.map_err(failed)?,
+        let upload_id = if self.is_inline(topic, size)? {
+            None
+        } else {
+            self.payloads.upload(&mut upload).await.map_err(failed)?
         };
         let Some(upload_id) = upload_id else {
-            return match size > BATCH_BYTES_MAX as u64 {
-                true => too_large(
+            return if size > BATCH_BYTES_MAX as u64 {
+                too_large(
                     BATCH_BYTES_MAX as u64,
                     " without an object store; set `object_store_url` on the brokers",
-                ),
-                false => Ok(None),
+                )
+            } else {
+                Ok(None)
             };
         };
         let mut record_headers = record.headers.to_vec();

@@ -78,9 +78,10 @@ pub(super) async fn run_lookups<R: Runtime>(
                 let result =
                     refresh_topics(&mut client, shared, (&names, &lookups), &mut topic_ids).await;
                 result.unwrap_or_else(|error| {
-                    match error.is_access_denied() {
-                        true => on_authentication_failed(shared, &error, is_stale),
-                        false => shared.with(|state| state.core.request_metadata_refresh()),
+                    if error.is_access_denied() {
+                        on_authentication_failed(shared, &error, is_stale)
+                    } else {
+                        shared.with(|state| state.core.request_metadata_refresh())
                     }
                     false
                 })

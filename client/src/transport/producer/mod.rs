@@ -104,9 +104,10 @@ impl<R: Runtime> Producer<R> {
     pub async fn enqueue(&self, record: &ProducerRecord<'_>) -> Result<Delivery<R>, PublishError> {
         let size = record.value.map_or(0, <[u8]>::len) as u64;
         let is_inline = self.is_inline(record.topic, size) == Ok(true);
-        let place = match is_inline && self.shared.key_queues.is_empty() {
-            true => None,
-            false => self.shared.key_queues.join(record, is_inline),
+        let place = if is_inline && self.shared.key_queues.is_empty() {
+            None
+        } else {
+            self.shared.key_queues.join(record, is_inline)
         };
         if is_inline && place.is_none() {
             return self.enqueue_inline(record).await;

@@ -260,7 +260,7 @@ impl<R: Runtime> TransactionalProducer<R> {
         match self.end(false).await {
             Ok(()) => Err(TransactionError::Abortable(cause)),
             Err(error) => {
-                if let Some(code) = error.code().filter(|it| is_final_rejection(*it)) {
+                if let Some(code) = error.code().filter(|code| is_final_rejection(*code)) {
                     self.stage = Stage::Failed(code);
                 }
                 Err(TransactionError::Unknown(cause))
@@ -440,7 +440,7 @@ impl<R: Runtime> Transaction<'_, R> {
             let results = response.topics.iter().flat_map(|topic| &topic.partitions);
             let is_complete = results.clone().count() >= offsets.offsets.len();
             let missing = (!is_complete).then_some(ErrorCode::UNKNOWN_SERVER_ERROR);
-            let mut codes = results.map(|it| it.error_code).chain(missing);
+            let mut codes = results.map(|result| result.error_code).chain(missing);
             codes.try_for_each(|code| ClientError::check(operation, code))
         });
         sent.await.map_err(TransactionError::Abortable)?;
@@ -545,7 +545,7 @@ impl<R: Runtime> Coordinators<R> {
         loop {
             // The connection is reused only after a successful response.
             let attempt = async {
-                let (name, mut connection) = match cached.take().filter(|it| it.0 == name) {
+                let (name, mut connection) = match cached.take().filter(|cached| cached.0 == name) {
                     Some(cached) => cached,
                     None => (name.to_owned(), client.connect_to_coordinator(key).await?),
                 };

@@ -231,13 +231,13 @@ impl<R: Runtime> ShareConsumer<R> {
             .min(tick_ms)
             .min(self.leases.wake_at_ms(self.now_ms()));
         let wake = self.client.clock.instant(wake_ms);
-        let progress =
-            poll_fn(
-                |context| match self.poll_connections(context) | is_interrupted(context) {
-                    true => Poll::Ready(()),
-                    false => Poll::Pending,
-                },
-            );
+        let progress = poll_fn(|context| {
+            if self.poll_connections(context) | is_interrupted(context) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        });
         timeout_at::<R, _>(wake, progress).await;
         self.close_unresponsive();
         self.leases.expire(self.now_ms());

@@ -87,12 +87,13 @@ pub(super) fn check_topic(metadata: &Metadata, name: &str) -> Result<(), ClientE
         .topic(name)
         .ok_or_else(|| ClientError::UnknownTopic { topic: name.into() })?;
     ClientError::check(|| format!("topic {name}"), topic.error)?;
-    match topic
+    if topic
         .partitions
         .keys()
         .all(|partition| metadata.leader(name, *partition).is_some())
     {
-        true => Ok(()),
-        false => Err(ClientError::NoLeader { topic: name.into() }),
+        Ok(())
+    } else {
+        Err(ClientError::NoLeader { topic: name.into() })
     }
 }

@@ -9,10 +9,10 @@ use crate::controller::{
 };
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
-use crate::metadata::tests::sequential_ids;
-use crate::metadata::{ApplyError, DetailedRejection, FeatureLevel, FeatureRange, MetadataRecord};
-use crate::rejection::Rejection;
+use crate::metadata::{ApplyError, FeatureLevel, FeatureRange, MetadataRecord};
+use crate::rejection::{DetailedRejection, Rejection};
 use crate::tenant::DEFAULT_TENANT;
+use crate::tests::metadata::sequential_ids;
 
 const OLD: FeatureRange = FeatureRange::SUPPORTED;
 const NEW: FeatureRange = FeatureRange {
@@ -43,7 +43,8 @@ fn too_old(broker: u32) -> ApplyError {
 #[test]
 fn level_rises_only_after_the_last_broker_is_upgraded() {
     let (mut world, partition) = three_brokers();
-    let is_registration = |it: &&MetadataRecord| matches!(it, MetadataRecord::BrokerRegistered(_));
+    let is_registration =
+        |record: &&MetadataRecord| matches!(record, MetadataRecord::BrokerRegistered(_));
     let stale_registration = world.records.iter().find(is_registration).cloned().unwrap();
     // A broker that is down may return with its old build, so a rollback is still possible.
     world.kill(3, true);
@@ -91,7 +92,7 @@ fn transactions_and_compaction_are_rejected_until_all_brokers_support_them() {
     };
     let (defaults, mut ids) = (TopicDefaults::default(), sequential_ids());
     // The world uses the low ids.
-    let ids = &mut || ids().map(|it| !it);
+    let ids = &mut || ids().map(|byte| !byte);
     for broker in 1..=3 {
         let mut image = world.image.clone();
         let rejected = ensure_transactions_topic(&image, &defaults, ids).unwrap_err();

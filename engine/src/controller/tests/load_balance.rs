@@ -57,7 +57,7 @@ fn run(
             (broker, BrokerLoad::of_core(replicas))
         });
         let reports = ClusterLoad::from_iter(reports);
-        led = [1, 2, 3].map(|id| reports.get(&BrokerId(id)).map_or(0, |it| it.led));
+        led = [1, 2, 3].map(|id| reports.get(&BrokerId(id)).map_or(0, |report| report.led));
         world.step(0, ControllerEvent::Load(reports));
         world.run(1_000);
     }
@@ -75,7 +75,7 @@ fn sustained_load_is_spread_and_idle_partitions_restore_the_counts() {
     assert_eq!(run(&mut cluster, 55, skewed(10 * MB)).0, 0);
     let (_, led) = run(&mut cluster, 60, skewed(10 * MB));
     assert!(
-        led.iter().all(|it| it.abs_diff(20 * MB) < 2 * MB),
+        led.iter().all(|load| load.abs_diff(20 * MB) < 2 * MB),
         "{led:?}"
     );
     for (_, broker) in cluster.0.image.brokers() {
@@ -160,7 +160,12 @@ fn new_partitions_prefer_idle_cores_within_a_bound() {
         let mut counts = [0; 2];
         for partition in &world.image.topic(plan.topic).unwrap().partitions {
             let core = partition.replicas[0].core;
-            assert!(partition.replicas.iter().all(|it| it.core == core));
+            assert!(
+                partition
+                    .replicas
+                    .iter()
+                    .all(|replica| replica.core == core)
+            );
             counts[usize::from(core.0)] += 1;
         }
         counts
@@ -231,7 +236,7 @@ fn follower_moves_off_a_busy_core_while_all_replicas_are_up() {
     let moves = |world: &World| {
         let requests = world.requests.iter();
         requests
-            .filter(|it| matches!(it, ControlRequest::MoveToCore(_)))
+            .filter(|request| matches!(request, ControlRequest::MoveToCore(_)))
             .count()
     };
     let busy = [ids[0], ids[2]];
@@ -256,7 +261,7 @@ fn followers_move_to_an_idle_broker_of_their_zone_that_has_space() {
     let mut world = World::new(&["a", "b", "c", "c"]);
     let ids = world.create_topic("orders", &[&[1, 2, 3], &[2, 1, 3], &[1, 2, 3], &[2, 1, 3]]);
     let copies =
-        |world: &World| world.count(|it| matches!(it, MetadataRecord::ReplicaAdded { .. }));
+        |world: &World| world.count(|record| matches!(record, MetadataRecord::ReplicaAdded { .. }));
     world.tick_ms = 500;
     report_replicas(&mut world, &ids, MB, 700);
     report_replicas(&mut world, &ids, 10 * MB, 550);

@@ -35,7 +35,10 @@ fn create(world: &mut World, tenant: &str, brokers: &[i32]) -> Result<(), Reject
         name: format!("topic-{}", world.counter),
         partitions: -1,
         replication_factor: -1,
-        assignments: brokers.chunks(3).map(|it| (0, it.to_vec())).collect(),
+        assignments: brokers
+            .chunks(3)
+            .map(|replicas| (0, replicas.to_vec()))
+            .collect(),
         ..TopicRequest::default()
     };
     let (image, defaults) = (world.image.clone(), TopicDefaults::default());
@@ -62,8 +65,8 @@ fn partitions<'a>(world: &'a World, tenant: &'a str) -> impl Iterator<Item = &'a
 }
 
 fn brokers(world: &World, tenant: &str) -> BTreeSet<u32> {
-    let replicas = partitions(world, tenant).flat_map(|it| &it.replicas);
-    replicas.map(|it| it.broker.0).collect()
+    let replicas = partitions(world, tenant).flat_map(|partition| &partition.replicas);
+    replicas.map(|replica| replica.broker.0).collect()
 }
 
 fn frequencies<T: Ord>(items: impl Iterator<Item = T>) -> Vec<u32> {
@@ -106,9 +109,9 @@ fn replicas_of_each_tenant_are_spread_over_brokers_and_cores() {
     let mut world = cluster(&["a", "b", "c", "a", "b", "c"]);
     create_in_turns(&mut world, &TENANTS[..2], 8);
     for tenant in &TENANTS[..2] {
-        let replicas = partitions(&world, tenant).flat_map(|it| &it.replicas);
+        let replicas = partitions(&world, tenant).flat_map(|partition| &partition.replicas);
         assert_eq!(
-            frequencies(replicas.map(|it| (it.broker, it.core))),
+            frequencies(replicas.map(|replica| (replica.broker, replica.core))),
             [2; 12]
         );
     }
@@ -120,7 +123,7 @@ fn leaders_of_each_tenant_are_spread_also_after_a_restart() {
     let assert_even = |world: &World| {
         for tenant in TENANTS {
             assert_eq!(
-                frequencies(partitions(world, tenant).map(|it| it.leader)),
+                frequencies(partitions(world, tenant).map(|partition| partition.leader)),
                 [2; 3],
                 "{tenant}"
             );
@@ -172,7 +175,10 @@ fn pool_without_all_zones_keeps_the_replication_factor() {
     create_in_turns(&mut world, &TENANTS[..2], 1);
     assert_stable(&mut world);
     assert_eq!(brokers(&world, "shop"), [1, 2, 4].into());
-    assert!(partitions(&world, "shop").all(|it| it.replicas.len() == 3 && it.leader.0 == 4));
+    assert!(
+        partitions(&world, "shop")
+            .all(|partition| partition.replicas.len() == 3 && partition.leader.0 == 4)
+    );
     assert_eq!(misplaced_replicas(&world.image), 6);
 
     world.submit(AdminCommand::Decommission(BrokerId(3)));

@@ -140,11 +140,15 @@ fn run_seed(seed: u64) {
             world.run(30_000);
             // A leader that must leave does not hand over to a replica that was stuck in the last minute.
             world.run_until(45_000, |world| {
-                let is_leaving = |it: &Partition| {
-                    it.replica_on(it.leader)
-                        .is_some_and(|leader| it.is_leaving(leader))
+                let is_leaving = |partition: &Partition| {
+                    partition
+                        .replica_on(partition.leader)
+                        .is_some_and(|leader| partition.is_leaving(leader))
                 };
-                !world.image.partitions().any(|(_, it)| is_leaving(it))
+                !world
+                    .image
+                    .partitions()
+                    .any(|(_, partition)| is_leaving(partition))
             });
             world.run(1_000);
             check_settled(&world, seed);

@@ -151,7 +151,7 @@ impl World {
             .image
             .partition(partition)
             .iter()
-            .flat_map(|it| &it.replicas)
+            .flat_map(|partition| &partition.replicas)
         {
             if let Some(log) = self.logs.get_mut(&replica.log_id)
                 && log.broker == broker

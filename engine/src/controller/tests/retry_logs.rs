@@ -77,7 +77,7 @@ fn retry_logs_follow_replicas_cores_and_leader_and_then_stay() {
                     .partition(id)
                     .replicas
                     .iter()
-                    .map(|it| (it.broker, it.core)),
+                    .map(|replica| (replica.broker, replica.core)),
             )
         };
         for log in logs {

@@ -35,10 +35,9 @@ fn step(
     let (first, proposals, started_ms) = (world.records.len(), world.proposals, world.now_ms);
     action(world);
     let is_stable = |world: &World| {
-        world
-            .image
-            .partitions()
-            .all(|(id, it)| it.established_epoch == it.leader_epoch && world.leader(id).is_some())
+        world.image.partitions().all(|(id, partition)| {
+            partition.established_epoch == partition.leader_epoch && world.leader(id).is_some()
+        })
     };
     while !(done(world) && is_stable(world)) {
         assert!(world.now_ms < started_ms + 600_000, "{name} did not finish");
@@ -98,13 +97,20 @@ fn create(world: &mut World, index: usize, partitions: usize) {
 /// Restarts a broker, and lets its replicas catch up.
 fn restart(world: &mut World, broker: u32) {
     world.start(broker);
-    let ids = Vec::from_iter(world.image.replicas_on(BrokerId(broker)).map(|it| it.0));
+    let ids = Vec::from_iter(
+        world
+            .image
+            .replicas_on(BrokerId(broker))
+            .map(|replica| replica.0),
+    );
     ids.into_iter().for_each(|id| world.mark_changed(id));
 }
 
 /// The lowest and the highest count.
 fn range(counts: impl Iterator<Item = u32>) -> (u32, u32) {
-    counts.fold((u32::MAX, 0), |(min, max), it| (min.min(it), max.max(it)))
+    counts.fold((u32::MAX, 0), |(min, max), count| {
+        (min.min(count), max.max(count))
+    })
 }
 
 fn range_by_broker(world: &World, count: fn(&Broker) -> u32) -> (u32, u32) {
@@ -136,7 +142,7 @@ fn are_leaders_balanced(world: &World) -> bool {
 
 #[test]
 fn control_plane_cost_is_proportional_to_the_affected_partitions() {
-    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|it| it == "1");
+    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|flag| flag == "1");
     let partitions = if is_long { 100_000 } else { 3_000 };
     let world = &mut cluster(BROKERS, 32);
 
@@ -157,7 +163,7 @@ fn control_plane_cost_is_proportional_to_the_affected_partitions() {
     let cores = world
         .image
         .brokers()
-        .flat_map(|it| it.1.replicas_per_core());
+        .flat_map(|broker| broker.1.replicas_per_core());
     let (min, max) = range(cores.copied());
     assert!(max - min <= 1, "{min} to {max} replicas per core");
     let (min, max) = leaders_per_core(world);
@@ -180,7 +186,7 @@ fn control_plane_cost_is_proportional_to_the_affected_partitions() {
     for (name, brokers) in [("broker", &[2][..]), ("zone", &zone)] {
         let leaders = |id: &u32| world.image.broker(BrokerId(*id)).unwrap().leader_count();
         let led = brokers.iter().map(leaders).sum::<u32>() as usize;
-        let kill = |world: &mut World| brokers.iter().for_each(|it| world.kill(*it, false));
+        let kill = |world: &mut World| brokers.iter().for_each(|broker| world.kill(*broker, false));
         let cost = step(world, &alloc::format!("{name} failure"), kill, |_| true);
         assert_eq!(cost.elections, led);
         assert!(cost.entries <= 6 + led / 500 && cost.bytes <= 200 * led);
@@ -188,7 +194,7 @@ fn control_plane_cost_is_proportional_to_the_affected_partitions() {
         let (_, max) = range_by_broker(world, Broker::leader_count);
         assert!(max as usize <= partitions / BROKERS as usize * 8 / 5);
 
-        let start = |world: &mut World| brokers.iter().for_each(|it| restart(world, *it));
+        let start = |world: &mut World| brokers.iter().for_each(|broker| restart(world, *broker));
         let cost = step(
             world,
             &alloc::format!("{name} return"),
@@ -203,7 +209,12 @@ fn control_plane_cost_is_proportional_to_the_affected_partitions() {
     let broker = |world: &World| world.image.broker(BrokerId(3)).unwrap().clone();
     let (replicas, led) = (broker(world).replica_count(), broker(world).leader_count());
     let is_replaced = |world: &World| broker(world).replica_count() == 0;
-    let cost = step(world, "replacement", |it| it.kill(3, true), is_replaced);
+    let cost = step(
+        world,
+        "replacement",
+        |world| world.kill(3, true),
+        is_replaced,
+    );
     assert!(cost.elections <= (replicas + 3 * led) as usize);
     assert!(cost.entries <= 4 * replicas as usize);
     let (_, max) = range_by_broker(world, Broker::replica_count);

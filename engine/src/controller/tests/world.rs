@@ -9,16 +9,16 @@ use alloc::vec::Vec;
 use super::replicas::Log;
 use crate::controller::brokers::start_broker_with_levels;
 use crate::controller::{
-    AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
+    AdminCommand, BrokerStart, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
+    TopicDefaults, TopicRequest, create_topic,
 };
-use crate::controller::{BrokerStart, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    Applied, DetailedRejection, FeatureRange, Image, Leadership, MetadataRecord, Partition,
-    VoterSet,
+    Applied, FeatureRange, Image, Leadership, MetadataRecord, Partition, VoterSet,
 };
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
+use crate::rejection::DetailedRejection;
 use crate::tenant::DEFAULT_TENANT;
 use crate::time::{Monotonic, Now, Wall};
 
@@ -311,7 +311,13 @@ impl World {
                 Ok(Applied::Replicas(id)) => self.check_invariants(id),
                 Ok(Applied::TopicCreated(topic)) => {
                     if let Some(changed) = &mut self.changed {
-                        changed.extend(self.image.topic(topic).unwrap().iter().map(|it| it.0));
+                        changed.extend(
+                            self.image
+                                .topic(topic)
+                                .unwrap()
+                                .iter()
+                                .map(|partition| partition.0),
+                        );
                     }
                 }
                 Ok(_) => {}
@@ -508,12 +514,16 @@ impl World {
         if !self.is_scripted {
             let ids: Vec<PartitionId> = match &mut self.changed {
                 Some(changed) => core::mem::take(changed).into_iter().collect(),
-                None => self.image.partitions().map(|it| it.0).collect(),
+                None => self
+                    .image
+                    .partitions()
+                    .map(|partition| partition.0)
+                    .collect(),
             };
             self.open_logs(&ids);
             let replicas = ids.iter().flat_map(|id| &self.partition(*id).replicas);
             let logs: Vec<LogId> = match self.changed {
-                Some(_) => replicas.map(|it| it.log_id).collect(),
+                Some(_) => replicas.map(|replica| replica.log_id).collect(),
                 None => self.logs.keys().copied().collect(),
             };
             for log in logs {

@@ -47,11 +47,12 @@ impl ContentLimit {
         if of_tenant + new > 0 {
             self.by_tenant.insert(tenant, of_tenant + new);
         }
-        match others <= self.limit || self.exempt.is_some_and(|it| it.0 == log) {
-            true => usize::MAX,
-            false => (self.limit / tenants)
+        if others <= self.limit || self.exempt.is_some_and(|exempt| exempt.0 == log) {
+            usize::MAX
+        } else {
+            (self.limit / tenants)
                 .saturating_sub(of_tenant)
-                .max(self.limit / self.logs),
+                .max(self.limit / self.logs)
         }
     }
 
@@ -69,8 +70,8 @@ impl ContentLimit {
                 return;
             }
         }
-        let current = self.exempt.map(|it| it.0);
-        let later = waiting.clone().filter(|it| Some(*it) > current);
+        let current = self.exempt.map(|exempt| exempt.0);
+        let later = waiting.clone().filter(|log| Some(*log) > current);
         if let Some(next) = later.chain(waiting).next() {
             self.exempt = Some((next, 0));
         }

@@ -8,7 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::context::Context;
-use crate::fairness::{Share, SharedLimit};
+use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId};
 use crate::limits::FETCH_WAIT_MS_MAX;
 use crate::rejection::Rejection;
@@ -68,7 +68,7 @@ impl ShareFetches {
         cx: &Context,
     ) -> Result<(), Rejection> {
         let first = request.logs.first().ok_or(Rejection::InvalidRequest)?;
-        let tenant = Share::of_topic(&cx.env.image, first.topic).tenant;
+        let tenant = cx.env.image.share_of_topic(first.topic).tenant;
         if !self.limit.fits(tenant, request.logs.len()) {
             return Err(Rejection::Overloaded);
         }
@@ -97,7 +97,7 @@ impl ShareFetches {
     }
 
     pub fn request(&self, id: RequestId) -> Option<&ShareFetch> {
-        self.waiting.get(&id).map(|it| &it.request)
+        self.waiting.get(&id).map(|waiting| &waiting.request)
     }
 
     /// The fetches that wait for `log`, oldest first.
@@ -165,7 +165,10 @@ impl ShareFetches {
             self.committing.insert(id, (logs, leases));
             return;
         }
-        for rejection in logs.iter().filter_map(|it| it.result.as_ref().err()) {
+        for rejection in logs
+            .iter()
+            .filter_map(|fetched| fetched.result.as_ref().err())
+        {
             cx.counters.record_rejection(*rejection);
         }
         cx.reply(id, Ok(Response::ShareFetched(logs)));
@@ -182,8 +185,8 @@ impl ShareFetches {
         let (mut logs, leases) = self.committing.remove(&id).expect("a lease has no fetch");
         if let Err(rejection) = outcome {
             logs.iter_mut()
-                .filter(|it| it.log == log)
-                .for_each(|it| it.result = Err(rejection));
+                .filter(|fetched| fetched.log == log)
+                .for_each(|fetched| fetched.result = Err(rejection));
         }
         self.complete(id, logs, leases - 1, cx);
     }

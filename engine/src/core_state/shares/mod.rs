@@ -25,14 +25,15 @@ use self::storage::StorageAllowance;
 use super::calls::Calls;
 use crate::context::{Context, CoreSettings, Environment};
 use crate::effect::CallId;
-use crate::fairness::{Share, SharedLimit};
+use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
+use crate::limits::LEASE_MS;
 use crate::partition::Partitions;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, RequestResult};
 use crate::share::{
-    Availability, Content, LEASE_MS, Leased, Recipient, ShareAction, ShareFetch, ShareFetched,
-    ShareStatus, WorkerId,
+    Availability, Content, Leased, Recipient, ShareAction, ShareFetch, ShareFetched, ShareStatus,
+    WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -245,7 +246,7 @@ impl Logs {
                 _ => pass.is_final = true,
             }
             pass.logs.push(ShareFetched { log, result });
-            if remaining.is_some_and(|it| it.messages_max == 0) {
+            if remaining.is_some_and(|remaining| remaining.messages_max == 0) {
                 break;
             }
         }
@@ -327,7 +328,7 @@ impl Shares {
         let pass = self
             .fetches
             .request(id)
-            .map(|it| self.logs.collect(id, it, partitions, cx.env));
+            .map(|request| self.logs.collect(id, request, partitions, cx.env));
         pass.is_none_or(|pass| self.finish_pass(id, pass, cx))
     }
 
@@ -516,11 +517,11 @@ impl Shares {
         let logs = &self.logs.loaded;
         let waiting = logs
             .iter()
-            .filter(|it| it.1.content() == Content::AwaitingMemory);
+            .filter(|log| log.1.content() == Content::AwaitingMemory);
         self.content
-            .rotate(logs.len(), waiting.map(|it| *it.0), |id| {
+            .rotate(logs.len(), waiting.map(|log| *log.0), |id| {
                 logs.get(&id)
-                    .is_some_and(|it| it.content() == Content::Loading)
+                    .is_some_and(|log| log.content() == Content::Loading)
             });
         self.logs.changed.extend(logs.keys());
     }
@@ -545,9 +546,9 @@ impl Shares {
             && !env.is_stopping
             && let Some(replica) = partitions
                 .get(id)
-                .filter(|it| it.is_ready_leader() && !it.store.has_failed())
+                .filter(|replica| replica.is_ready_leader() && !replica.store.has_failed())
         {
-            let tenant = Share::of_topic(&env.image, id.topic).tenant;
+            let tenant = env.image.share_of_topic(id.topic).tenant;
             self.logs
                 .loaded
                 .entry(id)

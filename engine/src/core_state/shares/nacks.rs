@@ -9,7 +9,7 @@ use core::ops::Range;
 
 use crate::context::Environment;
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::RequestId;
 use crate::share::{Outcome, Settled, ShareAction, SharePartition};

@@ -7,7 +7,6 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::{String, ToString};
-
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,9 +21,8 @@ use crate::disk::DiskLevel;
 use crate::effect::{Effect, Report};
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
-
+use crate::mutations::{Rule, holds};
 use crate::partition::Replica;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Request, RequestId, RequestResult, Response};
 use crate::share::{
@@ -235,7 +233,7 @@ impl RetryLog {
             Ok(()) => {}
         }
         let failed = Nacks::failed_offsets(&action);
-        let response = self.run(cx.env, |it, cx| it.handle(action, cx));
+        let response = self.run(cx.env, |partition, cx| partition.handle(action, cx));
         let response = response.unwrap_or(Err(Rejection::UnknownTopicOrPartition));
         if let Ok(ShareResponse::Settled(results)) = &response {
             for result in results {
@@ -247,7 +245,10 @@ impl RetryLog {
             }
         }
         if !holds(Rule::CommittedSettlement) {
-            return cx.reply(id, response.map(|it| Response::Share(Box::new(it))));
+            return cx.reply(
+                id,
+                response.map(|response| Response::Share(Box::new(response))),
+            );
         }
         match (response, failed) {
             (Ok(ShareResponse::Settled(results)), Some(failed)) => {
@@ -281,7 +282,9 @@ impl RetryLog {
 
     pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &mut Context) {
         let Phase::Reading(from) = self.phase else {
-            self.run(cx.env, |it, cx| it.on_response(token, result, cx));
+            self.run(cx.env, |partition, cx| {
+                partition.on_response(token, result, cx)
+            });
             return;
         };
         self.phase = match fetched_batches(result).map(|chunks| self.replay(chunks, from, cx.env)) {
@@ -299,7 +302,8 @@ impl RetryLog {
     ) -> Result<Offset, String> {
         for batch in chunks.into_iter().flat_map(corelog_batch::batches) {
             let (header, bytes) = batch.map_err(|error| error.to_string())?;
-            self.run(env, |it, cx| it.replay(&bytes, cx)).transpose()?;
+            self.run(env, |partition, cx| partition.replay(&bytes, cx))
+                .transpose()?;
             next = Offset::from_wire(header.next_offset())
                 .ok_or("a batch in the retry log has a negative offset")?;
         }
@@ -335,7 +339,7 @@ impl RetryLog {
                     cx,
                 );
             }
-            self.phase = match self.run(cx.env, |it, cx| it.activate(log, cx)) {
+            self.phase = match self.run(cx.env, |partition, cx| partition.activate(log, cx)) {
                 Some(Err(reason)) => self.invalid(reason, cx),
                 _ => Phase::Active,
             };
@@ -410,7 +414,7 @@ impl RetryLog {
     /// # Errors
     /// The error for the pending requests, if the log must be loaded again.
     pub fn maintain(&mut self, cx: &mut Context) -> Result<(), Rejection> {
-        while let Some((_, id, _)) = self.deferred.pop_front_if(|it| it.0 <= cx.now) {
+        while let Some((_, id, _)) = self.deferred.pop_front_if(|deferred| deferred.0 <= cx.now) {
             cx.reply(id, Err(Rejection::CoordinatorLoading));
         }
         match self.phase {

@@ -8,10 +8,9 @@ use super::cluster::{Cluster, log_of, orders, publish};
 use super::harness::ORDERS;
 use crate::effect::{Event, Report};
 use crate::ids::{LeaderEpoch, LogId, Offset};
-use crate::log::tests::rng::Rng;
-use crate::partition::protocol::{
-    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
-};
+use crate::log::{EpochStart, Preceding};
+use crate::partition::protocol::{Acknowledge, Append, Diverge, PeerBody, PeerMessage, Reset};
+use crate::tests::rng::Rng;
 use crate::time::Monotonic;
 
 /// A follower with three durable records of epoch 0 that only receives messages from the test.
@@ -273,9 +272,10 @@ fn commits_after_ack(from: LogId, ack: &Acknowledge) -> bool {
         .for_each(|broker| cluster.stall(broker, true));
     let id = cluster.send(leader, publish(orders(), 1));
     cluster.run();
-    let from = match from == LogId::ZERO {
-        true => log_of(ORDERS, leader % 3 + 1),
-        false => from,
+    let from = if from == LogId::ZERO {
+        log_of(ORDERS, leader % 3 + 1)
+    } else {
+        from
     };
     let message = PeerMessage {
         partition: orders(),

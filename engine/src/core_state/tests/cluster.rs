@@ -15,8 +15,6 @@ use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::OperationId;
 use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, TopicId};
-use crate::log::tests::disk::Disk;
-use crate::log::tests::rng::Rng;
 use crate::metadata::{
     ElectionStarted, Image, LeaderAssigned, Leadership, MetadataRecord, OFFSETS_TOPIC,
     PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings, VoterSet,
@@ -26,6 +24,8 @@ use crate::partition::Replica;
 use crate::partition::protocol::{PeerMessage, Promised, ReplicaReport};
 use crate::request::{RequestId, RequestResult};
 use crate::tenant::DEFAULT_TENANT;
+use crate::tests::disk::Disk;
+use crate::tests::rng::Rng;
 use crate::time::{Monotonic, Now, Wall};
 
 pub use clients::{fetch, publish, publish_as};
@@ -226,9 +226,10 @@ impl Cluster {
         let others: Vec<u32> = self.nodes.keys().copied().collect();
         for other in others {
             for link in [(broker, other), (other, broker)] {
-                match is_isolated {
-                    true => self.blocked_links.insert(link),
-                    false => self.blocked_links.remove(&link),
+                if is_isolated {
+                    self.blocked_links.insert(link)
+                } else {
+                    self.blocked_links.remove(&link)
                 };
             }
         }
@@ -273,18 +274,10 @@ impl Cluster {
         for effect in effects {
             let node = self.nodes.get_mut(&broker).unwrap();
             match effect {
-                Effect::Disk {
-                    operation,
-                    ref request,
-                    ..
-                } => {
-                    let owner = request.partition();
-                    node.operations.insert(operation, owner);
-                    let mut disk_effects = std::vec![effect];
-                    node.disks
-                        .entry(owner)
-                        .or_default()
-                        .submit(&mut disk_effects);
+                Effect::Disk(issued) => {
+                    let owner = issued.request.partition();
+                    node.operations.insert(issued.operation, owner);
+                    node.disks.entry(owner).or_default().submit(issued);
                 }
                 Effect::Reply { id, response } => {
                     assert!(node.responses.insert(id, response).is_none());
@@ -381,7 +374,7 @@ impl Cluster {
 
     fn add_replacement(&mut self, id: PartitionId, lost: LogId) {
         let partition = self.image.partition(id).unwrap();
-        let Some(broker) = partition.replica_of(lost).map(|it| it.broker) else {
+        let Some(broker) = partition.replica_of(lost).map(|replica| replica.broker) else {
             return;
         };
         if partition.replica_on(broker).is_none() {

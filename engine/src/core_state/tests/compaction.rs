@@ -37,7 +37,11 @@ fn cluster(configure: impl Fn(&mut CoreSettings)) -> Cluster {
 }
 
 pub(super) fn set(cluster: &mut Cluster, values: &[(&str, &str)]) {
-    let values = Vec::from_iter(values.iter().map(|it| (it.0.into(), Some(it.1.into()))));
+    let values = Vec::from_iter(
+        values
+            .iter()
+            .map(|setting| (setting.0.into(), Some(setting.1.into()))),
+    );
     let topic = cluster.image.topic(ORDERS).unwrap();
     let (expected, settings) = (topic.tag(), topic.settings.with_configs(&values).unwrap().0);
     cluster.commit(MetadataRecord::TopicChanged {
@@ -59,7 +63,12 @@ fn put_with(
     for (key, value) in records {
         let value = (*value != 0).then_some([*value; 300]);
         builder
-            .append(1_000, Some(&[*key]), value.as_ref().map(|it| &it[..]), &[])
+            .append(
+                1_000,
+                Some(&[*key]),
+                value.as_ref().map(|value| &value[..]),
+                &[],
+            )
             .unwrap();
     }
     publish(cluster, builder)
@@ -97,7 +106,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
 
 fn segments(cluster: &mut Cluster, broker: u32) -> BTreeMap<LogFile, Bytes> {
     let files = cluster.disk(broker, orders()).files.iter().flatten();
-    let segments = files.filter(|it| matches!(it.0, LogFile::Segment(_)));
+    let segments = files.filter(|file| matches!(file.0, LogFile::Segment(_)));
     segments
         .map(|(name, file)| (*name, file.bytes.clone().into()))
         .collect()
@@ -106,12 +115,13 @@ fn segments(cluster: &mut Cluster, broker: u32) -> BTreeMap<LogFile, Bytes> {
 /// The batches on a broker's disk, which must be valid and contiguous.
 pub(super) fn batches(cluster: &mut Cluster, broker: u32) -> Vec<(BatchHeader, Bytes)> {
     let segments = segments(cluster, broker).into_values();
-    let batches =
-        Vec::from_iter(segments.flat_map(|it| corelog_batch::batches(it).map_while(Result::ok)));
+    let batches = Vec::from_iter(
+        segments.flat_map(|segment| corelog_batch::batches(segment).map_while(Result::ok)),
+    );
     assert!(
         batches
             .iter()
-            .all(|it| corelog_batch::verify_stored_batch(&it.1).is_ok())
+            .all(|batch| corelog_batch::verify_stored_batch(&batch.1).is_ok())
     );
     assert!(batches.is_sorted_by(|a, b| a.0.next_offset() == b.0.base_offset));
     assert_eq!(
@@ -128,11 +138,11 @@ fn records(cluster: &mut Cluster, broker: u32) -> Vec<(i64, u8, u8)> {
         let records =
             corelog_batch::records(&header, corelog_batch::decompress(&batch, 1 << 20).unwrap());
         let records = records.map(Result::unwrap);
-        records.map(move |it| {
+        records.map(move |record| {
             (
-                it.offset(&header),
-                it.key.unwrap()[0],
-                it.value.map_or(0, |it| it[0]),
+                record.offset(&header),
+                record.key.unwrap()[0],
+                record.value.map_or(0, |value| value[0]),
             )
         })
     });
@@ -154,7 +164,7 @@ fn latest_records_keep_their_offsets_and_codec_with_any_map_size() {
         .into_iter()
         .zip([48, 1 << 20].into_iter().cycle())
     {
-        let mut cluster = cluster(|it| it.compaction.map_bytes = map_bytes);
+        let mut cluster = cluster(|settings| settings.compaction.map_bytes = map_bytes);
         let options = BatchOptions {
             codec,
             ..BatchOptions::default()
@@ -242,7 +252,11 @@ fn replica_that_copies_a_compacted_log_knows_its_producers() {
     cluster.start(3);
     settle(&mut cluster);
     assert_records(&mut cluster, &[(8, 1, 2)]);
-    let producers = Vec::from_iter(batches(&mut cluster, 3).iter().map(|it| it.0.base_sequence));
+    let producers = Vec::from_iter(
+        batches(&mut cluster, 3)
+            .iter()
+            .map(|batch| batch.0.base_sequence),
+    );
     assert_eq!(producers, [-1, 3, 4, 5, 6, 7, -1]);
     let last = cluster
         .replica(3, orders())
@@ -251,16 +265,16 @@ fn replica_that_copies_a_compacted_log_knows_its_producers() {
         .next()
         .unwrap()
         .last_sequence;
-    assert_eq!(last.map(|it| it.get()), Some(7));
+    assert_eq!(last.map(|sequence| sequence.get()), Some(7));
 }
 
 #[test]
 fn corrupt_segment_is_rewritten_even_after_the_policy_is_removed() {
     for position in [3, 30, 100, 700] {
-        let mut cluster = cluster(|it| it.tail_cache_bytes = 0);
+        let mut cluster = cluster(|settings| settings.tail_cache_bytes = 0);
         [[(1, 1), (2, 1)], [(1, 2), (3, 1)], [(1, 3), (4, 1)]]
             .iter()
-            .for_each(|it| put(&mut cluster, it));
+            .for_each(|records| put(&mut cluster, records));
         settle(&mut cluster);
         set(&mut cluster, &[("cleanup.policy", "delete")]);
         let original = segments(&mut cluster, 1);
@@ -277,7 +291,7 @@ fn corrupt_segment_is_rewritten_even_after_the_policy_is_removed() {
 
 #[test]
 fn repair_waits_for_a_peer_that_has_compacted_as_far() {
-    let mut cluster = cluster(|it| it.tail_cache_bytes = 0);
+    let mut cluster = cluster(|settings| settings.tail_cache_bytes = 0);
     (1..4).for_each(|value| put(&mut cluster, &[(1, value)]));
     cluster.advance_ms(2_500);
     for broker in [2, 3] {
@@ -304,7 +318,7 @@ fn repair_waits_for_a_peer_that_has_compacted_as_far() {
 
 #[test]
 fn uncompacted_log_is_repaired_from_a_compacted_peer() {
-    let mut cluster = cluster(|it| it.tail_cache_bytes = 0);
+    let mut cluster = cluster(|settings| settings.tail_cache_bytes = 0);
     set(&mut cluster, &[("cleanup.policy", "delete")]);
     (1..4).for_each(|value| put(&mut cluster, &[(1, value)]));
     settle(&mut cluster);
@@ -342,8 +356,9 @@ fn records_are_deleted_only_with_the_delete_policy() {
 
 #[test]
 fn surviving_batch_of_an_expired_producer_loses_its_sequence() {
-    let mut cluster =
-        cluster(|it| (it.producer_expiry_ms, it.producers.horizon_ms) = (1_000, 1_000));
+    let mut cluster = cluster(|settings| {
+        (settings.producer_expiry_ms, settings.producers.horizon_ms) = (1_000, 1_000)
+    });
     let options = BatchOptions {
         producer_id: 7,
         producer_epoch: 0,
@@ -361,7 +376,7 @@ fn surviving_batch_of_an_expired_producer_loses_its_sequence() {
 
 #[test]
 fn interrupted_pass_is_completed_by_all_replicas_without_the_policy() {
-    let mut cluster = cluster(|it| it.compaction.bytes_per_s = 1_000);
+    let mut cluster = cluster(|settings| settings.compaction.bytes_per_s = 1_000);
     (1..4).for_each(|value| put(&mut cluster, &[(1, value)]));
     while cluster.core(1).counters().compaction.bytes_read == 0 {
         cluster.advance_ms(5);
@@ -377,7 +392,7 @@ fn interrupted_pass_is_completed_by_all_replicas_without_the_policy() {
 
 #[test]
 fn pass_is_charged_for_large_records_and_resumes_after_its_turn() {
-    let mut cluster = cluster(|it| it.compaction.bytes_per_s = 8 << 20);
+    let mut cluster = cluster(|settings| settings.compaction.bytes_per_s = 8 << 20);
     let options = BatchOptions {
         codec: Codec::Zstd,
         batch_bytes_max: 8 << 20,

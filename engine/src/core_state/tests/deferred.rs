@@ -47,7 +47,9 @@ fn cluster_with(partitions: usize, background_starts_max: usize) -> Cluster {
 
 fn initialized_logs(cluster: &Cluster, broker: u32) -> usize {
     let replicas = cluster.core(broker).replicas();
-    replicas.filter(|it| it.log().is_initialized()).count()
+    replicas
+        .filter(|replica| replica.log().is_initialized())
+        .count()
 }
 
 fn confirm_metadata(cluster: &mut Cluster) {

@@ -15,7 +15,6 @@ use crate::effect::{CallId, Effect, Effects, Event, Report};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
-use crate::log::tests::disk::Disk;
 use crate::metadata::{
     Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment,
     TopicCreated, TopicSettings,
@@ -27,6 +26,7 @@ use crate::request::{
 };
 use crate::store::{StoreError, StoreRequest, StoreResponse, StoreResult};
 use crate::tenant::DEFAULT_TENANT;
+use crate::tests::disk::Disk;
 use crate::time::{Monotonic, Now, Wall};
 
 const BROKER: BrokerId = BrokerId(1);
@@ -207,18 +207,10 @@ impl Broker {
     fn apply_effects(&mut self, effects: Effects) {
         for effect in effects {
             match effect {
-                Effect::Disk {
-                    operation,
-                    ref request,
-                    ..
-                } => {
-                    let owner = request.partition();
-                    self.operations.insert(operation, owner);
-                    let mut disk_effects = std::vec![effect];
-                    self.disks
-                        .entry(owner)
-                        .or_default()
-                        .submit(&mut disk_effects);
+                Effect::Disk(issued) => {
+                    let owner = issued.request.partition();
+                    self.operations.insert(issued.operation, owner);
+                    self.disks.entry(owner).or_default().submit(issued);
                 }
                 Effect::Reply {
                     id,
@@ -271,7 +263,8 @@ impl Broker {
         match &request {
             StoreRequest::Get { path, range } => {
                 let object = get(path)?;
-                let [start, end] = [range.start, range.end].map(|it| object.len().min(it as usize));
+                let [start, end] =
+                    [range.start, range.end].map(|position| object.len().min(position as usize));
                 return Ok(StoreResponse::Data(object[start..end].to_vec().into()));
             }
             StoreRequest::Head { path } => return Ok(StoreResponse::Size(get(path)?.len() as u64)),
@@ -280,14 +273,15 @@ impl Broker {
                 after,
                 limit,
             } => {
-                let is_listed = |it: &&String| it.starts_with(prefix) && Some(*it) > after.as_ref();
+                let is_listed =
+                    |path: &&String| path.starts_with(prefix) && Some(*path) > after.as_ref();
                 let paths = self.objects.keys().filter(is_listed).take(*limit);
                 return Ok(StoreResponse::Listed(paths.cloned().collect()));
             }
             StoreRequest::Put { path, parts } => {
                 _ = self.objects.insert(path.clone(), parts.concat())
             }
-            StoreRequest::Delete { paths } => self.objects.retain(|it, _| !paths.contains(it)),
+            StoreRequest::Delete { paths } => self.objects.retain(|path, _| !paths.contains(path)),
         }
         Ok(StoreResponse::Done)
     }
@@ -300,7 +294,11 @@ impl Broker {
     /// Changes settings of a topic.
     pub fn configure(&mut self, topic: TopicId, values: &[(&str, &str)]) {
         self.raise_feature_level();
-        let values = Vec::from_iter(values.iter().map(|it| (it.0.into(), Some(it.1.into()))));
+        let values = Vec::from_iter(
+            values
+                .iter()
+                .map(|setting| (setting.0.into(), Some(setting.1.into()))),
+        );
         let current = self.image.topic(topic).unwrap();
         self.commit(MetadataRecord::TopicChanged {
             topic,
@@ -313,24 +311,30 @@ impl Broker {
     /// Creates the catalog of large payloads.
     pub fn create_catalog(&mut self) {
         self.raise_feature_level();
-        let ids = &mut crate::metadata::tests::sequential_ids();
+        let ids = &mut crate::tests::metadata::sequential_ids();
         let records =
             crate::controller::ensure_objects_topic(&self.image, &Default::default(), ids);
-        records.unwrap().into_iter().for_each(|it| self.commit(it));
+        records
+            .unwrap()
+            .into_iter()
+            .for_each(|record| self.commit(record));
         self.run();
     }
 
     /// Creates the topic of the transaction coordinators.
     pub fn create_coordinators(&mut self) {
         self.raise_feature_level();
-        let ids = &mut crate::metadata::tests::sequential_ids();
+        let ids = &mut crate::tests::metadata::sequential_ids();
         // The catalog takes the first ids.
         let records = crate::controller::ensure_transactions_topic(
             &self.image,
             &Default::default(),
-            &mut || ids().map(|it| !it),
+            &mut || ids().map(|byte| !byte),
         );
-        records.unwrap().into_iter().for_each(|it| self.commit(it));
+        records
+            .unwrap()
+            .into_iter()
+            .for_each(|record| self.commit(record));
         self.run();
     }
 
@@ -397,7 +401,11 @@ impl Broker {
     pub fn run_once(&mut self) -> bool {
         let mut disks = self.disks.iter_mut();
         let Some((owner, disk)) = disks.find(|(_, disk)| !disk.pending.is_empty()) else {
-            return self.events.pop_front().map(|it| self.step(it)).is_some();
+            return self
+                .events
+                .pop_front()
+                .map(|event| self.step(event))
+                .is_some();
         };
         let owner = *owner;
         let (operation, result) = disk.complete(0);

@@ -43,7 +43,9 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
         let Ok(Response::Fetched(parts)) = cluster.call(1, Request::Fetch(fetch)) else {
             panic!("the fetch failed")
         };
-        let batches = parts.into_iter().flat_map(|it| it.result.unwrap().batches);
+        let batches = parts
+            .into_iter()
+            .flat_map(|part| part.result.unwrap().batches);
         assert_eq!(batches.count(), expected, "limit {bytes_max}");
     }
 }

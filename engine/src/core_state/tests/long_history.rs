@@ -37,8 +37,9 @@ fn add_learner(cluster: &mut Cluster, broker: u32) {
 
 /// The leader epoch of each offset from `start`, according to the batches on a broker's disk.
 fn epochs(cluster: &mut Cluster, broker: u32, start: i64) -> Vec<(i64, i32)> {
-    let offsets = |(it, _): (BatchHeader, _)| {
-        (it.base_offset.max(start)..it.next_offset()).map(move |offset| (offset, it.leader_epoch))
+    let offsets = |(header, _): (BatchHeader, _)| {
+        (header.base_offset.max(start)..header.next_offset())
+            .map(move |offset| (offset, header.leader_epoch))
     };
     Vec::from_iter(batches(cluster, broker).into_iter().flat_map(offsets))
 }
@@ -47,9 +48,9 @@ fn epochs(cluster: &mut Cluster, broker: u32, start: i64) -> Vec<(i64, i32)> {
 fn assert_catches_up(cluster: &mut Cluster, broker: u32) {
     cluster.isolate(broker, false);
     cluster.advance_ms(3_000);
-    let is_failure = |it: &&(u32, Report)| {
+    let is_failure = |report: &&(u32, Report)| {
         matches!(
-            it.1,
+            report.1,
             Report::LogStopped(..) | Report::PeerMessageRejected(..)
         )
     };
@@ -98,7 +99,7 @@ fn consumer_resumes_while_a_new_log_start_is_not_durable() {
 /// The cases share one cluster, because filling the history takes most of the time.
 #[test]
 fn replicas_copy_records_of_evicted_epochs() {
-    let mut cluster = Cluster::empty(8, |it| it.tail_cache_bytes = 0);
+    let mut cluster = Cluster::empty(8, |settings| settings.tail_cache_bytes = 0);
     cluster.commit(MetadataRecord::FeatureLevel {
         level: FeatureRange::SUPPORTED.max,
     });

@@ -7,8 +7,9 @@ use super::harness::{Broker, ORDERS, partition};
 use crate::disk::LogFile;
 use crate::ids::Offset;
 use crate::limits::CONCURRENT_LOOKUPS_MAX;
+use crate::metadata::OffsetQuery;
 use crate::rejection::Rejection;
-use crate::request::{FindOffset, OffsetQuery, Request, RequestId, Response};
+use crate::request::{FindOffset, Request, RequestId, Response};
 
 fn send_lookup(broker: &mut Broker) -> RequestId {
     broker.send(Request::FindOffset(FindOffset {

@@ -28,7 +28,9 @@ fn publish_with_acks_1(sequence: i32) -> Request {
 fn publish_waits_for_the_larger_of_quorum_and_setting() {
     for (setting, stalled) in [("1", &[2, 3][..]), ("3", &[3]), ("3", &[1]), ("9", &[2])] {
         let mut cluster = cluster_requiring(setting);
-        stalled.iter().for_each(|it| cluster.stall(*it, true));
+        stalled
+            .iter()
+            .for_each(|broker| cluster.stall(*broker, true));
         let original_and_retry = [(); 2].map(|()| {
             let id = cluster.send_publish(1, orders(), 1);
             cluster.advance_ms(100);

@@ -46,7 +46,7 @@ fn append(cluster: &mut Cluster, source: TopicId, batches: &[Vec<u8>]) -> Result
     };
     let validated = BatchValidator::new(batches.concat().into(), rules).step(usize::MAX);
     let (Progress::Done(batches), Request::Publish(mut publish)) = (
-        validated.map_err(|it| it.rejection)?,
+        validated.map_err(|error| error.rejection)?,
         cluster::publish(orders(), 0),
     ) else {
         panic!("the validation is incomplete");

@@ -17,9 +17,12 @@ const TTL_MS: u64 = 3_000;
 const GRACE_MS: u64 = 4_000;
 
 fn broker() -> Broker {
-    let mut broker = Broker::with(|it| {
-        (it.store.url_ttl_ms, it.store.grace_ms) = (TTL_MS, GRACE_MS);
-        (it.store.sweep_interval_ms, it.store.compaction_entries) = (5_000, 2);
+    let mut broker = Broker::with(|settings| {
+        (settings.store.url_ttl_ms, settings.store.grace_ms) = (TTL_MS, GRACE_MS);
+        (
+            settings.store.sweep_interval_ms,
+            settings.store.compaction_entries,
+        ) = (5_000, 2);
     });
     broker.create_catalog();
     broker
@@ -74,7 +77,7 @@ fn publish(broker: &mut Broker, to: PartitionId, upload: &PayloadRef) -> Result<
     let batches = validate(Codec::Zstd, headers::UPLOAD_ID, &upload.upload_id())?;
     broker
         .publish_batches(to, batches)
-        .map(|it| it.first_offset.0)
+        .map(|published| published.first_offset.0)
 }
 
 #[test]
@@ -121,10 +124,10 @@ fn only_a_stored_upload_of_the_topic_is_published() {
     let other_topic = publish(&mut broker, partition(BILLS, 0), &upload);
     assert_eq!(other_topic, Err(Rejection::UnknownUpload));
     for change in [
-        |it: &mut PayloadRef| it.size = 4,
-        |it: &mut PayloadRef| it.sha256[0] = 0,
-        |it: &mut PayloadRef| it.encryption.clear(),
-        |it: &mut PayloadRef| it.id.0[15] ^= 1,
+        |reference: &mut PayloadRef| reference.size = 4,
+        |reference: &mut PayloadRef| reference.sha256[0] = 0,
+        |reference: &mut PayloadRef| reference.encryption.clear(),
+        |reference: &mut PayloadRef| reference.id.0[15] ^= 1,
     ] {
         let mut forged = upload.clone();
         change(&mut forged);
@@ -155,7 +158,7 @@ fn payload_lives_until_a_grace_period_after_its_last_reference() {
     let path = put(&mut broker, &upload);
     let logs = [LOG, partition(ORDERS, 1)];
     logs.iter()
-        .for_each(|it| _ = publish(&mut broker, *it, &upload).unwrap());
+        .for_each(|log| _ = publish(&mut broker, *log, &upload).unwrap());
     for log in logs {
         broker.advance_ms(4 * GRACE_MS);
         broker.restart(|_| {});
@@ -244,9 +247,9 @@ fn payloads_stay_readable_after_a_loss_of_the_catalog() {
     let files = broker.disks[&catalog].files.clone();
     let path = put(&mut broker, &upload);
     publish(&mut broker, LOG, &upload).unwrap();
-    broker.restart(|it| {
-        it.disks.get_mut(&catalog).unwrap().files = files;
-        it.accept_loss(catalog);
+    broker.restart(|broker| {
+        broker.disks.get_mut(&catalog).unwrap().files = files;
+        broker.accept_loss(catalog);
     });
     broker.advance_ms(5 * GRACE_MS);
     assert!(broker.objects.contains_key(&path));
@@ -268,7 +271,7 @@ fn payload_is_deleted_after_compaction_has_removed_its_last_reference() {
     ];
     broker.configure(ORDERS, &eager);
     let uploads = [8, 16, 24].map(|nonce| open(&mut broker, nonce));
-    let paths = uploads.each_ref().map(|it| put(&mut broker, it));
+    let paths = uploads.each_ref().map(|upload| put(&mut broker, upload));
     // All records have the same key. The first upload is published again after the second.
     for index in [0, 1, 2, 0] {
         let log = if index == 2 {
@@ -278,7 +281,11 @@ fn payload_is_deleted_after_compaction_has_removed_its_last_reference() {
         };
         publish(&mut broker, log, &uploads[index]).unwrap();
     }
-    let stored = |broker: &Broker| paths.each_ref().map(|it| broker.objects.contains_key(it));
+    let stored = |broker: &Broker| {
+        paths
+            .each_ref()
+            .map(|path| broker.objects.contains_key(path))
+    };
     broker.advance_ms(GRACE_MS);
     assert_eq!(stored(&broker), [true; 3]);
     broker.restart(|_| {});

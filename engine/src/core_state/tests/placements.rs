@@ -5,7 +5,7 @@ use corelog_batch::KeyHash;
 use super::harness::{Broker, ORDERS, partition, producer_batch, publish_request};
 use crate::batch_validation::{BatchValidator, Progress, PublishRules};
 use crate::effect::Report;
-use crate::metadata::placement::{KeyHashes, PartitionerConflict};
+use crate::partitioner::{KeyHashes, PartitionerConflict};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
 

@@ -10,12 +10,12 @@ use super::cluster::{Cluster, orders};
 use super::harness::ORDERS;
 use crate::batch_validation::VerifiedBatches;
 use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
-use crate::log::tests::rng::Rng;
 use crate::metadata::slots::{KeyCheck, SlotsMoved};
 use crate::metadata::{FeatureRange, MetadataRecord, PartitionAssignment, ReplicaAssignment};
 use crate::partition::Role;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
+use crate::tests::rng::Rng;
 use crate::time::Monotonic;
 
 fn publish(batches: VerifiedBatches) -> Request {
@@ -201,12 +201,14 @@ impl Simulation {
             && partition
                 .replicas
                 .iter()
-                .all(|it| it.votes.any() && !it.marked_lost);
+                .all(|replica| replica.votes.any() && !replica.marked_lost);
         // The previous loss may not have been detected yet.
         let is_replaced = self
             .lost
             .is_none_or(|log| partition.replica_of(log).is_none());
-        let log_id = partition.replica_on(BrokerId(broker)).map(|it| it.log_id);
+        let log_id = partition
+            .replica_on(BrokerId(broker))
+            .map(|replica| replica.log_id);
         if is_fully_replicated && is_replaced && self.cluster.is_up(broker) {
             self.lost = log_id;
             self.cluster.kill(broker);
@@ -434,7 +436,7 @@ fn moved_keys_stay_below_the_cutover_offset_despite_random_faults() {
 #[test]
 #[ignore = "disables rules for the whole process, so it must run alone"]
 fn each_broken_rule_is_detected() {
-    use crate::partition::protocol::mutations::{Rule, break_rule};
+    use crate::mutations::{Rule, break_rule};
     let seeds = env_number("SEEDS").unwrap_or(300);
     let mut missed = Vec::new();
     let first = env_number("SEED").unwrap_or(0);

@@ -68,7 +68,7 @@ fn corruption_below_the_log_start_does_not_block_later_batches() {
         cluster.advance_ms(1_000);
         let original = segment_of(&mut cluster, 1);
         let sizes = corelog_batch::batches(original.clone().into()).map_while(Result::ok);
-        let sizes = std::vec::Vec::from_iter(sizes.map(|it| it.1.len()));
+        let sizes = std::vec::Vec::from_iter(sizes.map(|batch| batch.1.len()));
         let position = |half: usize| sizes[..half / 2].iter().sum::<usize>() + half % 2 * 40;
         let range = position(halves.start)..position(halves.end);
         cluster.disk(1, orders()).file_mut(SEGMENT).bytes[range].fill(0);

@@ -4,8 +4,9 @@ use super::cluster::{Cluster, log_of, orders};
 use super::harness::ORDERS;
 use crate::effect::Event;
 use crate::ids::{LeaderEpoch, Offset};
+use crate::log::Preceding;
 use crate::metadata::{LossAccepted, MetadataRecord};
-use crate::partition::protocol::{PeerBody, PeerMessage, Preceding, Reset};
+use crate::partition::protocol::{PeerBody, PeerMessage, Reset};
 use crate::request::Request;
 
 fn send_to_third(cluster: &mut Cluster, from: u32, body: PeerBody) {
@@ -33,7 +34,9 @@ fn fill_log(cluster: &mut Cluster, leader: u32, start: u64, end: u64) {
 /// Broker 3 is isolated with the committed offsets `start..10`. After an unsafe recovery, broker 2
 /// leads with the offsets `0..2`.
 fn unsafely_recovered_cluster(start: u64) -> Cluster {
-    let mut cluster = Cluster::with(3, &[(ORDERS, "orders")], |it| it.tail_cache_bytes = 0);
+    let mut cluster = Cluster::with(3, &[(ORDERS, "orders")], |settings| {
+        settings.tail_cache_bytes = 0
+    });
     fill_log(&mut cluster, 1, 0, 2);
     cluster.isolate(2, true);
     fill_log(&mut cluster, 1, start, 10);

@@ -10,9 +10,9 @@ use crate::batch_validation::VerifiedBatches;
 use crate::disk::DiskLevel;
 use crate::effect::Event;
 use crate::ids::{Offset, PartitionId};
-use crate::metadata::RemoteLog;
+use crate::metadata::{OffsetQuery, RemoteLog};
 use crate::rejection::Rejection;
-use crate::request::{Fetch, FetchPartition, FindOffset, OffsetQuery, Request, Response};
+use crate::request::{Fetch, FetchPartition, FindOffset, Request, Response};
 use crate::tier::TopicState;
 use crate::tier::format::{SegmentIndex, decode, deletion_marker};
 
@@ -21,9 +21,9 @@ const LOG: PartitionId = partition(ORDERS, 0);
 const VALUE_BYTES: usize = 6_000;
 
 fn tiered() -> Broker {
-    let mut broker = Broker::with(|it| {
-        (it.store.block_bytes, it.store.part_bytes) = (1, 30_000);
-        (it.store.page_segments, it.store.grace_ms) = (3, 4_000);
+    let mut broker = Broker::with(|settings| {
+        (settings.store.block_bytes, settings.store.part_bytes) = (1, 30_000);
+        (settings.store.page_segments, settings.store.grace_ms) = (3, 4_000);
     });
     broker.configure(
         ORDERS,
@@ -47,7 +47,7 @@ fn timestamp_ms(offset: u64) -> i64 {
 fn append(broker: &mut Broker, batches: u64) {
     for _ in 0..batches {
         let first = broker.core.describe(LOG).unwrap().log_end_offset.0;
-        let timestamps = [0, 1, 2].map(|it| timestamp_ms(first + it));
+        let timestamps = [0, 1, 2].map(|delta| timestamp_ms(first + delta));
         broker.append(LOG, &timestamps, VALUE_BYTES).unwrap();
     }
 }
@@ -93,11 +93,14 @@ fn find(broker: &mut Broker, query: OffsetQuery) -> Option<u64> {
 
 fn delete_before(broker: &mut Broker, offset: u64) {
     let response = broker.call(Request::DeleteRecords(LOG, Some(Offset(offset))));
-    assert!(matches!(response, Ok(Response::RecordsDeleted(it)) if it.0 == offset));
+    assert!(matches!(response, Ok(Response::RecordsDeleted(start)) if start.0 == offset));
 }
 
 fn paths(broker: &Broker, extension: &str) -> Vec<String> {
-    let paths = broker.objects.keys().filter(|it| it.ends_with(extension));
+    let paths = broker
+        .objects
+        .keys()
+        .filter(|path| path.ends_with(extension));
     paths.cloned().collect()
 }
 
@@ -225,11 +228,13 @@ fn lookups_across_both_tiers_equal_a_linear_scan() {
         assert_eq!(find(&mut broker, OffsetQuery::EarliestLocal), Some(99));
         assert_eq!(replay(&mut broker, start), bases(start / 3 * 3..102));
         for time_ms in (0..1_100).step_by(7).chain([5_000, 5_001]) {
-            let expected = (start..102).find(|it| timestamp_ms(*it) >= time_ms as i64);
+            let expected = (start..102).find(|offset| timestamp_ms(*offset) >= time_ms as i64);
             let found = find(&mut broker, OffsetQuery::AtOrAfterMs(time_ms));
             assert_eq!(found, expected, "start {start}, time {time_ms}");
         }
-        let largest = (start..102).rev().max_by_key(|it| timestamp_ms(*it));
+        let largest = (start..102)
+            .rev()
+            .max_by_key(|offset| timestamp_ms(*offset));
         assert_eq!(find(&mut broker, OffsetQuery::MaxTimestamp), largest);
         broker.advance_ms(3_000);
     }
@@ -387,10 +392,14 @@ fn upload_without_a_commit_is_repeated_and_swept_on_an_idle_partition() {
     broker.advance_ms(4_000);
     let orphans = paths(&broker, "");
     assert!(!orphans.is_empty() && local_start(&broker) == 0);
-    broker.restart(|it| it.drops_proposals = false);
+    broker.restart(|broker| broker.drops_proposals = false);
     broker.advance_ms(8_000);
     assert_eq!(local_start(&broker), 9);
-    assert!(orphans.iter().all(|it| !broker.objects.contains_key(it)));
+    assert!(
+        orphans
+            .iter()
+            .all(|path| !broker.objects.contains_key(path))
+    );
     assert_eq!(replay(&mut broker, 0), bases(0..12));
 }
 
@@ -400,9 +409,10 @@ fn disabling_or_deleting_removes_the_remote_tier() {
         let mut broker = tiered();
         append(&mut broker, 7);
         broker.advance_ms(4_000);
-        match deletes {
-            true => broker.delete_topic(ORDERS),
-            false => broker.configure(ORDERS, &[("remote.storage.enable", "false")]),
+        if deletes {
+            broker.delete_topic(ORDERS)
+        } else {
+            broker.configure(ORDERS, &[("remote.storage.enable", "false")])
         }
         broker.advance_ms(10_000);
         assert_eq!(paths(&broker, "").len(), usize::from(!deletes));
@@ -436,7 +446,7 @@ fn recovery_from_old_metadata_adopts_the_newest_manifest() {
     let old = broker.core.image().clone();
     append(&mut broker, 9);
     broker.advance_ms(4_000);
-    broker.restart(|it| it.recover_from(old));
+    broker.restart(|broker| broker.recover_from(old));
     assert_eq!(replay(&mut broker, 20), Err(Rejection::OffsetNotAvailable));
     broker.advance_ms(8_000);
     assert_eq!(replay(&mut broker, 0), bases(0..39));
@@ -467,10 +477,10 @@ fn survivor_of_a_loss_continues_after_the_remote_log() {
     );
     append(&mut broker, 9);
     broker.advance_ms(4_000);
-    broker.restart(|it| {
-        it.disks.get_mut(&LOG).unwrap().files = files;
-        it.recover_from(old);
-        it.accept_loss(LOG);
+    broker.restart(|broker| {
+        broker.disks.get_mut(&LOG).unwrap().files = files;
+        broker.recover_from(old);
+        broker.accept_loss(LOG);
     });
     assert_eq!(
         broker.append(LOG, &[1], 1),

@@ -13,10 +13,10 @@ use crate::effect::Event;
 use crate::ids::{
     Offset, PartitionId, Producer, ProducerEpoch, ProducerId, TenantId, TransactionSerial,
 };
-use crate::metadata::{FeatureLevel, MetadataRecord};
+use crate::metadata::{FeatureLevel, Isolation, MetadataRecord, OffsetQuery};
 use crate::operation::PartitionOperation;
 use crate::rejection::Rejection;
-use crate::request::{Fetch, FetchPartition, FindOffset, OffsetQuery, Publish, Request, Response};
+use crate::request::{Fetch, FetchPartition, FindOffset, Publish, Request, Response};
 use crate::time::Monotonic;
 use crate::transaction::Outcome::{Abort, Commit};
 use crate::transaction::Protocol::{V1, V2};
@@ -127,9 +127,9 @@ fn write(
     sequence: i32,
     protocol: Protocol,
 ) -> Result<(), Rejection> {
-    LOGS.iter().try_for_each(|it| {
+    LOGS.iter().try_for_each(|log| {
         broker
-            .call(publish(*it, producer, sequence, protocol))
+            .call(publish(*log, producer, sequence, protocol))
             .map(drop)
     })
 }
@@ -167,8 +167,9 @@ fn visible_offsets(response: Response) -> (Vec<i64>, u64) {
     let mut visibility = fetched.visibility();
     let chunks = fetched.batches.iter().cloned();
     let batches = chunks.flat_map(corelog_batch::batches).flatten();
-    let visible = batches.filter(|it| visibility.is_visible(&it.0, &it.1) && it.0.record_count > 0);
-    let offsets = Vec::from_iter(visible.map(|it| it.0.base_offset));
+    let visible = batches
+        .filter(|batch| visibility.is_visible(&batch.0, &batch.1) && batch.0.record_count > 0);
+    let offsets = Vec::from_iter(visible.map(|batch| batch.0.base_offset));
     (offsets, fetched.stable_end().0)
 }
 
@@ -193,8 +194,8 @@ fn follower_serves_only_transactions_with_a_committed_marker() {
     let mut cluster = Cluster::new();
     let level = FeatureLevel::TRANSACTIONS;
     cluster.commit(MetadataRecord::FeatureLevel { level });
-    let mut ids = crate::metadata::tests::sequential_ids();
-    let ids = &mut || ids().map(|it| !it);
+    let mut ids = crate::tests::metadata::sequential_ids();
+    let ids = &mut || ids().map(|byte| !byte);
     let records = ensure_transactions_topic(&cluster.image, &Default::default(), ids);
     cluster.commit(records.unwrap().remove(0));
     cluster.run();
@@ -211,7 +212,9 @@ fn follower_serves_only_transactions_with_a_committed_marker() {
         assert_eq!(read_from_follower(&mut cluster), (visible.clone(), first));
 
         // Only the follower stores the marker at first.
-        [1, 3].into_iter().for_each(|it| cluster.stall(it, true));
+        [1, 3]
+            .into_iter()
+            .for_each(|broker| cluster.stall(broker, true));
         let marker = Marker {
             producer: PRODUCER,
             serial: Some(serial),
@@ -223,7 +226,9 @@ fn follower_serves_only_transactions_with_a_committed_marker() {
         assert_eq!(follower.log().durable_end(), Offset(first + 2));
         assert_eq!(follower.high_watermark(), Offset(first + 1));
 
-        [1, 3].into_iter().for_each(|it| cluster.stall(it, false));
+        [1, 3]
+            .into_iter()
+            .for_each(|broker| cluster.stall(broker, false));
         visible.extend((outcome == Commit).then_some(first as i64));
         assert_eq!(
             read_from_follower(&mut cluster),
@@ -260,9 +265,10 @@ fn only_committed_records_are_visible_after_any_restart() {
                 protocol,
             )
             .unwrap();
-            match is_clean && index % 2 == 0 {
-                true => broker.stop_and_restart(|_| {}),
-                false => broker.restart(|_| {}),
+            if is_clean && index % 2 == 0 {
+                broker.stop_and_restart(|_| {})
+            } else {
+                broker.restart(|_| {})
             }
             let first = 2 * index as u64;
             assert_eq!(read(&mut broker), (visible.clone(), first));
@@ -404,7 +410,7 @@ fn delayed_marker_does_not_end_the_next_transaction() {
         outcome: Commit,
     };
     LOGS.iter()
-        .for_each(|it| _ = broker.call(Request::Marker(*it, marker)).unwrap());
+        .for_each(|log| _ = broker.call(Request::Marker(*log, marker)).unwrap());
     assert_eq!(read(&mut broker), (Vec::new(), 1));
     // An administrator may abort, but not commit.
     marker.serial = None;
@@ -414,7 +420,7 @@ fn delayed_marker_does_not_end_the_next_transaction() {
     );
     marker.outcome = Abort;
     LOGS.iter()
-        .for_each(|it| _ = broker.call(Request::Marker(*it, marker)).unwrap());
+        .for_each(|log| _ = broker.call(Request::Marker(*log, marker)).unwrap());
     assert_eq!(read(&mut broker), (Vec::new(), 3));
 }
 
@@ -431,7 +437,7 @@ fn flood_of_empty_transactions_is_throttled_and_evicts_no_recent_marker() {
             outcome: Commit,
         };
         let response = broker.call(Request::Marker(LOGS[0], marker))?;
-        Ok(matches!(response, Response::Published(it) if it.is_duplicate))
+        Ok(matches!(response, Response::Published(published) if published.is_duplicate))
     };
     let results = Vec::from_iter((0..200).map(|id| marker(&mut broker, id)));
     broker.advance_ms(super::producers::HORIZON_MS / 2);
@@ -450,7 +456,7 @@ fn pipelined_batches_wait_for_the_verification_of_the_first() {
     for (offset, id) in (0..).zip(ids) {
         let response = broker.take_response(id);
         assert!(
-            matches!(response, Some(Ok(Response::Published(it))) if it.first_offset.0 == offset)
+            matches!(response, Some(Ok(Response::Published(published))) if published.first_offset.0 == offset)
         );
     }
 }
@@ -563,7 +569,7 @@ fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
         }
         assert_eq!(
             visible,
-            expected[expected.partition_point(|it| *it < start as i64)..]
+            expected[expected.partition_point(|offset| *offset < start as i64)..]
         );
     }
 
@@ -583,7 +589,7 @@ fn remote_tier_has_only_stable_records_and_knows_the_aborted_ones() {
         };
         let found = broker.call(Request::FindOffset(find));
         assert!(
-            matches!(found, Ok(Response::OffsetFound(it)) if it.offset == offset),
+            matches!(found, Ok(Response::OffsetFound(record)) if record.offset == offset),
             "{found:?}"
         );
     }
@@ -598,7 +604,7 @@ fn compaction_removes_aborted_records_and_stops_at_an_open_transaction() {
         ("delete.retention.ms", "0"),
     ];
     LOGS.iter()
-        .for_each(|it| broker.configure(it.topic, &eager));
+        .for_each(|log| broker.configure(log.topic, &eager));
     let mut producer = init(&mut broker, None).unwrap();
     // All records have the same key.
     for outcome in [Commit, Abort] {
@@ -623,11 +629,11 @@ fn compaction_removes_aborted_records_and_stops_at_an_open_transaction() {
     broker.advance_ms(8_000);
     broker.restart(|_| {});
     let batches = broker.read(LOGS[0], 0, 1 << 20).unwrap();
-    let batches = Vec::from_iter(batches.iter().map(|it| {
+    let batches = Vec::from_iter(batches.iter().map(|batch| {
         (
-            it.0.base_offset,
-            it.0.record_count,
-            it.0.attributes.is_transactional(),
+            batch.0.base_offset,
+            batch.0.record_count,
+            batch.0.attributes.is_transactional(),
         )
     }));
     assert_eq!(batches, [(0, 0, false), (4, 1, false), (5, 1, true)]);

@@ -44,7 +44,7 @@ impl Assignor {
     pub(super) fn from_name(name: &str) -> Option<Self> {
         [Self::Uniform, Self::Range]
             .into_iter()
-            .find(|it| it.name() == name)
+            .find(|assignor| assignor.name() == name)
     }
 
     /// Returns one assignment per entry of `previous`. Each topic has an id, a partition count and its
@@ -118,7 +118,7 @@ impl Pool<'_> {
     /// Assigns all units, and returns the number that moved. `loads` counts each member's units in all pools.
     fn balance(&mut self, assignor: Assignor, loads: &mut [usize]) -> usize {
         let mut owned = vec![0; self.subscribers.len()];
-        for owner in self.units.iter().filter_map(|it| it.1) {
+        for owner in self.units.iter().filter_map(|unit| unit.1) {
             owned[owner] += 1;
             loads[self.subscribers[owner]] -= 1;
         }
@@ -176,7 +176,7 @@ mod tests {
             .zip(topics)
             .map(|(id, (count, members))| (TopicId([id; 16]), *count, &members[..]));
         let targets = assignor.assign(input, &previous.iter().collect::<Vec<_>>());
-        let total = topics.iter().map(|it| it.0 as usize).sum::<usize>();
+        let total = topics.iter().map(|topic| topic.0 as usize).sum::<usize>();
         assert_eq!(targets.iter().flatten().count(), total);
         assert_eq!(
             targets
@@ -201,7 +201,7 @@ mod tests {
     fn uniform_compensates_for_narrow_subscriptions() {
         let topics = [(4, vec![0]), (4, vec![0, 1]), (4, vec![0, 1, 2])];
         let targets = assign(Assignor::Uniform, &topics, &vec![Partitions::new(); 3]);
-        assert!(targets.iter().all(|it| it.len() == 4));
+        assert!(targets.iter().all(|target| target.len() == 4));
     }
 
     proptest! {
@@ -212,7 +212,7 @@ mod tests {
             for members in 1..8 {
                 previous.push(Partitions::new());
                 let targets = assign(assignor, &vec![(count, (0..members).collect()); 2], &previous);
-                assert!((0..members - 1).all(|it| targets[it].is_subset(&previous[it])));
+                assert!((0..members - 1).all(|member| targets[member].is_subset(&previous[member])));
                 let spread = if is_range { 2 } else { 1 };
                 assert!(targets.iter().all(|a| targets.iter().all(|b| a.len() <= b.len() + spread)));
                 for target in targets.iter().filter(|_| is_range) {

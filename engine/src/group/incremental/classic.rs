@@ -14,7 +14,8 @@ use super::member::{PendingJoin, Profile, Protocol};
 use super::subscription::Scope;
 use super::{IncrementalGroup, Partitions};
 use crate::group::pending::Context;
-use crate::group::{GroupType, state};
+use crate::group::state;
+use crate::metadata::GroupType;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, Join, Joined, LeavingMember, MemberFence, RequestId};
 use crate::time::Monotonic;
@@ -52,7 +53,7 @@ impl Profile {
     fn classic_protocol(&self) -> String {
         self.classic_protocols
             .first()
-            .map(|it| it.0.clone())
+            .map(|protocol| protocol.0.clone())
             .unwrap_or_default()
     }
 }
@@ -96,7 +97,9 @@ impl IncrementalGroup {
         }
         self.update_target(now);
         let member = self.member_mut(&member_id);
-        owned.retain(|it| member.assigned.contains(it) || member.revoking.contains(it));
+        owned.retain(|partition| {
+            member.assigned.contains(partition) || member.revoking.contains(partition)
+        });
         // A member that has nothing to consume waits for its partitions, which saves it another join.
         let is_idle = owned.is_empty() && member.assigned.is_disjoint(&member.target);
         let deadline = if is_idle {
@@ -119,7 +122,7 @@ impl IncrementalGroup {
     pub(super) fn complete_joins(&mut self, ctx: &mut Context<'_>) {
         // The second pass assigns the partitions that the first one has released.
         for _ in 0..2 {
-            for id in self.select(|it| it.pending_join.is_some()) {
+            for id in self.select(|member| member.pending_join.is_some()) {
                 self.try_complete_join(&id, ctx);
             }
         }
@@ -210,10 +213,12 @@ impl IncrementalGroup {
     ) -> Result<(), Rejection> {
         let must_rejoin = self.poll(fence, scope, ctx.now.monotonic)?;
         let member = &self.members[&fence.member_id];
-        let partitions = match must_rejoin && member.profile.protocol == Protocol::Http {
-            true if member.is_notified => &(&member.assigned & &member.target),
-            true => return Err(Rejection::RebalanceInProgress),
-            false => &member.assigned,
+        let partitions = if !must_rejoin || member.profile.protocol != Protocol::Http {
+            &member.assigned
+        } else if member.is_notified {
+            &(&member.assigned & &member.target)
+        } else {
+            return Err(Rejection::RebalanceInProgress);
         };
         let synced = GroupResponse::Synced {
             assignment: encode_assignment(&self.assignment(member, partitions)),
@@ -235,7 +240,7 @@ impl IncrementalGroup {
         let instances = self
             .members
             .iter()
-            .filter_map(|(id, it)| Some((it.profile.instance_id.clone()?, id.clone())));
+            .filter_map(|(id, member)| Some((member.profile.instance_id.clone()?, id.clone())));
         let instances: alloc::collections::BTreeMap<_, _> = instances.collect();
         let mut removed = alloc::collections::BTreeSet::new();
         let remove = |leaving: &LeavingMember| {

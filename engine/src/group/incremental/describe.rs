@@ -23,7 +23,7 @@ impl IncrementalGroup {
         partitions: &Partitions,
     ) -> Vec<TopicAssignment> {
         let mut topics = self.assignment_by_id(member, partitions);
-        topics.retain(|it| !it.name.is_empty());
+        topics.retain(|topic| !topic.name.is_empty());
         topics
     }
 
@@ -39,8 +39,8 @@ impl IncrementalGroup {
             let subscribed = self
                 .topics
                 .iter()
-                .filter(|(_, it)| member.profile.topics.contains(&it.name));
-            topics.extend(subscribed.map(|(id, it)| (*id, (0..it.partitions).collect())));
+                .filter(|(_, topic)| member.profile.topics.contains(&topic.name));
+            topics.extend(subscribed.map(|(id, topic)| (*id, (0..topic.partitions).collect())));
         }
         let named = topics
             .into_iter()
@@ -49,7 +49,7 @@ impl IncrementalGroup {
                 name: self
                     .topics
                     .get(&topic)
-                    .map(|it| it.name.clone())
+                    .map(|topic| topic.name.clone())
                     .unwrap_or_default(),
                 partitions,
             });
@@ -76,9 +76,12 @@ impl IncrementalGroup {
             .enumerate()
             .map(|(index, (id, member))| {
                 let profile = &member.profile;
-                let assignment = |partitions| match self.is_share() && index >= complete_members {
-                    true => Vec::new(),
-                    false => self.assignment(member, partitions),
+                let assignment = |partitions| {
+                    if self.is_share() && index >= complete_members {
+                        Vec::new()
+                    } else {
+                        self.assignment(member, partitions)
+                    }
                 };
                 let details = MemberDetails {
                     epoch: member.epoch,

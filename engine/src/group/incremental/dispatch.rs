@@ -5,10 +5,11 @@ use alloc::boxed::Box;
 use super::IncrementalGroup;
 use super::member::Protocol;
 use super::subscription::{GroupMetadata, Scope};
+use crate::group::MemberHeartbeat;
 use crate::group::pending::Context;
 use crate::group::progress::Positions;
 use crate::group::state::Group;
-use crate::group::{GroupType, MemberHeartbeat};
+use crate::metadata::GroupType;
 use crate::rejection::{GroupLimit, Rejection};
 use crate::request::{GroupAction, GroupResponse, Join, RequestId};
 
@@ -41,8 +42,8 @@ impl Group {
             | GroupAction::DescribeProgress
             | GroupAction::Delete
             | GroupAction::EndTransaction(_) => group.group_type,
-            GroupAction::FetchOffsets(it) if it.partitions.is_none() => group.group_type,
-            GroupAction::MemberHeartbeat(it) => it.group_type,
+            GroupAction::FetchOffsets(fetch) if fetch.partitions.is_none() => group.group_type,
+            GroupAction::MemberHeartbeat(heartbeat) => heartbeat.group_type,
             GroupAction::ClaimShareGroup => GroupType::Share,
             _ => GroupType::Consumer,
         };
@@ -68,14 +69,14 @@ impl Group {
         metadata: GroupMetadata<'_>,
         ctx: &mut Context<'_>,
     ) -> Result<Option<GroupAction>, Rejection> {
-        let members = self.incremental.as_ref().map(|it| it.members.len());
+        let members = self.incremental.as_ref().map(|group| group.members.len());
         let group_type = match (&mut action, members) {
-            (GroupAction::MemberHeartbeat(it), None)
-                if it.member_epoch != MemberHeartbeat::JOIN =>
+            (GroupAction::MemberHeartbeat(heartbeat), None)
+                if heartbeat.member_epoch != MemberHeartbeat::JOIN =>
             {
                 return Err(Rejection::UnknownMember);
             }
-            (GroupAction::MemberHeartbeat(it), _) => it.group_type,
+            (GroupAction::MemberHeartbeat(heartbeat), _) => heartbeat.group_type,
             (GroupAction::ClaimShareGroup, _) => GroupType::Share,
             (GroupAction::Join(_), Some(0)) => {
                 self.clear_incremental();
@@ -100,7 +101,7 @@ impl Group {
         let own_bytes = self
             .incremental
             .as_ref()
-            .map_or(self.members_bytes, |it| it.accounted_bytes);
+            .map_or(self.members_bytes, |group| group.accounted_bytes);
         let tenant = metadata.image.registry().tenant(self.id.tenant);
         let scope = Scope {
             metadata,

@@ -9,8 +9,9 @@ use super::{IncrementalGroup, Partitions};
 use crate::group::pending::Context;
 use crate::group::settings::{HEARTBEAT_INTERVAL_MS, NAME_BYTES_MAX, RECONCILING_INTERVAL_MS};
 use crate::group::state::truncate_name;
-use crate::group::{GroupType, MemberHeartbeat, MemberStatus};
+use crate::group::{MemberHeartbeat, MemberStatus};
 use crate::ids::Generation;
+use crate::metadata::GroupType;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, RequestId};
 
@@ -39,7 +40,7 @@ pub(in crate::group) fn validate_heartbeat(request: &MemberHeartbeat) -> Result<
         .chain([&request.member_id]);
     if !has_valid_type
         || !has_required_fields
-        || names.any(|it| it.is_empty() || it.len() > NAME_BYTES_MAX)
+        || names.any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX)
     {
         return Err(Rejection::InvalidRequest);
     }
@@ -99,7 +100,7 @@ impl IncrementalGroup {
         let member = &self.members[&member_id];
         let is_outdated = member.revision != revision
             || member.epoch != epoch
-            || owned.is_some_and(|it| it != member.assigned);
+            || owned.is_some_and(|owned| owned != member.assigned);
         let is_settled =
             self.has_current_target() && member.is_reconciled() && !member.scan.is_incomplete();
         let settled_ms = scope
@@ -154,7 +155,7 @@ impl IncrementalGroup {
         let is_held = |owned: &Partitions| {
             owned
                 .difference(&member.assigned)
-                .all(|it| member.revoking.contains(it))
+                .all(|partition| member.revoking.contains(partition))
         };
         let is_retry =
             || epoch == member.reported_epoch && (self.is_share() || owned.is_some_and(is_held));
@@ -219,7 +220,7 @@ fn apply_fields(profile: &mut Profile, scan: &mut PatternScan, request: MemberHe
         profile.assignor = Assignor::from_name(&name);
     }
     if request.pattern.is_some() && request.pattern != profile.pattern {
-        profile.pattern = request.pattern.filter(|it| !it.is_empty());
+        profile.pattern = request.pattern.filter(|pattern| !pattern.is_empty());
         *scan = PatternScan::default();
     }
 }

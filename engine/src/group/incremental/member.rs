@@ -159,27 +159,31 @@ impl Member {
             || self
                 .target
                 .difference(&self.assigned)
-                .any(|it| !held.contains(it))
+                .any(|partition| !held.contains(partition))
     }
 
     /// Revokes the partitions that are not in the target. Once the client owns none of them, releases
     /// them and takes the free partitions of the target. Returns whether anything changed.
     pub(super) fn reconcile(&mut self, owned: Option<&Partitions>, held: &mut Partitions) -> bool {
         let is_revoked = |partitions: &Partitions| {
-            partitions.is_empty() || owned.is_some_and(|it| it.is_disjoint(partitions))
+            partitions.is_empty() || owned.is_some_and(|owned| owned.is_disjoint(partitions))
         };
         if !self.can_reconcile(held) || !is_revoked(&self.revoking) {
             return false;
         }
         self.rebalance_deadline = None;
         self.revoking.extend(self.assigned.difference(&self.target));
-        self.assigned.retain(|it| self.target.contains(it));
+        self.assigned
+            .retain(|partition| self.target.contains(partition));
         if is_revoked(&self.revoking) {
             for partition in core::mem::take(&mut self.revoking) {
                 assert!(held.remove(&partition), "a released partition was not held");
             }
-            self.assigned
-                .extend(self.target.iter().filter(|it| held.insert(**it)));
+            self.assigned.extend(
+                self.target
+                    .iter()
+                    .filter(|partition| held.insert(**partition)),
+            );
         }
         true
     }

@@ -11,11 +11,11 @@ use super::classic::PROTOCOL_TYPE;
 use super::consumer_protocol::{decode_assignment, encode_assignment, topic_entries};
 use super::member::{ENTRY_BYTES, Member, PendingJoin, Profile, Protocol};
 use super::subscription::Scope;
-use crate::group::GroupType;
 use crate::group::pending::Context;
 use crate::group::record::{RecordedGroup, RecordedMember};
 use crate::group::settings::{GROUP_PARTITIONS_MAX, HTTP_USER_DATA_PREFIX};
 use crate::group::state::Group;
+use crate::metadata::GroupType;
 use crate::rejection::{GroupLimit, Rejection};
 use crate::request::GroupState;
 
@@ -60,7 +60,11 @@ impl IncrementalGroup {
             let assigned = scope.partitions(assigned);
             // The server cannot replace an assignor that sends its own data or shares partitions.
             let is_custom = !user_data.is_empty() && !user_data.starts_with(HTTP_USER_DATA_PREFIX);
-            if is_custom || !assigned.iter().all(|it| group.held.insert(*it)) {
+            if is_custom
+                || !assigned
+                    .iter()
+                    .all(|partition| group.held.insert(*partition))
+            {
                 return Err(inconsistent);
             }
             let mut member = Member {
@@ -82,7 +86,9 @@ impl IncrementalGroup {
         }
         // During a cooperative rebalance, a member may still consume partitions that are in no assignment.
         for member in group.members.values_mut() {
-            member.revoking.retain(|it| group.held.insert(*it));
+            member
+                .revoking
+                .retain(|partition| group.held.insert(*partition));
             member.target = &member.assigned | &member.revoking;
         }
         if group.held.len() > GROUP_PARTITIONS_MAX {
@@ -96,18 +102,21 @@ impl IncrementalGroup {
 
     /// A protocol that all members support, if all of them are classic members.
     pub(super) fn common_classic_protocol(&self) -> Option<String> {
-        let profiles = || self.members.values().map(|it| &it.profile);
+        let profiles = || self.members.values().map(|member| &member.profile);
         let is_common = |name: &&String| {
-            profiles().all(|it| {
-                it.protocol == Protocol::Classic
-                    && it.classic_protocols.iter().any(|it| it.0 == **name)
+            profiles().all(|profile| {
+                profile.protocol == Protocol::Classic
+                    && profile
+                        .classic_protocols
+                        .iter()
+                        .any(|protocol| protocol.0 == **name)
             })
         };
         profiles()
             .next()?
             .classic_protocols
             .iter()
-            .map(|it| &it.0)
+            .map(|protocol| &protocol.0)
             .find(is_common)
             .cloned()
     }
@@ -115,7 +124,8 @@ impl IncrementalGroup {
     /// The equivalent classic group, if there is one.
     pub(super) fn to_classic(&self) -> Option<RecordedGroup> {
         let protocol = self.downgrade_protocol.clone()?;
-        let is_ready = |it: &Member| it.epoch == self.epoch && it.pending_join.is_none();
+        let is_ready =
+            |member: &Member| member.epoch == self.epoch && member.pending_join.is_none();
         if self.state() != GroupState::Stable || !self.members.values().all(is_ready) {
             return None;
         }

@@ -43,10 +43,11 @@ use self::assignor::Assignor;
 use self::member::{Member, Profile, Protocol};
 use self::persistence::WriteState;
 use self::subscription::{Scope, Topics};
+use super::GroupEffect;
 use super::pending::Context;
 use super::settings::{ASSIGNMENT_ITEMS_PER_MS, GROUP_PARTITIONS_MAX};
-use super::{GroupEffect, GroupType};
 use crate::ids::{Generation, PartitionId};
+use crate::metadata::GroupType;
 use crate::rejection::{GroupLimit, Rejection};
 use crate::request::{GroupState, MemberFence, RequestId};
 use crate::time::Monotonic;
@@ -130,13 +131,16 @@ impl IncrementalGroup {
 
     /// Estimated memory, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let members = self.members.iter().map(|(id, it)| it.profile.bytes(id));
+        let members = self
+            .members
+            .iter()
+            .map(|(id, member)| member.profile.bytes(id));
         members.sum::<usize>() + self.topics_bytes(&self.topics)
     }
 
     fn topics_bytes(&self, topics: &Topics) -> usize {
         let partition_bytes = if self.is_share() { 0 } else { PARTITION_BYTES };
-        let names = topics.values().map(|it| it.name.len() + 64);
+        let names = topics.values().map(|topic| topic.name.len() + 64);
         names.sum::<usize>() + partition_bytes * partition_count(topics)
     }
 
@@ -147,7 +151,7 @@ impl IncrementalGroup {
     }
 
     fn wake_by(&mut self, at: Monotonic) {
-        self.new_deadline = Some(self.new_deadline.map_or(at, |it| it.min(at)));
+        self.new_deadline = Some(self.new_deadline.map_or(at, |deadline| deadline.min(at)));
     }
 
     /// The member with an id that the caller has checked.
@@ -161,7 +165,7 @@ impl IncrementalGroup {
         let mut members = self.members.iter();
         Some(
             members
-                .find(|(_, it)| it.profile.instance_id.as_deref() == instance)?
+                .find(|(_, member)| member.profile.instance_id.as_deref() == instance)?
                 .0,
         )
     }
@@ -169,8 +173,10 @@ impl IncrementalGroup {
     /// Rejects an unknown member, and a static member whose instance id has been taken over.
     fn check_member(&self, id: &str, instance: Option<&str>) -> Result<&Member, Rejection> {
         match self.members.get(id) {
-            Some(it) if instance.is_none() || it.profile.instance_id.as_deref() == instance => {
-                Ok(it)
+            Some(member)
+                if instance.is_none() || member.profile.instance_id.as_deref() == instance =>
+            {
+                Ok(member)
             }
             _ if self.holder_of(instance).is_some() => Err(Rejection::FencedInstanceId),
             _ => Err(Rejection::UnknownMember),
@@ -214,7 +220,7 @@ impl IncrementalGroup {
             Some(member) if member.profile == profile => return Ok(()),
             _ => {}
         }
-        let previous = self.members.get(previous_id).map(|it| &it.profile);
+        let previous = self.members.get(previous_id).map(|member| &member.profile);
         let others = self
             .members
             .iter()
@@ -222,22 +228,22 @@ impl IncrementalGroup {
         let members_bytes = profile.bytes(id)
             + others
                 .clone()
-                .map(|(id, it)| it.profile.bytes(id))
+                .map(|(id, member)| member.profile.bytes(id))
                 .sum::<usize>();
-        let grows = previous.is_none_or(|it| it.bytes(previous_id) < profile.bytes(id));
+        let grows = previous.is_none_or(|previous| previous.bytes(previous_id) < profile.bytes(id));
         if previous.is_none() && self.members.len() >= ctx.settings.members_max {
             return Err(GroupLimit::Members(ctx.settings.members_max).exceeded());
         }
         if grows && members_bytes > ctx.settings.group_members_bytes_max {
             return Err(GroupLimit::MemberBytes(ctx.settings.group_members_bytes_max).exceeded());
         }
-        let topics = scope.resolve(others.map(|(_, it)| &it.profile).chain([&profile]))?;
+        let topics = scope.resolve(others.map(|(_, member)| &member.profile).chain([&profile]))?;
         if members_bytes + self.topics_bytes(&topics) > scope.bytes_max.max(self.accounted_bytes) {
             return Err(Rejection::Overloaded);
         }
         let reason = match previous {
             None => Some("a member joined"),
-            Some(it) if !it.has_same_subscription(&profile) => {
+            Some(previous) if !previous.has_same_subscription(&profile) => {
                 Some("a member changed its subscription")
             }
             Some(_) => None,
@@ -264,7 +270,7 @@ impl IncrementalGroup {
     /// Applies the changes to topics since the previous request.
     fn refresh_topics(&mut self, scope: &Scope<'_>) -> Result<(), Rejection> {
         if self.metadata_version != Some(scope.metadata.version) {
-            let topics = scope.resolve(self.members.values().map(|it| &it.profile))?;
+            let topics = scope.resolve(self.members.values().map(|member| &member.profile))?;
             let added_bytes = self
                 .topics_bytes(&topics)
                 .saturating_sub(self.topics_bytes(&self.topics));
@@ -279,7 +285,7 @@ impl IncrementalGroup {
     /// Advances the group epoch if the topics have changed or there is another `reason`.
     fn set_topics(&mut self, topics: Topics, reason: Option<&'static str>, scope: &Scope<'_>) {
         // Withheld partitions also depend on the offsets, so every request resolves them again.
-        let is_final = topics.values().all(|it| it.withheld.is_empty());
+        let is_final = topics.values().all(|topic| topic.withheld.is_empty());
         self.metadata_version = is_final.then_some(scope.metadata.version);
         if topics != self.topics {
             self.advance_epoch(reason.unwrap_or("a subscribed topic changed"));
@@ -307,12 +313,13 @@ impl IncrementalGroup {
         let votes = |assignor| {
             self.members
                 .values()
-                .filter(|it| it.profile.assignor == Some(assignor))
+                .filter(|member| member.profile.assignor == Some(assignor))
                 .count()
         };
-        match votes(Assignor::Range) > votes(Assignor::Uniform) {
-            true => Assignor::Range,
-            false => Assignor::Uniform,
+        if votes(Assignor::Range) > votes(Assignor::Uniform) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
         }
     }
 
@@ -333,7 +340,7 @@ impl IncrementalGroup {
             }
         }
         self.topics
-            .retain(|_, it| subscribers.contains_key(&it.name));
+            .retain(|_, topic| subscribers.contains_key(&topic.name));
         self.assignment_epoch = self.epoch;
         self.writes.modify();
         if self.is_share() {
@@ -345,18 +352,19 @@ impl IncrementalGroup {
         let topics = self
             .topics
             .iter()
-            .map(|(id, it)| (*id, it.partitions, &subscribers[&it.name][..]));
-        let previous: Vec<_> = self.members.values().map(|it| &it.target).collect();
+            .map(|(id, topic)| (*id, topic.partitions, &subscribers[&topic.name][..]));
+        let previous: Vec<_> = self.members.values().map(|member| &member.target).collect();
         let targets = self.assignor().assign(topics, &previous);
-        let withheld = self.topics.iter().flat_map(|(id, it)| {
-            (!it.withheld.is_empty()).then(|| (*id, Vec::from_iter(it.withheld.iter().copied())))
+        let withheld = self.topics.iter().flat_map(|(id, topic)| {
+            (!topic.withheld.is_empty())
+                .then(|| (*id, Vec::from_iter(topic.withheld.iter().copied())))
         });
         let withheld = member::by_topic::flatten(withheld);
         for (member, mut target) in self.members.values_mut().zip(targets) {
-            target.retain(|it| !withheld.contains(it));
+            target.retain(|partition| !withheld.contains(partition));
             member.target = target;
         }
-        for id in self.select(|it| it.has_left) {
+        for id in self.select(|member| member.has_left) {
             self.reconcile(&id, Some(&Partitions::new()), now);
         }
     }
@@ -383,17 +391,18 @@ impl IncrementalGroup {
     }
 
     fn select(&self, matches: impl Fn(&Member) -> bool) -> Vec<String> {
-        let selected = self.members.iter().filter(|(_, it)| matches(it));
+        let selected = self.members.iter().filter(|(_, member)| matches(member));
         selected.map(|(id, _)| id.clone()).collect()
     }
 
     /// Processes all expired deadlines.
     pub(super) fn wake(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.monotonic;
-        for id in self.select(|it| it.pending_join.is_none() && it.deadline() <= now) {
-            let reason = match self.members[&id].session_deadline <= now {
-                true => "a member's session timed out",
-                false => "a member exceeded its rebalance timeout",
+        for id in self.select(|member| member.pending_join.is_none() && member.deadline() <= now) {
+            let reason = if self.members[&id].session_deadline <= now {
+                "a member's session timed out"
+            } else {
+                "a member exceeded its rebalance timeout"
             };
             self.remove_member(&id, reason, ctx);
             ctx.out.push(GroupEffect::MemberEvicted);
@@ -422,7 +431,12 @@ impl IncrementalGroup {
     /// Drops a canceled request.
     pub(super) fn cancel_request(&mut self, request: RequestId, now: Monotonic) {
         self.writes.cancel(request);
-        for id in self.select(|it| it.pending_join.as_ref().is_some_and(|it| it.id == request)) {
+        for id in self.select(|member| {
+            member
+                .pending_join
+                .as_ref()
+                .is_some_and(|join| join.id == request)
+        }) {
             self.member_mut(&id).pending_join = None;
             self.renew_session(&id, now);
         }
@@ -430,7 +444,7 @@ impl IncrementalGroup {
 }
 
 fn partition_count(topics: &Topics) -> usize {
-    topics.values().map(|it| it.partitions as usize).sum()
+    topics.values().map(|topic| topic.partitions as usize).sum()
 }
 
 fn check_partition_count(topics: &Topics) -> Result<(), Rejection> {

@@ -12,12 +12,13 @@ use bytes::Bytes;
 
 use super::{IncrementalGroup, check_partition_count};
 use crate::encoding;
+use crate::group::ReplayError;
 use crate::group::pending::{Change, Context};
 use crate::group::rebalance::Phase;
 use crate::group::record::{INCREMENTAL_HEADER, RecordedGroup};
 use crate::group::settings::{RECORD_BYTES_PER_MS, RETRY_MS};
 use crate::group::state::Group;
-use crate::group::{GroupType, ReplayError};
+use crate::metadata::GroupType;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, GroupState, RequestId};
 use crate::time::Monotonic;
@@ -110,7 +111,9 @@ fn response_bytes(response: &GroupResponse) -> usize {
         GroupResponse::MemberStatus(status) => {
             let topics = status.assignment.iter().flatten();
             topics
-                .map(|it| size_of_val(it) + it.name.len() + size_of_val(&it.partitions[..]))
+                .map(|topic| {
+                    size_of_val(topic) + topic.name.len() + size_of_val(&topic.partitions[..])
+                })
                 .sum()
         }
         GroupResponse::Synced { assignment, .. } => assignment.len(),
@@ -134,8 +137,8 @@ impl IncrementalGroup {
         let mut held = group
             .members
             .values()
-            .flat_map(|it| it.assigned.iter().chain(&it.revoking));
-        let is_valid = held.all(|it| group.held.insert(*it))
+            .flat_map(|member| member.assigned.iter().chain(&member.revoking));
+        let is_valid = held.all(|partition| group.held.insert(*partition))
             && group.group_type != GroupType::Classic
             && group.epoch.get() <= i32::MAX as u32
             && (group.has_current_target() || !group.members.is_empty());
@@ -232,7 +235,7 @@ impl Group {
     fn write(&mut self, group: &mut IncrementalGroup, ctx: &mut Context<'_>) {
         let value = group
             .to_classic()
-            .map_or_else(|| group.to_record(), |it| it.encode());
+            .map_or_else(|| group.to_record(), |classic| classic.encode());
         group.writes.in_flight = Some(group.writes.revision);
         group.writes.write_after = ctx
             .now
@@ -260,7 +263,7 @@ impl Group {
             && let Some(value) = self
                 .recorded
                 .clone()
-                .filter(|it| !it.starts_with(&INCREMENTAL_HEADER))
+                .filter(|recorded| !recorded.starts_with(&INCREMENTAL_HEADER))
         {
             self.restore(value, classic);
             self.finish_loading(ctx);

@@ -61,7 +61,7 @@ pub(super) struct Scope<'a> {
 impl Scope<'_> {
     fn topic(&self, name: &str) -> Option<&Topic> {
         let topic = self.metadata.image.topic_named(self.tenant, name);
-        topic.filter(|it| !it.internal || name == OFFSETS_TOPIC)
+        topic.filter(|topic| !topic.internal || name == OFFSETS_TOPIC)
     }
 
     /// The existing topics that the members subscribe to.
@@ -71,13 +71,13 @@ impl Scope<'_> {
     ) -> Result<Topics, Rejection> {
         let mut names = BTreeSet::new();
         names.extend(profiles.flat_map(Profile::subscribed));
-        let entry = |it: &Topic| {
+        let entry = |topic: &Topic| {
             (
-                it.id,
+                topic.id,
                 SubscribedTopic {
-                    name: it.name.clone(),
-                    partitions: it.partition_count(),
-                    withheld: (self.positions.map(|positions| positions.undrained(it)))
+                    name: topic.name.clone(),
+                    partitions: topic.partition_count(),
+                    withheld: (self.positions.map(|positions| positions.undrained(topic)))
                         .unwrap_or_default(),
                 },
             )
@@ -146,7 +146,7 @@ impl PatternScan {
         let mut steps = 0;
         for topic in image
             .topics_of(scope.tenant)
-            .filter(|it| !it.internal && it.name >= first)
+            .filter(|topic| !topic.internal && topic.name >= first)
         {
             if steps > SCAN_STEPS_MAX {
                 profile
@@ -203,7 +203,7 @@ pub(super) fn validate_pattern(pattern: &str) -> Result<(), Rejection> {
     let has_unsupported_flag = pattern.split("(?").skip(1).any(|group| {
         let mut flags = group
             .bytes()
-            .take_while(|it| it.is_ascii_alphabetic() || *it == b'-');
+            .take_while(|byte| byte.is_ascii_alphabetic() || *byte == b'-');
         flags.any(|flag| matches!(flag, b'u' | b'x'))
     });
     if pattern.len() > PATTERN_BYTES_MAX || has_unsupported_flag {

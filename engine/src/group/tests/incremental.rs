@@ -1,9 +1,10 @@
 //! Consumer groups (KIP-848) and the membership of share groups (KIP-932).
 
 use super::*;
-use crate::metadata::tests::tenants::{SHOP, acl, create_acls, create_tenant, create_user};
-use crate::metadata::tests::{apply_all, create, image_with_broker, request};
+use crate::metadata::GroupType;
 use crate::tenant::{Principal, Role};
+use crate::tests::metadata::tenants::{SHOP, acl, create_acls, create_tenant, create_user};
+use crate::tests::metadata::{apply_all, create, image_with_broker, request};
 
 impl Harness {
     /// A harness with the topic `t`.
@@ -38,18 +39,19 @@ impl Harness {
         let id = self.send("g", GroupAction::MemberHeartbeat(request.into()));
         self.advance_ms(100);
         match self.take_response(id)? {
-            GroupResponse::MemberStatus(it) => {
-                Ok((it.member_epoch, flatten(&it.assignment.unwrap_or_default())))
-            }
+            GroupResponse::MemberStatus(status) => Ok((
+                status.member_epoch,
+                flatten(&status.assignment.unwrap_or_default()),
+            )),
             other => panic!("{other:?}"),
         }
     }
 }
 
 pub(super) fn flatten(topics: &[TopicAssignment]) -> BTreeSet<PartitionId> {
-    let ids = topics.iter().flat_map(|it| {
-        it.partitions.iter().map(|index| PartitionId {
-            topic: it.topic,
+    let ids = topics.iter().flat_map(|assignment| {
+        assignment.partitions.iter().map(|index| PartitionId {
+            topic: assignment.topic,
             partition: PartitionIndex(*index),
         })
     });
@@ -155,7 +157,7 @@ fn unsubscribed_topic_stays_assigned_until_its_revocation() {
     let mut harness = Harness::with_topic(1);
     // Many subscriptions lengthen the pause of the assignor.
     let large = MemberHeartbeat {
-        topics: Some((0..30_000).map(|it| format!("x{it}")).collect()),
+        topics: Some((0..30_000).map(|index| format!("x{index}")).collect()),
         ..consumer("large", 0)
     };
     harness.beat(large).unwrap();

@@ -7,8 +7,8 @@ use crate::limits::{
     GROUP_OFFSET_METADATA_BYTES_MAX, GROUP_TOPIC_ENTRIES_MAX, OFFSET_METADATA_BYTES_MAX,
     SUBSCRIBED_TOPIC_BYTES_MIN, TOPIC_PARTITIONS_MAX,
 };
-use crate::metadata::tests::{create, image_with_broker, request};
 use crate::rejection::GroupLimit;
+use crate::tests::metadata::{create, image_with_broker, request};
 
 /// Commits offset 1 with `metadata_bytes` of metadata to each partition, and returns the results.
 fn commit_partitions(

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::incremental::{flatten, owning};
 use super::*;
 use crate::group::incremental::{decode_assignment, encode_assignment};
+use crate::metadata::GroupType;
 
 type Partitions = BTreeSet<PartitionId>;
 
@@ -38,7 +39,7 @@ struct Client {
 fn all_partitions(image: &Image) -> Partitions {
     image
         .topics()
-        .flat_map(|it| it.iter().map(|(id, _)| id))
+        .flat_map(|topic| topic.iter().map(|(id, _)| id))
         .collect()
 }
 
@@ -73,7 +74,7 @@ fn assign(joined: &Joined, image: &Image) -> Vec<(String, Bytes)> {
     let all_owned: Partitions = joined
         .members
         .iter()
-        .flat_map(|it| owned(&it.metadata))
+        .flat_map(|member| owned(&member.metadata))
         .collect();
     let assignments = joined.members.iter().enumerate().map(|(index, member)| {
         let target: Partitions = all_partitions(image)
@@ -196,10 +197,13 @@ fn check(harness: &Harness, clients: &[Client]) -> Partitions {
         let members = group.describe().members;
         for client in clients
             .iter()
-            .filter(|client| members.iter().any(|it| it.member_id == client.id))
+            .filter(|client| members.iter().any(|member| member.member_id == client.id))
         {
             assert!(
-                client.consuming.iter().all(|it| consumed.insert(*it)),
+                client
+                    .consuming
+                    .iter()
+                    .all(|partition| consumed.insert(*partition)),
                 "{clients:?}\n{group:?}"
             );
         }
@@ -223,7 +227,7 @@ fn converge(harness: &mut Harness, clients: &mut [Client], expected: GroupType) 
         (GroupState::Stable, expected, clients.len())
     );
     assert_eq!(check(harness, clients), all_partitions(&harness.image));
-    assert!(clients.iter().all(|it| !it.consuming.is_empty()));
+    assert!(clients.iter().all(|client| !client.consuming.is_empty()));
 }
 
 proptest! {
@@ -238,13 +242,13 @@ proptest! {
         let kinds = [Cooperative, Eager, Cooperative, Heartbeat, Http, Heartbeat];
         let mut clients = kinds.map(|kind| Client { kind, ..Client::default() });
         for (active, steps) in phases {
-            clients[active..].iter_mut().for_each(|it| it.leave(&mut harness));
+            clients[active..].iter_mut().for_each(|client| client.leave(&mut harness));
             for (choice, number) in steps {
                 let client = &mut clients[number % active];
                 match choice {
                     0 => {
                         harness.restart();
-                        clients.iter_mut().for_each(|it| it.disconnect(&mut harness));
+                        clients.iter_mut().for_each(|client| client.disconnect(&mut harness));
                     }
                     1 => _ = harness.fail_one(Rejection::Overloaded),
                     2 => client.leave(&mut harness),
@@ -259,7 +263,7 @@ proptest! {
             }
         }
         converge(&mut harness, &mut clients, GroupType::Consumer);
-        clients[3..].iter_mut().for_each(|it| it.leave(&mut harness));
+        clients[3..].iter_mut().for_each(|client| client.leave(&mut harness));
         converge(&mut harness, &mut clients[..3], GroupType::Classic);
     }
 }

@@ -170,7 +170,7 @@ fn members_are_fenced_as_in_kafka() {
         member_id: "z".into(),
         instance_id: None,
     };
-    let is_illegal = |it| matches!(it, Err(Rejection::IllegalGeneration(_)));
+    let is_illegal = |result| matches!(result, Err(Rejection::IllegalGeneration(_)));
     assert!(is_illegal(harness.commit_pending(
         (1, 1),
         Some(&unknown),
@@ -340,7 +340,7 @@ proptest! {
             }
             let expected = Vec::from_iter(committed.iter().map(|(index, offset)| (partition(1, *index), *offset)));
             prop_assert_eq!(harness.offsets("g"), expected);
-            prop_assert!(harness.coordinator.groups.values().all(|it| it.bytes == it.count_bytes()));
+            prop_assert!(harness.coordinator.groups.values().all(|group| group.bytes == group.count_bytes()));
             harness.restart();
         }
     }

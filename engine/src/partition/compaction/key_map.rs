@@ -50,7 +50,7 @@ impl KeyMap {
         let offset_delta = u32::try_from(offset.get() - self.base.get()).ok()?;
         let (index, digest) = self.locate(key);
         let table = &mut self.tables[index];
-        if let Some(entry) = table.find_mut(hash(&digest), |it| it.digest == digest) {
+        if let Some(entry) = table.find_mut(hash(&digest), |entry| entry.digest == digest) {
             entry.offset_delta = offset_delta;
             return Some(0);
         } else if table.len() == self.table_keys_max {
@@ -67,14 +67,14 @@ impl KeyMap {
                 digest,
                 offset_delta,
             },
-            |it| hash(&it.digest),
+            |entry| hash(&entry.digest),
         );
         Some(moved * KEY_BYTES)
     }
 
     pub fn get(&self, key: &[u8]) -> Option<Offset> {
         let (index, digest) = self.locate(key);
-        let entry = self.tables[index].find(hash(&digest), |it| it.digest == digest)?;
+        let entry = self.tables[index].find(hash(&digest), |entry| entry.digest == digest)?;
         Some(self.base.plus(u64::from(entry.offset_delta)))
     }
 

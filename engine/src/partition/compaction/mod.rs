@@ -23,13 +23,13 @@ use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
 
-use super::protocol::mutations::{Rule, holds};
 use super::protocol::{CompactionProgress, PeerBody};
 use super::{NOT_IN_METADATA, PartitionEvent, Replica};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{ClosedSegment, Compacted, LogPhase};
 use crate::metadata::{Setting, TopicSettings};
+use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
 pub(crate) use pass::{Pass, PassStatus};
@@ -134,9 +134,10 @@ impl Replica {
     /// The offset below which every replica has compacted its log, as far as this one knows. It restarts at zero
     /// when the log is opened.
     pub fn compaction_horizon(&self) -> Offset {
-        match holds(Rule::HorizonRespected) {
-            true => self.compaction.horizon,
-            false => self.log().durable_clean_offset(),
+        if holds(Rule::HorizonRespected) {
+            self.compaction.horizon
+        } else {
+            self.log().durable_clean_offset()
         }
     }
 
@@ -163,9 +164,9 @@ impl Replica {
 
     /// The clean offset that this replica has reached or is working toward, which unlike the log's ignores the log start.
     fn compacted_end(&self) -> Offset {
-        self.log()
-            .compacted()
-            .map_or(Offset::ZERO, |it| it.clean_offset.max(it.goal))
+        self.log().compacted().map_or(Offset::ZERO, |compacted| {
+            compacted.clean_offset.max(compacted.goal)
+        })
     }
 
     /// Exchanges progress with the other replicas, and asks the cleaner for a pass if one is due.
@@ -205,16 +206,16 @@ impl Replica {
             let (state, replicas) = (&mut self.compaction, &self.store.metadata(cx.env).replicas);
             let others = replicas
                 .iter()
-                .filter(|it| it.log_id != log_id && !it.marked_lost);
+                .filter(|replica| replica.log_id != log_id && !replica.marked_lost);
             let is_current = state.reports_epoch == epoch;
-            state
-                .reports
-                .retain(|report| is_current && others.clone().any(|it| it.log_id == report.0));
+            state.reports.retain(|report| {
+                is_current && others.clone().any(|replica| replica.log_id == report.0)
+            });
             if state.reports.len() == others.clone().count() {
                 let lowest = state
                     .reports
                     .iter()
-                    .map(|it| it.1)
+                    .map(|report| report.1)
                     .fold(clean_offset, Offset::min);
                 let mut share_logs = cx.env.image.share_logs_of(self.store.partition);
                 let is_limited = lowest > state.horizon
@@ -252,11 +253,12 @@ impl Replica {
     /// their predecessors from another replica.
     fn start_tombstone_timers(&mut self, cx: &mut Context) {
         let horizon = self.compaction_horizon();
-        let is_due = |it: &(Offset, u64)| it.0 <= horizon && it.1 == Compacted::UNTIMED;
+        let is_due =
+            |tombstone: &(Offset, u64)| tombstone.0 <= horizon && tombstone.1 == Compacted::UNTIMED;
         let Some(mut compacted) = self
             .log()
             .compacted()
-            .filter(|it| it.tombstones.iter().any(is_due))
+            .filter(|compacted| compacted.tombstones.iter().any(is_due))
             .cloned()
         else {
             return;
@@ -269,8 +271,8 @@ impl Replica {
         compacted
             .tombstones
             .iter_mut()
-            .filter(|it| is_due(it))
-            .for_each(|it| it.1 = now.0);
+            .filter(|tombstone| is_due(tombstone))
+            .for_each(|tombstone| tombstone.1 = now.0);
         if self.log().phase() == LogPhase::Ready {
             self.store
                 .log
@@ -294,7 +296,9 @@ impl Replica {
             state.target = state.target.max(progress.target.min(log.end()));
         } else if let Some(follower) = self.role.follower()
             && follower.epoch() == progress.epoch
-            && let Some((_, matched)) = follower.leader_match().filter(|it| it.0 == from)
+            && let Some((_, matched)) = follower
+                .leader_match()
+                .filter(|leader_match| leader_match.0 == from)
         {
             if holds(Rule::TargetReached) {
                 state.target = progress.target;
@@ -314,15 +318,16 @@ impl Replica {
         }
         let settings = &env.image.topic(id.topic).expect(NOT_IN_METADATA).settings;
         let (compacts, clean) = (self.log().settings().compacts, self.log().clean_offset());
-        let stable = match holds(Rule::StableCompaction) {
-            true => self.store.last_stable_offset(),
-            false => self.store.high_watermark(),
+        let stable = if holds(Rule::StableCompaction) {
+            self.store.last_stable_offset()
+        } else {
+            self.store.high_watermark()
         };
         let expired_end = self.expired_tombstones(settings, env).filter(|_| compacts);
         let goals = [self.compaction.target, self.compacted_end()];
         let mut end = goals
             .into_iter()
-            .filter(|it| *it <= stable)
+            .filter(|goal| *goal <= stable)
             .fold(clean, Offset::max);
         if compacts && self.role.follower().is_none() && clean < self.log().rewritable_end() {
             let segments = self.store.log.closed_segments(cx.disk_without_poll())?;
@@ -339,7 +344,7 @@ impl Replica {
             return None;
         }
         let mut segments = self.store.log.closed_segments(cx.disk_without_poll())?;
-        segments.retain(|it| it.base < end);
+        segments.retain(|segment| segment.base < end);
         Some(Plan {
             end,
             expired_end: expired_end.unwrap_or_default(),
@@ -369,9 +374,10 @@ impl Replica {
         let age_ms =
             |segment: &ClosedSegment| env.now.wall.0.saturating_sub(segment.last_append_ms);
         let [min_lag_ms, max_lag_ms] = [Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs]
-            .map(|it| settings.integer(it) as u64);
-        let dirty = segments.iter().skip_while(|it| it.end <= clean);
-        let mut dirty = dirty.take_while(|it| it.end <= stable && age_ms(it) >= min_lag_ms);
+            .map(|setting| settings.integer(setting) as u64);
+        let dirty = segments.iter().skip_while(|segment| segment.end <= clean);
+        let mut dirty =
+            dirty.take_while(|segment| segment.end <= stable && age_ms(segment) >= min_lag_ms);
         let first = dirty.next()?;
         let end = dirty.last().unwrap_or(first).end;
         // The first record of a segment precedes its last by at most the age at which it rolls.

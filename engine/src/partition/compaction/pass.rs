@@ -31,7 +31,7 @@ use crate::log::{
     BatchChunks, ClosedSegment, LogError, LogPhase, MERGED_OFFSETS_MAX, ReadId, ReadStatus,
     RewriteStatus,
 };
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
 use crate::producer::batch_producer;
@@ -201,7 +201,11 @@ impl Pass {
                 }
                 _ => {}
             }
-            let Some(&segment) = self.segments.front().filter(|it| it.base < self.dirty.end) else {
+            let Some(&segment) = self
+                .segments
+                .front()
+                .filter(|segment| segment.base < self.dirty.end)
+            else {
                 return Ok(PassStatus::Ended);
             };
             let limit = match self.stage {
@@ -234,7 +238,10 @@ impl Pass {
     /// Starts a stage at the beginning of the first remaining segment.
     fn enter(&mut self, stage: Stage) {
         self.stage = stage;
-        self.next = self.segments.front().map_or(self.next, |it| it.base);
+        self.next = self
+            .segments
+            .front()
+            .map_or(self.next, |segment| segment.base);
         (self.input, self.filter) = (corelog_batch::batches(Bytes::new()), None);
     }
 
@@ -242,7 +249,7 @@ impl Pass {
         self.next = self.next.max(store.log.start());
         let disk = cx.disk(self.partition);
         if self.next < limit {
-            let up_to = self.segments.back().map_or(limit, |it| it.end);
+            let up_to = self.segments.back().map_or(limit, |segment| segment.end);
             match store
                 .log
                 .read_in_background(self.next, COMPACTION_IO_BYTES, up_to, disk)
@@ -268,7 +275,7 @@ impl Pass {
                 // Copying a large segment to merge it with a small one would repeat in every pass.
                 let next = self.mergeable(segment, segment.bytes, store);
                 if segment.end > store.log.start()
-                    && next.is_some_and(|it| segment.bytes <= 2 * it.bytes)
+                    && next.is_some_and(|next| segment.bytes <= 2 * next.bytes)
                 {
                     return self.start_run(store, cx);
                 }
@@ -330,9 +337,10 @@ impl Pass {
             Filtered::Unchanged
         } else if attributes.is_control() {
             self.has_tombstones |= self.stage == Stage::Mapping;
-            match first < self.expired_end && !transactions.is_last_marker(producer, first) {
-                true => Filtered::Empty,
-                false => Filtered::Unchanged,
+            if first < self.expired_end && !transactions.is_last_marker(producer, first) {
+                Filtered::Empty
+            } else {
+                Filtered::Unchanged
             }
         } else if header.record_count == 0
             || (attributes.is_transactional()
@@ -345,7 +353,7 @@ impl Pass {
             self.filter = Some((
                 header,
                 batch,
-                filter.map_err(|it| undecodable(&header, it))?,
+                filter.map_err(|error| undecodable(&header, error))?,
             ));
             return Ok(());
         };
@@ -437,7 +445,8 @@ impl Pass {
         let mut header = parse(&output)?;
         let is_covered = header.base_offset < self.dirty.end.to_wire();
         if is_covered
-            && batch_producer(&header).is_some_and(|it| !store.producers().contains(it.id))
+            && batch_producer(&header)
+                .is_some_and(|producer| !store.producers().contains(producer.id))
         {
             // The producer's later batches may be gone, so a replica that copies this one would expect an old sequence.
             output = without_producer(header, &output);

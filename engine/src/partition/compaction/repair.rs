@@ -21,8 +21,8 @@ use crate::effect::Report;
 use crate::ids::{LogId, Offset, ProducerId};
 use crate::limits::SCAN_READ_BYTES;
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus, RewriteStatus};
+use crate::mutations::{Rule, holds};
 use crate::partition::protocol::PeerBody;
-use crate::partition::protocol::mutations::{Rule, holds};
 use crate::partition::protocol::validation::StoredBatch;
 use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
@@ -88,7 +88,7 @@ impl SegmentRepair {
                     let segments = log.closed_segments(disk)?;
                     let Some(segment) = segments
                         .iter()
-                        .find(|it| (it.base..it.end).contains(&self.next))
+                        .find(|segment| (segment.base..segment.end).contains(&self.next))
                     else {
                         return Some(false);
                     };
@@ -200,7 +200,7 @@ impl Replica {
         let Some(repair) = self
             .segment_repair
             .as_mut()
-            .filter(|it| it.awaited_offset().is_some())
+            .filter(|repair| repair.awaited_offset().is_some())
         else {
             return;
         };
@@ -214,7 +214,10 @@ impl Replica {
             };
             // An epoch and an offset identify a record.
             let last = Offset(batch.end.min(repair.end).get().saturating_sub(1));
-            let is_local = |offset| log.epoch_of(offset).is_none_or(|it| it == batch.epoch);
+            let is_local = |offset| {
+                log.epoch_of(offset)
+                    .is_none_or(|epoch| epoch == batch.epoch)
+            };
             let is_next = expected < repair.end && (batch.first..batch.end).contains(&expected);
             if !is_clean || !is_next || !is_local(expected) || !is_local(last) {
                 break;
@@ -242,14 +245,15 @@ pub(in crate::partition) fn send_copy(
             return Some(batch);
         }
         (first < stable).then(|| {
-            match transactions.is_aborted(ProducerId(header.producer_id as u64), first) {
-                true => empty_batch(&header),
-                false => without_transaction(header, &batch),
+            if transactions.is_aborted(ProducerId(header.producer_id as u64), first) {
+                empty_batch(&header)
+            } else {
+                without_transaction(header, &batch)
             }
         })
     };
     let batches = chunks.iter().cloned().flat_map(corelog_batch::batches);
-    let batches = Vec::from_iter(batches.map_while(|it| resolve(it.ok()?)))
+    let batches = Vec::from_iter(batches.map_while(|batch| resolve(batch.ok()?)))
         .concat()
         .into();
     let clean_offset = store.log.reliable(store.log.clean_offset());

@@ -15,11 +15,10 @@
 
 use alloc::vec::Vec;
 
-use super::message::{EpochStart, Preceding};
-use super::mutations::{Rule, holds};
 use super::validation::{LeaderMessage, StoredBatch};
 use crate::ids::{LeaderEpoch, Offset};
-use crate::log::{Log, LogPhase};
+use crate::log::{EpochStart, Log, LogPhase, Preceding};
+use crate::mutations::{Rule, holds};
 
 /// The next action for an append.
 #[derive(Debug, PartialEq, Eq)]
@@ -139,7 +138,11 @@ fn append_evicted_epoch(message: &LeaderMessage, first: &StoredBatch, log: &Log)
     };
     if log.epoch() == Some(entry.epoch) {
         let batches = message.batches.iter();
-        return Step::Append(batches.take_while(|it| it.epoch == entry.epoch).count());
+        return Step::Append(
+            batches
+                .take_while(|batch| batch.epoch == entry.epoch)
+                .count(),
+        );
     }
     let newer = || log.history().filter(|local| local.epoch > entry.epoch);
     match newer().next() {
@@ -177,7 +180,7 @@ fn contains_batch(log: &Log, batch: &StoredBatch) -> bool {
 fn shared_end(log: &Log, batch: &StoredBatch) -> Offset {
     let local = log
         .end_of_epoch(batch.epoch)
-        .filter(|it| it.0 == batch.epoch);
+        .filter(|epoch_end| epoch_end.0 == batch.epoch);
     local.map_or(log.start(), |(_, end)| end.max(log.start()))
 }
 
@@ -230,14 +233,16 @@ fn add_next_epoch<'a>(
     matched: Offset,
     log: &Log,
 ) -> Option<Step> {
-    let known_end = match holds(Rule::MatchedAcknowledgement) {
-        true => matched,
-        false => log.durable_end(),
+    let known_end = if holds(Rule::MatchedAcknowledgement) {
+        matched
+    } else {
+        log.durable_end()
     };
     let mut ready = missing.filter(|entry| entry.first_offset <= known_end);
-    let entry = match holds(Rule::EntriesInOrder) {
-        true => ready.next(),
-        false => ready.last(),
+    let entry = if holds(Rule::EntriesInOrder) {
+        ready.next()
+    } else {
+        ready.last()
     }?;
     Some(add_entry(entry, log))
 }

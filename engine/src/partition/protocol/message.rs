@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use crate::ids::{CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
-use crate::log::BatchChunks;
+use crate::log::{BatchChunks, EpochStart, LogStart, Preceding};
 use crate::time::Monotonic;
 
 /// A message between the cores that own two replicas of a partition.
@@ -78,27 +78,6 @@ pub struct CompactionProgress {
     pub target: Offset,
     /// From the leader: the lowest clean offset of all replicas.
     pub horizon: Offset,
-}
-
-/// Identifies the record that precedes a log or an append.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Preceding {
-    /// The offset after that record.
-    pub offset: Offset,
-    /// The epoch of that record, or `None` if there is no such record or its epoch entry was evicted.
-    pub epoch: Option<LeaderEpoch>,
-}
-
-/// The log start offset and the epoch of the record before it.
-pub type LogStart = Preceding;
-
-/// An entry of the epoch history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EpochStart {
-    /// The epoch.
-    pub epoch: LeaderEpoch,
-    /// The log end offset when the epoch started.
-    pub first_offset: Offset,
 }
 
 /// Batches from the leader of an epoch.

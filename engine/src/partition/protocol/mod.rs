@@ -11,11 +11,10 @@ pub mod progress;
 pub mod follower;
 pub mod validation;
 pub mod message;
-pub mod mutations;
 mod settings;
 
 pub use message::{
-    Acknowledge, Append, CompactionProgress, ControlRequest, Diverge, EpochStart, LogStart,
-    PeerBody, PeerMessage, Preceding, Promised, ReplicaReport, Reset,
+    Acknowledge, Append, CompactionProgress, ControlRequest, Diverge, PeerBody, PeerMessage,
+    Promised, ReplicaReport, Reset,
 };
 pub use settings::ReplicationSettings;

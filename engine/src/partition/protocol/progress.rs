@@ -11,11 +11,12 @@
 
 use alloc::collections::VecDeque;
 
-use super::message::{Acknowledge, Diverge, Preceding};
-use super::mutations::{Rule, holds};
+use super::message::{Acknowledge, Diverge};
 use super::settings::ReplicationSettings;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::limits::REPLICA_LAG_MS_MAX;
+use crate::log::Preceding;
+use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
 /// Number of probes without a response after which the backoff reaches the heartbeat interval.
@@ -197,9 +198,10 @@ impl FollowerProgress {
         self.record_response(ack.sent_at, now);
         self.has_consumers = ack.has_consumers;
         let is_after = ack.sent_at > self.acknowledged_after;
-        let expected_epoch = match holds(Rule::AcknowledgementOfEpoch) {
-            true => epoch,
-            false => ack.epoch,
+        let expected_epoch = if holds(Rule::AcknowledgementOfEpoch) {
+            epoch
+        } else {
+            ack.epoch
         };
         if ack.history_epoch == Some(expected_epoch) || !holds(Rule::EntryBeforeCommit) {
             if self.match_offset < Some(ack.end) {
@@ -264,9 +266,10 @@ impl FollowerProgress {
         let is_match =
             local_epoch_end.is_some_and(|(epoch, _)| divergence.last_epoch == Some(epoch));
         self.resume_from(next);
-        self.mode = match is_match {
-            true => Mode::Streaming,
-            false => Mode::Probing,
+        self.mode = if is_match {
+            Mode::Streaming
+        } else {
+            Mode::Probing
         };
     }
 
@@ -332,7 +335,7 @@ impl FollowerProgress {
 
     /// The record before `offset`, if it ends the last batch that was sent or looked up.
     pub fn preceding(&self, offset: Offset) -> Option<Preceding> {
-        Some(self.last_read).filter(|it| it.offset == offset)
+        Some(self.last_read).filter(|preceding| preceding.offset == offset)
     }
 
     /// Records the epoch of the record before the next offset, and makes the next message due.

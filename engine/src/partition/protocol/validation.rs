@@ -14,9 +14,10 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_batch::compaction::{empty_batch, is_placeholder, placeholder};
 
-use super::message::{Append, EpochStart, LogStart, Preceding, Reset};
+use super::message::{Append, Reset};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
+use crate::log::{EpochStart, LogStart, Preceding};
 use crate::producer::ProducerTable;
 use crate::time::Monotonic;
 
@@ -184,10 +185,11 @@ impl LeaderMessage {
         if !in_order || !is_below || !has_valid_epochs {
             return Err(MalformedMessage("invalid epoch history"));
         }
-        let mut producers = match reset.producers.is_empty() {
-            true => ProducerTable::default(),
-            false => ProducerTable::restore(&reset.producers)
-                .map_err(|_| MalformedMessage("invalid producer snapshot"))?,
+        let mut producers = if reset.producers.is_empty() {
+            ProducerTable::default()
+        } else {
+            ProducerTable::restore(&reset.producers)
+                .map_err(|_| MalformedMessage("invalid producer snapshot"))?
         };
         // Batches beyond the new log end would be out of order with the next append.
         producers.truncate(start.offset);
@@ -271,9 +273,10 @@ fn check_history(history: &[EpochStart], epoch: LeaderEpoch) -> Result<(), Malfo
 
 fn check_offsets(offsets: &[Offset]) -> Result<(), MalformedMessage> {
     // Half of the range, so that a log that starts at such an offset can still grow.
-    match offsets.iter().all(|offset| offset.0 <= i64::MAX as u64 / 2) {
-        true => Ok(()),
-        false => Err(MalformedMessage("offset out of range")),
+    if offsets.iter().all(|offset| offset.0 <= i64::MAX as u64 / 2) {
+        Ok(())
+    } else {
+        Err(MalformedMessage("offset out of range"))
     }
 }
 

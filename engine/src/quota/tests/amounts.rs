@@ -60,7 +60,8 @@ fn disk_pressure_removes_bursts_and_then_rejects_over_quota_tenants() {
         let mut view = QuotaView::default();
         view.peer_pressure
             .insert(TENANT, thresholds.pressure(free_bytes));
-        let bursts = [&normal, &low].map(|it| view.limit(it, Rate::IngressBytes).unwrap().burst_ms);
+        let bursts =
+            [&normal, &low].map(|tenant| view.limit(tenant, Rate::IngressBytes).unwrap().burst_ms);
         assert_eq!(bursts, [1_000, low_burst_ms]);
         assert_eq!(view.admit_publish(&low, 89), Ok(()));
         assert_eq!(view.admit_publish(&normal, 90), over_quota);

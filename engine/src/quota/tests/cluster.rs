@@ -104,7 +104,7 @@ impl Cluster {
     /// Returns the tokens admitted in each of the next `seconds`.
     pub fn run(&mut self, seconds: u64) -> Vec<u64> {
         let (start, end) = (self.now_ms, self.now_ms + seconds * 1_000);
-        while let Some(entry) = self.events.first_entry().filter(|it| *it.key() < end) {
+        while let Some(entry) = self.events.first_entry().filter(|event| *event.key() < end) {
             let (time, events) = entry.remove_entry();
             self.now_ms = time;
             events.into_iter().for_each(|event| self.handle(event));
@@ -146,7 +146,7 @@ impl Cluster {
             }
             Event::Tick(broker) => self.tick(broker),
             Event::Poll(to) => {
-                for from in (0..brokers).filter(|it| *it != to) {
+                for from in (0..brokers).filter(|broker| *broker != to) {
                     let is_blocked = self.isolated.contains(&from) || self.isolated.contains(&to);
                     if !is_blocked && self.random_below(20) > 0 {
                         let report = encode(&self.brokers[from].report(now), 0);
@@ -168,12 +168,12 @@ impl Cluster {
             if state.waiting.is_empty() {
                 state
                     .bucket
-                    .settle(limit(), now, |it| sent.replace(it).is_none());
+                    .settle(limit(), now, |request| sent.replace(request).is_none());
             }
             self.send(core, sent);
         }
-        let peers = (0..brokers).filter(|it| *it != broker && !self.fenced.contains(it));
-        self.brokers[broker].set_peers(peers.map(|it| BrokerId(it as u32)));
+        let peers = (0..brokers).filter(|peer| *peer != broker && !self.fenced.contains(peer));
+        self.brokers[broker].set_peers(peers.map(|peer| BrokerId(peer as u32)));
         self.brokers[broker].tick(now);
         self.schedule(POLL_MS, Event::Tick(broker));
     }
@@ -190,7 +190,9 @@ impl Cluster {
             };
             let is_admitted = bucket.take(estimate, now);
             let waiting = (!is_admitted).then_some((estimate, overflow));
-            bucket.refill(limit(), waiting, now, |it| sent.replace(it).is_none());
+            bucket.refill(limit(), waiting, now, |request| {
+                sent.replace(request).is_none()
+            });
             client.was_throttled |= bucket.throttle_time_ms(now) > 0;
             if is_admitted {
                 bucket.charge(client.cost - estimate, now);

@@ -16,7 +16,7 @@ fn violation(seconds: &[u64], bound: RangeInclusive<u64>) -> Option<(u64, u64)> 
     let windows = || {
         seconds
             .windows(10)
-            .map(|it| it.iter().sum::<u64>() * 10 / LIMIT)
+            .map(|window| window.iter().sum::<u64>() * 10 / LIMIT)
     };
     let (min, max) = (windows().min().unwrap(), windows().max().unwrap());
     (!bound.contains(&min) || !bound.contains(&max)).then_some((min, max))
@@ -47,7 +47,8 @@ fn rate_is_independent_of_cores_brokers_connections_and_client_behavior() {
                 // An HTTP client pauses for whole seconds, so a window can miss one burst.
                 let bound = if behavior == Http { 80..=120 } else { BOUND };
                 let case = (brokers, cores, behavior, connections);
-                violations.extend(violation(&cluster.run(25), bound).map(|it| (case, it)));
+                violations
+                    .extend(violation(&cluster.run(25), bound).map(|violation| (case, violation)));
             }
         }
     }
@@ -65,7 +66,7 @@ fn rate_follows_demand_that_moves_between_brokers() {
             seconds.extend(cluster.run(period_s));
         }
         // The brokers that the client has left can hold up to one burst.
-        violations.extend(violation(&seconds, 80..=120).map(|it| (period_s, it)));
+        violations.extend(violation(&seconds, 80..=120).map(|violation| (period_s, violation)));
     }
     assert_eq!(violations, []);
 }
@@ -87,7 +88,12 @@ fn large_batches_on_many_connections_overshoot_by_one_batch_per_broker() {
         let batches = 5 * brokers as u64;
         assert_eq!(violation(&cluster.run(40), 90..=110 + batches), None);
         cluster.run(15);
-        assert!(cluster.clients.iter().all(|it| it.admitted == LIMIT / 2));
+        assert!(
+            cluster
+                .clients
+                .iter()
+                .all(|client| client.admitted == LIMIT / 2)
+        );
     }
 }
 
@@ -110,7 +116,12 @@ fn saturating_client_does_not_starve_other_clients_of_the_tenant() {
     cluster.connect(1, COST, Behavior::Paced(100));
     cluster.connect(3, COST, Behavior::Http);
     assert_eq!(violation(&cluster.run(20), BOUND), None);
-    assert!(cluster.clients.iter().all(|it| it.admitted > 2 * LIMIT));
+    assert!(
+        cluster
+            .clients
+            .iter()
+            .all(|client| client.admitted > 2 * LIMIT)
+    );
 }
 
 #[test]

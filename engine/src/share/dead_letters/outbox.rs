@@ -28,7 +28,7 @@ use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::Topic;
 use crate::metadata::placement::KeyRule;
 use crate::metadata::slots::{KeyCheck, KeyRouting};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestResult, Response};
 use crate::share::{CallToken, Message, ShareContext, ShareEffect};
@@ -162,7 +162,9 @@ impl Outbox {
     /// Encodes a prefix of `messages`, the head of the queue. Returns the intent, unless it is already
     /// logged or the outbox cannot publish now.
     pub fn submit(&mut self, messages: &[Message], cx: &mut ShareContext) -> Option<OutboxEntry> {
-        let wanted = self.wanted(cx).filter(|it| messages.len() >= *it.start())?;
+        let wanted = self
+            .wanted(cx)
+            .filter(|wanted| messages.len() >= *wanted.start())?;
         let mut messages = &messages[..messages.len().min(*wanted.end())];
         let is_logged = self.has_intent(cx);
         let (mut state, bytes_max) = if is_logged {
@@ -276,7 +278,7 @@ impl Outbox {
             && self
                 .state
                 .target
-                .is_some_and(|it| cx.image.partition(it).is_some())
+                .is_some_and(|target| cx.image.partition(target).is_some())
     }
 
     /// The partition for a dead letter (invariant 3).

@@ -46,9 +46,9 @@ impl DeadLetter {
     pub fn read_batch(batch: &Bytes, secret: (u64, u64)) -> Vec<Self> {
         let producer = BatchHeader::parse(batch)
             .ok()
-            .and_then(|it| batch_producer(&it));
+            .and_then(|header| batch_producer(&header));
         let records = producer
-            .filter(|it| it.id.is_outbox())
+            .filter(|producer| producer.id.is_outbox())
             .and_then(|_| messages(batch));
         // All records of a batch belong to one subscription.
         records
@@ -75,7 +75,7 @@ impl DeadLetter {
             let dead_letters = Self::read_batch(&batch, secret);
             bytes += dead_letters
                 .iter()
-                .map(|it| it.message.bytes())
+                .map(|dead_letter| dead_letter.message.bytes())
                 .sum::<usize>();
             found.extend(dead_letters);
             end = Offset::from_wire(header.next_offset());
@@ -95,20 +95,20 @@ impl DeadLetter {
         let starts = all
             .clone()
             .enumerate()
-            .filter(|(_, it)| it.key == names::GROUP.as_bytes());
+            .filter(|(_, header)| header.key == names::GROUP.as_bytes());
         let (own_count, _) = starts.last()?;
         let added: Vec<_> = all.skip(own_count).collect();
         let value = |name| headers::last(added.iter().copied(), name);
         let failures = added
             .iter()
-            .filter(|it| it.key == names::FAILURE.as_bytes());
+            .filter(|header| header.key == names::FAILURE.as_bytes());
         let history = History {
             is_content_omitted: false,
             attempts: headers::number(value(names::ATTEMPTS)?)?,
             first_seen_ms: headers::number(value(names::FIRST_SEEN_MS)?)?,
             redrives: headers::number(value(names::REDRIVES)?)?,
             failures: failures
-                .map(|it| parse_failure(it.value?))
+                .map(|header| parse_failure(header.value?))
                 .collect::<Option<_>>()?,
             ..History::default()
         };
@@ -126,6 +126,27 @@ impl DeadLetter {
                 history,
             },
         })
+    }
+
+    /// Whether `filter` selects the dead letter.
+    pub fn matches(&self, filter: &DeadLetterFilter) -> bool {
+        let message = &self.message;
+        let failure = message.history.last_failure();
+        let failed_ms = failure.map_or(0, |failure| failure.at_ms);
+        filter.from_ms.is_none_or(|from| from <= failed_ms)
+            && filter.to_ms.is_none_or(|to| failed_ms < to)
+            && filter
+                .error_class
+                .is_none_or(|class| failure.is_some_and(|failure| failure.class == class))
+            && filter
+                .key
+                .as_ref()
+                .is_none_or(|key| message.key.as_deref() == Some(key.as_slice()))
+            && filter
+                .partition
+                .is_none_or(|partition| partition == self.partition)
+            && filter.from_offset.is_none_or(|from| from <= message.offset)
+            && filter.to_offset.is_none_or(|to| message.offset < to)
     }
 }
 
@@ -149,9 +170,13 @@ fn mac<'a>(
     let content = [message.key.as_deref(), message.value.as_deref()];
     for field in content
         .into_iter()
-        .chain(headers.flat_map(|it| [Some(it.key), it.value]))
+        .chain(headers.flat_map(|header| [Some(header.key), header.value]))
     {
-        hasher.write(&field.map_or(u64::MAX, |it| it.len() as u64).to_le_bytes());
+        hasher.write(
+            &field
+                .map_or(u64::MAX, |field| field.len() as u64)
+                .to_le_bytes(),
+        );
         hasher.write(field.unwrap_or_default());
     }
     hasher.finish()
@@ -189,7 +214,7 @@ impl Encoder<'_> {
             (names::SEQUENCE, sequence.to_string()),
         ]);
         let last = history.last_failure();
-        added.extend(last.map(|it| (names::ERROR_CLASS, it.class.name().into())));
+        added.extend(last.map(|failure| (names::ERROR_CLASS, failure.class.name().into())));
         for FailedAttempt {
             attempt,
             at_ms,
@@ -218,34 +243,11 @@ impl Encoder<'_> {
             "too many dead-letter headers"
         );
         let failed_ms = last
-            .and_then(|it| i64::try_from(it.at_ms).ok())
+            .and_then(|failure| i64::try_from(failure.at_ms).ok())
             .unwrap_or(0);
         let (key, value) = (content.key.as_deref(), content.value.as_deref());
         builder
             .append_with(failed_ms, key, value, content.headers_with(&added))
             .is_ok()
-    }
-}
-
-impl DeadLetterFilter {
-    /// Whether the filter selects a dead letter.
-    pub fn matches(&self, dead_letter: &DeadLetter) -> bool {
-        let message = &dead_letter.message;
-        let failure = message.history.last_failure();
-        let failed_ms = failure.map_or(0, |it| it.at_ms);
-        self.from_ms.is_none_or(|from| from <= failed_ms)
-            && self.to_ms.is_none_or(|to| failed_ms < to)
-            && self
-                .error_class
-                .is_none_or(|class| failure.is_some_and(|it| it.class == class))
-            && self
-                .key
-                .as_ref()
-                .is_none_or(|key| message.key.as_deref() == Some(key.as_slice()))
-            && self
-                .partition
-                .is_none_or(|partition| partition == dead_letter.partition)
-            && self.from_offset.is_none_or(|from| from <= message.offset)
-            && self.to_offset.is_none_or(|to| message.offset < to)
     }
 }

@@ -16,7 +16,7 @@ use super::DeadLetter;
 use super::peers::Peers;
 use super::sequence_set::SequenceSet;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{
@@ -74,7 +74,10 @@ impl Cursor {
     /// by key, all partitions are read.
     fn seek(&mut self, redrive: &Redrive, own: PartitionIndex, cx: &ShareContext) {
         let is_deleted = is_scope_deleted(redrive, cx);
-        self.progress.is_complete |= redrive.filter.partition.is_some_and(|it| it != own.get());
+        self.progress.is_complete |= redrive
+            .filter
+            .partition
+            .is_some_and(|partition| partition != own.get());
         while !self.progress.is_complete {
             let (start, end) = self.range(redrive);
             self.offset = self.offset.max(start);
@@ -209,7 +212,12 @@ impl Redrives {
     pub fn poll(&mut self, cx: &mut ShareContext) -> Vec<RedriveEntry> {
         let (now, subscription) = (cx.now.monotonic, cx.subscription);
         self.polled_at = now;
-        let is_evicted = |id: &RedriveId| subscription.redrives.iter().all(|it| it.id != *id);
+        let is_evicted = |id: &RedriveId| {
+            subscription
+                .redrives
+                .iter()
+                .all(|redrive| redrive.id != *id)
+        };
         for (_, cursor) in self.state.cursors.extract_if(.., |id, _| is_evicted(id)) {
             self.state.evicted = self.state.evicted.plus(&cursor.progress);
         }
@@ -218,7 +226,7 @@ impl Redrives {
         for redrive in subscription
             .redrives
             .iter()
-            .filter(|it| it.state == RedriveState::Running)
+            .filter(|redrive| redrive.state == RedriveState::Running)
         {
             let cursor = self.state.cursors.entry(redrive.id).or_default();
             if cursor.progress.is_complete {
@@ -367,9 +375,10 @@ impl Redrives {
     ) -> Option<Offset> {
         let (scan, cursor) = (self.scans.get_mut(&id)?, self.state.cursors.get_mut(&id)?);
         let redrive = running(id, cx)?;
-        let secret = match redrive.origin == self.log.topic {
-            true => cx.subscription.secret,
-            false => cx.image.subscription(redrive.origin)?.secret,
+        let secret = if redrive.origin == self.log.topic {
+            cx.subscription.secret
+        } else {
+            cx.image.subscription(redrive.origin)?.secret
         };
         let Ok(Response::Fetched(mut partitions)) = result else {
             return None;
@@ -378,7 +387,9 @@ impl Redrives {
         let batches = match partitions.pop()?.result {
             Ok(fetched) => fetched.batches,
             Err(error) if matches!(error.rejection, Rejection::OffsetOutOfRange(_)) => {
-                let log_start = error.log_start_offset.filter(|it| *it > unread.start)?;
+                let log_start = error
+                    .log_start_offset
+                    .filter(|log_start| *log_start > unread.start)?;
                 cursor.expire_below(log_start.min(unread.end));
                 return Some(cursor.offset);
             }
@@ -386,11 +397,13 @@ impl Redrives {
         };
         let (mut found, read_end, bytes) =
             DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
-        found
-            .retain(|it| it.partition == self.log.partition.get() && unread.contains(&it.position));
+        found.retain(|dead_letter| {
+            dead_letter.partition == self.log.partition.get()
+                && unread.contains(&dead_letter.position)
+        });
         let first = found.first().map(|dead_letter| dead_letter.sequence);
         cursor.oldest_failure = cursor.oldest_failure.into_iter().chain(first).min();
-        found.retain(|it| redrive.filter.matches(it));
+        found.retain(|dead_letter| dead_letter.matches(&redrive.filter));
         (scan.buffer, scan.buffer_bytes) = (found.into(), bytes);
         read_end
     }
@@ -485,25 +498,25 @@ impl Redrives {
         self.state
             .cursors
             .values()
-            .map(|it| it.progress.clone())
+            .map(|cursor| cursor.progress.clone())
             .collect()
     }
 
     /// The totals since the subscription was created.
     pub fn not_redriven(&self) -> NotRedriven {
         let cursors = self.state.cursors.values();
-        cursors.fold(self.state.evicted, |sum, it| sum.plus(&it.progress))
+        cursors.fold(self.state.evicted, |sum, cursor| sum.plus(&cursor.progress))
     }
 
     /// The failure sequences among `sequences` that were redriven.
     pub fn find_redriven(&self, mut sequences: Vec<u64>) -> Vec<u64> {
-        sequences.retain(|it| self.state.redriven.contains(*it));
+        sequences.retain(|sequence| self.state.redriven.contains(*sequence));
         sequences
     }
 
     /// Whether dead letters are buffered or being read.
     pub fn has_messages(&self) -> bool {
-        self.reading.is_some() || self.scans.values().any(|it| !it.buffer.is_empty())
+        self.reading.is_some() || self.scans.values().any(|scan| !scan.buffer.is_empty())
     }
 
     /// When the next read, query or message is due. Work that was already due at the last poll is blocked
@@ -535,7 +548,7 @@ fn running<'a>(id: RedriveId, cx: &ShareContext<'a>) -> Option<&'a Redrive> {
     cx.subscription
         .redrives
         .iter()
-        .find(|it| it.id == id && it.state == RedriveState::Running)
+        .find(|redrive| redrive.id == id && redrive.state == RedriveState::Running)
 }
 
 /// The number of retry logs that share the rate of a redrive when it starts.

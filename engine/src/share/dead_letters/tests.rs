@@ -17,7 +17,6 @@ use crate::encoding::{decode, encode};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use crate::metadata::Image;
-use crate::metadata::tests::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::producer::{ProducerTable, SequenceCheck, SnapshotFormat};
 use crate::rejection::Rejection;
 use crate::request::{
@@ -29,6 +28,7 @@ use crate::share::{
     RedriveProgress, RedriveState, RetryPolicy, ShareContext, ShareEffect, ShareResponse,
     ShareSettings, ShareStatus, Subscription, SubscriptionKind,
 };
+use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::time::Now;
 
 /// A partition of a dead-letter topic.
@@ -175,7 +175,7 @@ impl World {
     fn offsets(&self, topic: TopicId) -> Vec<u64> {
         self.stored(topic)
             .iter()
-            .map(|it| it.message.offset.get())
+            .map(|dead_letter| dead_letter.message.offset.get())
             .collect()
     }
 
@@ -236,17 +236,18 @@ impl World {
                 let batches = log
                     .batches
                     .iter()
-                    .filter(|it| it.0 > offset)
-                    .map(|it| it.1.clone())
+                    .filter(|batch| batch.0 > offset)
+                    .map(|batch| batch.1.clone())
                     .take(2)
                     .collect();
-                let result = match offset < log.start {
-                    true => Err(FetchRejection {
+                let result = if offset < log.start {
+                    Err(FetchRejection {
                         rejection: Rejection::OffsetOutOfRange(None),
                         log_start_offset: Some(log.start),
                         high_watermark: None,
-                    }),
-                    false => Ok(Fetched {
+                    })
+                } else {
+                    Ok(Fetched {
                         high_watermark: log.end,
                         log_start_offset: log.start,
                         batches,
@@ -254,7 +255,7 @@ impl World {
                         preferred_replica: None,
                         last_stable_offset: None,
                         aborted: Vec::new(),
-                    }),
+                    })
                 };
                 let response = Response::Fetched(vec![FetchedPartition { partition, result }]);
                 self.after(0, |cx| redrives.on_response(Ok(response), cx));
@@ -289,7 +290,13 @@ fn history_keeps_the_first_and_the_latest_failures() {
             .history
             .record_failure(attempt, 99, 30, ErrorClass::Transient, &"€".repeat(500));
     }
-    let attempts = Vec::from_iter(message.history.failures.iter().map(|it| it.attempt));
+    let attempts = Vec::from_iter(
+        message
+            .history
+            .failures
+            .iter()
+            .map(|failure| failure.attempt),
+    );
     assert_eq!(
         (attempts, message.history.first_seen_ms),
         (vec![1, 14, 15, 16, 17, 18, 19, 20], 10)
@@ -311,10 +318,10 @@ fn deliveries_keep_source_offsets_and_replace_forged_headers() {
         .headers;
     assert_eq!(decode::<Vec<Message>>(&encode(&sent, 0)).unwrap(), sent);
     let mut encoder = DeliveryEncoder::new(World::new().log, Contract::ConvergeByVersion);
-    sent.iter().for_each(|it| encoder.push(it));
+    sent.iter().for_each(|message| encoder.push(message));
     let batches = encoder.finish();
-    let ends = batches.iter().map(|it| {
-        corelog_batch::verify_stored_batch(it)
+    let ends = batches.iter().map(|batch| {
+        corelog_batch::verify_stored_batch(batch)
             .unwrap()
             .last_offset()
     });
@@ -325,8 +332,8 @@ fn deliveries_keep_source_offsets_and_replace_forged_headers() {
             received
                 .headers
                 .iter()
-                .filter(|it| it.key == name)
-                .filter_map(|it| it.value),
+                .filter(|header| header.key == name)
+                .filter_map(|header| header.value),
         )
     };
     assert_eq!(
@@ -514,7 +521,11 @@ fn oversized_messages_do_not_block_the_outbox() {
     let stored = world.stored(topic);
     assert!(stored[0].message.value == queue[0].value);
     assert_eq!(
-        Vec::from_iter(stored.iter().map(|it| it.is_content_omitted)),
+        Vec::from_iter(
+            stored
+                .iter()
+                .map(|dead_letter| dead_letter.is_content_omitted)
+        ),
         [false, true, false]
     );
 }
@@ -548,14 +559,14 @@ fn overlapping_redrives_deliver_their_scope_once_across_failovers() {
         leader.restore(decode(&encode(durable.state(), 0)).unwrap());
         let (offsets, entries) = world.redrive(&mut leader, 60);
         delivered.extend(offsets);
-        entries.iter().for_each(|it| durable.apply(it));
+        entries.iter().for_each(|entry| durable.apply(entry));
     }
     delivered.sort_unstable();
     assert_eq!(delivered, Vec::from_iter(0..40));
     let totals = durable
         .progress()
         .into_iter()
-        .map(|it| (it.is_complete, it.redriven + it.ignored));
+        .map(|progress| (progress.is_complete, progress.redriven + progress.ignored));
     assert_eq!(Vec::from_iter(totals), [(true, 20), (true, 40)]);
 }
 
@@ -604,10 +615,12 @@ fn redrive_reports_records_lost_to_retention_or_deletion() {
     world.start_redrive(topic, 100, None);
     world.delete_topic(topic);
     world.redrive(redrives, 200);
-    let expired = redrives
-        .progress()
-        .into_iter()
-        .map(|it| (it.is_complete, it.expired[&PartitionIndex::ZERO]));
+    let expired = redrives.progress().into_iter().map(|progress| {
+        (
+            progress.is_complete,
+            progress.expired[&PartitionIndex::ZERO],
+        )
+    });
     assert_eq!(Vec::from_iter(expired), [(true, 3), (true, 2)]);
     world.subscription.redrives.remove(0);
     world.redrive(redrives, 10);

@@ -9,10 +9,11 @@ use super::draining::Draining;
 use super::entry::{Entry, KeyHash, Reason};
 use super::state::State;
 use crate::ids::Offset;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::share::Redrives;
-use crate::share::{PausedKey, RedriveCandidate, ShareContext, ShareStatus, SubscriptionKind};
+use crate::share::{
+    PausedKey, RedriveCandidate, Redrives, ShareContext, ShareStatus, SubscriptionKind,
+};
 
 const LISTED_KEYS_MAX: u32 = 10_000;
 
@@ -34,11 +35,11 @@ pub(super) fn status(state: &State) -> ShareStatus {
         .map(|(first, run)| (first, run.timestamp_ms));
     let first_backlog = backlogs
         .oldest()
-        .map(|(_, it)| (it.cursor, it.timestamp_ms));
+        .map(|(_, backlog)| (backlog.cursor, backlog.timestamp_ms));
     let first_parked = parked
         .next(0)
         .filter(|(offset, _)| !state.awaits_frontier(*offset))
-        .map(|(offset, it)| (offset, it.timestamp_ms));
+        .map(|(offset, message)| (offset, message.timestamp_ms));
     let in_source = first_run.into_iter().chain(first_backlog).min();
     let oldest = in_source.into_iter().chain(first_parked).min();
     let parked_count = if holds(Rule::LagIncludesParked) {
@@ -48,9 +49,9 @@ pub(super) fn status(state: &State) -> ShareStatus {
     };
     let retries = parked.count(Reason::Retry) + parked.count(Reason::Redriven);
     ShareStatus {
-        start_offset: Offset(oldest.map_or(progress.frontier, |it| it.0)),
+        start_offset: Offset(oldest.map_or(progress.frontier, |oldest| oldest.0)),
         read_offset: Offset(progress.frontier),
-        source_cursor: Offset(in_source.map_or(progress.frontier, |it| it.0)),
+        source_cursor: Offset(in_source.map_or(progress.frontier, |oldest| oldest.0)),
         unfinished: backlogs
             .messages()
             .saturating_add(counts.messages + parked_count),
@@ -58,7 +59,9 @@ pub(super) fn status(state: &State) -> ShareStatus {
             .bytes()
             .saturating_add(counts.bytes)
             .saturating_add(parked.copy_bytes()),
-        oldest_timestamp_ms: oldest.map(|it| it.1).filter(|it| *it > 0),
+        oldest_timestamp_ms: oldest
+            .map(|oldest| oldest.1)
+            .filter(|timestamp_ms| *timestamp_ms > 0),
         leased: counts.leased,
         retrying: retries.saturating_sub(counts.parked - counts.delayed) + counts.failed,
         delayed: parked.count(Reason::Delayed).saturating_sub(counts.delayed),
@@ -127,7 +130,7 @@ pub(super) fn skip(
     let offset = offset.ok_or(Rejection::NotPaused)?;
     if hash == KeyHash::PARTITION
         && let Some(key) = key
-        && state.parked.failure(offset).and_then(|it| it.key)
+        && state.parked.failure(offset).and_then(|failure| failure.key)
             != Some(super::failures::listed_key(key))
     {
         return Err(Rejection::NotPaused);

@@ -22,7 +22,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::{Contract, ShareContext};
 
 pub(super) fn key_hash(key: Option<&[u8]>, cx: &ShareContext) -> KeyHash {
@@ -171,7 +171,7 @@ impl Step<'_> {
         if self.records_left == 0 || self.state.is_full(cx) || self.state.is_batch_full(cx) {
             return 0;
         }
-        let unwritten = self.run.as_ref().map_or(0, |it| it.1.count);
+        let unwritten = self.run.as_ref().map_or(0, |run| run.1.count);
         window_capacity(self.state, cx).saturating_sub(unwritten.into())
     }
 

@@ -30,10 +30,10 @@ impl Backlogs {
 
     /// Assumes that the messages of a backlog are evenly spaced.
     pub fn messages_below(&self, offset: u64) -> u64 {
-        let counts = self.keys.values().map(|it| {
-            let span = it.last + 1 - it.cursor;
-            let below = offset.saturating_sub(it.cursor).min(span);
-            (u128::from(it.count) * u128::from(below)).div_ceil(span.into()) as u64
+        let counts = self.keys.values().map(|backlog| {
+            let span = backlog.last + 1 - backlog.cursor;
+            let below = offset.saturating_sub(backlog.cursor).min(span);
+            (u128::from(backlog.count) * u128::from(below)).div_ceil(span.into()) as u64
         });
         counts.fold(0, u64::saturating_add)
     }
@@ -52,7 +52,10 @@ impl Backlogs {
 
     /// The first backlog at or after `key`.
     pub fn next(&self, key: KeyHash) -> Option<(KeyHash, Backlog)> {
-        self.keys.range(key..).next().map(|it| (*it.0, *it.1))
+        self.keys
+            .range(key..)
+            .next()
+            .map(|entry| (*entry.0, *entry.1))
     }
 
     /// The backlog with the lowest cursor.

@@ -15,10 +15,10 @@ use super::source_loader::SourceLoader;
 use super::state::State;
 use super::window::Origin;
 use crate::ids::PartitionId;
+use crate::metadata::Isolation;
 use crate::request::RequestResult;
 use crate::share::{CallToken, ShareContext};
 use crate::time::Monotonic;
-use crate::transaction::Isolation;
 
 const READ_BYTES_MIN: usize = 4 << 10;
 
@@ -95,7 +95,7 @@ impl Buffers {
     /// Whether source content at these offsets is buffered or may be arriving.
     pub fn may_contain(&self, offsets: &core::ops::Range<u64>) -> bool {
         let mut loading = self.loaders.iter().filter_map(SourceLoader::offset);
-        self.source.overlaps(offsets) || loading.any(|it| it < offsets.end)
+        self.source.overlaps(offsets) || loading.any(|offset| offset < offsets.end)
     }
 
     pub fn awaits_memory(&self) -> bool {
@@ -105,7 +105,7 @@ impl Buffers {
     pub fn readers(&self) -> impl Iterator<Item = &Reader> {
         self.loaders
             .iter()
-            .map(|it| &it.reader)
+            .map(|loader| &loader.reader)
             .chain(self.copies.readers())
     }
 
@@ -122,7 +122,11 @@ impl Buffers {
     }
 
     pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &ShareContext) {
-        match self.loaders.iter_mut().find(|it| it.reader.owns(token)) {
+        match self
+            .loaders
+            .iter_mut()
+            .find(|loader| loader.reader.owns(token))
+        {
             Some(loader) => loader.on_response(result, &mut self.source, cx),
             None => self.copies.on_response(token, result, cx),
         }
@@ -170,18 +174,20 @@ impl Buffers {
         let failed = window
             .failed(Origin::Source)
             .next()
-            .map(|it| it.0)
+            .map(|run| run.0)
             .or(needs.leased);
         let omitted = next_omitted(state, &self.copies, cx).map(|omitted| omitted.offset);
         let ready = omitted
             .or_else(|| window.ready().next().map(|(first, _)| first))
             .filter(|_| needs.has_demand);
-        let ahead = needs.frontier.and_then(|it| source.extent_end(it));
+        let ahead = needs
+            .frontier
+            .and_then(|frontier| source.extent_end(frontier));
         let ahead = ahead.filter(|_| capacity >= 8 * read_bytes);
 
         let first_run = window
             .first_unparked()
-            .map_or(state.progress.frontier, |it| it.0);
+            .map_or(state.progress.frontier, |run| run.0);
         source.release_below(
             [needs.rescan, ready]
                 .into_iter()
@@ -211,7 +217,11 @@ impl Buffers {
             (next, read_bytes),
         ];
         for (loader, (offset, bytes_max)) in self.loaders.iter_mut().zip(reads) {
-            loader.load(offset.filter(|it| source.needs_read(*it)), bytes_max, cx);
+            loader.load(
+                offset.filter(|offset| source.needs_read(*offset)),
+                bytes_max,
+                cx,
+            );
         }
     }
 
@@ -230,16 +240,16 @@ impl Buffers {
                 .window
                 .failed(Origin::RetryLog)
                 .take(count)
-                .filter_map(|it| parked.get(it.0));
+                .filter_map(|run| parked.get(run.0));
             let mut needed = Vec::from(needs.dead_letters);
-            needed.extend(within(failed.map(|it| it.copy), bytes_max));
+            needed.extend(within(failed.map(|message| message.copy), bytes_max));
             if needs.has_demand {
                 needed.extend(within(
-                    parked.redriven().take(count).map(|it| it.copy),
+                    parked.redriven().take(count).map(|message| message.copy),
                     bytes_max,
                 ));
                 needed.extend(within(
-                    parked.due(now_ms).take(count).map(|it| it.copy),
+                    parked.due(now_ms).take(count).map(|message| message.copy),
                     bytes_max,
                 ));
             }
@@ -253,7 +263,7 @@ impl Buffers {
         }
         let is_low = needed(COPIES_LOW)
             .iter()
-            .any(|it| copies.get(*it).is_none());
+            .any(|copy| copies.get(*copy).is_none());
         let missing = if is_low {
             needed(COPIES_HIGH)
         } else {

@@ -31,7 +31,7 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
 
     pub fn get(&self, key: K) -> Option<V> {
         let (_, chunk) = self.chunks.range(..=key).next_back()?;
-        let index = chunk.binary_search_by_key(&key, |it| it.0).ok()?;
+        let index = chunk.binary_search_by_key(&key, |entry| entry.0).ok()?;
         Some(chunk[index].1)
     }
 
@@ -39,8 +39,8 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
     pub fn iter_from(&self, key: K) -> impl Iterator<Item = (K, V)> {
         let first = self.chunks.range(..=key).next_back();
         self.chunks
-            .range(first.map_or(key, |it| *it.0)..)
-            .flat_map(move |(_, chunk)| &chunk[chunk.partition_point(|it| it.0 < key)..])
+            .range(first.map_or(key, |chunk| *chunk.0)..)
+            .flat_map(move |(_, chunk)| &chunk[chunk.partition_point(|entry| entry.0 < key)..])
             .copied()
     }
 
@@ -53,7 +53,7 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
             return;
         };
         self.capacity -= chunk.capacity();
-        match chunk.binary_search_by_key(&key, |it| it.0) {
+        match chunk.binary_search_by_key(&key, |entry| entry.0) {
             Ok(index) => chunk[index].1 = value,
             Err(index) => {
                 if chunk.len() == chunk.capacity() {
@@ -75,7 +75,7 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
 
     pub fn remove(&mut self, key: K) -> Option<V> {
         let (&bound, chunk) = self.chunks.range_mut(..=key).next_back()?;
-        let index = chunk.binary_search_by_key(&key, |it| it.0).ok()?;
+        let index = chunk.binary_search_by_key(&key, |entry| entry.0).ok()?;
         let (_, value) = chunk.remove(index);
         self.len -= 1;
         self.capacity -= chunk.capacity();

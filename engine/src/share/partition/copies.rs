@@ -87,15 +87,15 @@ impl Copies {
     }
 
     pub fn retain(&mut self, copies: &[CopyRef]) {
-        let kept: BTreeSet<_> = copies.iter().map(|it| it.log_offset).collect();
+        let kept: BTreeSet<_> = copies.iter().map(|copy| copy.log_offset).collect();
         self.messages.retain(|offset, _| kept.contains(offset));
         self.bytes = self.messages.values().map(memory_of).sum();
     }
 
     /// Starts a round of reads for the uncached `copies`, of which the first are the most urgent.
     pub fn load(&mut self, copies: &[CopyRef], read_bytes: usize, cx: &mut ShareContext) {
-        let missing = copies.iter().filter(|it| self.get(**it).is_none());
-        self.requested = missing.map(|it| (it.log_offset, it.bytes)).collect();
+        let missing = copies.iter().filter(|copy| self.get(**copy).is_none());
+        self.requested = missing.map(|copy| (copy.log_offset, copy.bytes)).collect();
         let mut unassigned = self.requested.clone();
         let reads_max = cx.settings.copy_reads_max.min(128);
         let (mut reads, mut total_bytes) = (0, 0);
@@ -129,7 +129,7 @@ impl Copies {
     }
 
     pub fn on_response(&mut self, token: CallToken, result: RequestResult, cx: &ShareContext) {
-        let Some(reader) = self.readers.iter_mut().find(|it| it.owns(token)) else {
+        let Some(reader) = self.readers.iter_mut().find(|reader| reader.owns(token)) else {
             return;
         };
         let read = reader.on_response(result, cx);

@@ -33,7 +33,9 @@ impl DeadLetters {
 
     /// The pending dead letters at or after `sequence`.
     pub fn iter_from(&self, sequence: u64) -> impl Iterator<Item = (u64, CopyRef)> {
-        self.pending.range(sequence..).map(|it| (*it.0, *it.1))
+        self.pending
+            .range(sequence..)
+            .map(|entry| (*entry.0, *entry.1))
     }
 
     pub fn put(&mut self, sequence: u64, copy: CopyRef) {
@@ -60,14 +62,14 @@ impl DeadLetters {
         self.per_second.insert(second, count);
         // The wall clock can step in either direction.
         self.per_second
-            .retain(|it, _| it.abs_diff(second) < RATE_WINDOW_S);
+            .retain(|counted_second, _| counted_second.abs_diff(second) < RATE_WINDOW_S);
     }
 
     pub fn in_last_minute(&self, now_ms: u64) -> u64 {
         let recent = self
             .per_second
             .iter()
-            .filter(|it| it.0.abs_diff(now_ms / 1_000) < RATE_WINDOW_S);
-        recent.map(|it| u64::from(*it.1)).sum()
+            .filter(|rate| rate.0.abs_diff(now_ms / 1_000) < RATE_WINDOW_S);
+        recent.map(|rate| u64::from(*rate.1)).sum()
     }
 }

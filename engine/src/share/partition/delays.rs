@@ -12,10 +12,11 @@ use super::failures::listed_key;
 use super::source_batch::SourceBatch;
 use super::state::State;
 use crate::ids::Offset;
+use crate::limits::DELAY_MS_MAX;
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
-use crate::share::{DELAY_MS_MAX, ErrorClass, PausedKey, ShareContext};
+use crate::share::{ErrorClass, PausedKey, ShareContext};
 
 /// A message that is not due yet.
 pub(super) struct Delayed {

@@ -29,7 +29,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
 use crate::share::{
     CallToken, Contract, ErrorClass, KeyQuery, PausedKey, ShareAction, ShareContext, ShareEffect,

@@ -301,7 +301,7 @@ impl Entry {
     }
 
     fn is_valid(&self) -> bool {
-        let in_range = |numbers: &[u64]| numbers.iter().all(|it| *it <= NUMBER_MAX);
+        let in_range = |numbers: &[u64]| numbers.iter().all(|number| *number <= NUMBER_MAX);
         match self {
             Self::Progress(Progress {
                 frontier,
@@ -329,8 +329,10 @@ impl Entry {
             Self::Parked(_, reason, _, message) => {
                 *reason != Reason::Paused && message.offset.0 < NUMBER_MAX
             }
-            Self::Backlog(key, Some(it)) => {
-                key.is_ordered() && it.cursor <= it.last && in_range(&[it.last, it.count, it.bytes])
+            Self::Backlog(key, Some(backlog)) => {
+                key.is_ordered()
+                    && backlog.cursor <= backlog.last
+                    && in_range(&[backlog.last, backlog.count, backlog.bytes])
             }
             Self::Held(key, Some(held)) => key.is_ordered() && held.waits_for.is_some(),
             Self::Settled(sequence, range) => in_range(&[*sequence, range.first]),

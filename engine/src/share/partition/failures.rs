@@ -19,7 +19,7 @@ use super::window::Origin;
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::{History, Message};
 use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext};
@@ -229,7 +229,7 @@ fn omit_content(message: &mut Message) {
         .and_then(|_| builder.build());
     let empty = batch
         .ok()
-        .and_then(|it| Message::find(&it.freeze(), Offset::ZERO));
+        .and_then(|batch| Message::find(&batch.freeze(), Offset::ZERO));
     (message.key, message.value) = (None, None);
     message.headers = empty.unwrap_or_default().headers;
     message.history.is_content_omitted = true;
@@ -249,7 +249,7 @@ fn dead_letter(mut message: Message, state: &mut State, cx: &ShareContext) {
         .dead_letters
         .rates()
         .get(&second)
-        .map_or(1, |it| it.saturating_add(1));
+        .map_or(1, |count| count.saturating_add(1));
     state.write(Entry::DeadLetterRate(second, count));
 }
 

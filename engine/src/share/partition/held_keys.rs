@@ -5,7 +5,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::entry::KeyHash;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::PausedKey;
 
 /// The estimated memory of a held key and its index entry, without the bytes of the key.

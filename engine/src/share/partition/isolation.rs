@@ -26,7 +26,7 @@ use super::entry::{Entry, Phase};
 use super::reservation_round::{Fingerprint, Round, Tokens, UNAVAILABLE_WAIT_MS};
 use super::state::State;
 use crate::ids::PartitionId;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::request::RequestResult;
 use crate::share::{
     CallToken, SessionId, ShareContext, ShareResponse, WorkerId, WorkerReservation, WorkerState,

@@ -59,15 +59,14 @@ use self::selection::{Offer, Selection};
 use self::snapshot::Snapshots;
 use self::source_watch::SourceWatch;
 use self::state::State;
-use super::Redrives;
 use super::{
-    Availability, CallToken, Content, LeaseRequest, Leased, Recipient, ShareAction, ShareContext,
-    ShareResponse, ShareStatus, Stall, SubscriptionKind, WorkerId,
+    Availability, CallToken, Content, LeaseRequest, Leased, OUTBOX_BATCH_BYTES, Outbox, Recipient,
+    Redrives, ShareAction, ShareContext, ShareResponse, ShareStatus, Stall, SubscriptionKind,
+    WorkerId,
 };
-use super::{OUTBOX_BATCH_BYTES, Outbox};
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::RequestResult;
 use crate::time::Monotonic;
@@ -148,7 +147,7 @@ impl SharePartition {
         Self {
             log,
             source,
-            state: State::new(start.map_or(0, |it| it.0), cx.settings),
+            state: State::new(start.map_or(0, |start| start.0), cx.settings),
             buffers: Buffers::new(source, log),
             rescan: Rescan::default(),
             watch: SourceWatch::new(source, cx.now.monotonic),
@@ -355,7 +354,7 @@ impl SharePartition {
                 ShareResponse::Paused(admin::list_paused(state, from, limit, cx.now.wall.0))
             }
             ShareAction::Skip(key) => ShareResponse::Skipped(admin::skip(
-                key.as_ref().map(|it| it.as_slice()),
+                key.as_ref().map(|key| key.as_slice()),
                 &mut self.draining,
                 state,
                 cx,
@@ -579,15 +578,15 @@ impl SharePartition {
             || self.redrives.has_messages()
             || parked
                 .next(offsets.start)
-                .is_some_and(|it| it.0 < offsets.end)
+                .is_some_and(|message| message.0 < offsets.end)
             || self.buffers.may_contain(&offsets)
             || (window.overlap(&offsets).is_some() && window.counts().leased > 0)
     }
 
     fn exceeds_dead_letter_rate(&self, cx: &ShareContext) -> bool {
         let limit = cx.policy.dead_letters_per_minute_max;
-        limit.is_some_and(|it| {
-            self.state.dead_letters.in_last_minute(cx.now.wall.0) >= u64::from(it.max(1))
+        limit.is_some_and(|limit| {
+            self.state.dead_letters.in_last_minute(cx.now.wall.0) >= u64::from(limit.max(1))
         })
     }
 
@@ -649,16 +648,28 @@ impl SharePartition {
         else {
             return self.outbox_batch.clear();
         };
-        let queue = || pending.iter_from(0).map(|it| it.1).take(*counts.end());
+        let queue = || {
+            pending
+                .iter_from(0)
+                .map(|dead_letter| dead_letter.1)
+                .take(*counts.end())
+        };
         // A batch that grew while it was loading might never be complete.
         let count = match self.outbox_batch.len() {
             0 => copies::within(queue(), OUTBOX_BATCH_BYTES).count(),
             count => count,
         };
         self.outbox_batch = queue().take(count.max(*counts.start())).collect();
-        if self.outbox_batch.iter().all(|it| copies.get(*it).is_some()) {
-            let messages =
-                Vec::from_iter(self.outbox_batch.drain(..).filter_map(|it| copies.take(it)));
+        if self
+            .outbox_batch
+            .iter()
+            .all(|copy| copies.get(*copy).is_some())
+        {
+            let messages = Vec::from_iter(
+                self.outbox_batch
+                    .drain(..)
+                    .filter_map(|copy| copies.take(copy)),
+            );
             if let Some(entry) = self.outbox.submit(&messages, cx) {
                 self.state.write(Entry::Outbox(entry));
             }
@@ -690,16 +701,21 @@ impl SharePartition {
 
     fn next_timer(&self, cx: &ShareContext) -> Option<Monotonic> {
         let (now, now_ms) = (cx.now.monotonic, cx.now.wall.0);
-        let expiry = self.state.window.leased().next().map(|it| it.2.deadline);
+        let expiry = self
+            .state
+            .window
+            .leased()
+            .next()
+            .map(|leased| leased.2.deadline);
         let due_ms = self
             .state
             .parked
             .next_due_after(now_ms)
             .filter(|_| self.has_demand(cx));
-        let due = due_ms.map(|it| now.plus_ms(it - now_ms));
+        let due = due_ms.map(|due_ms| now.plus_ms(due_ms - now_ms));
         let readers = self.buffers.readers().chain([&self.snapshots.reader]);
         readers
-            .map(|it| it.next_wake(now))
+            .map(|reader| reader.next_wake(now))
             .chain([
                 expiry,
                 due,

@@ -9,7 +9,7 @@ use core::ops::Range;
 use super::compact_map::CompactMap;
 use super::entry::{KeyHash, Reason};
 use crate::encoding;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::PausedKey;
 use crate::share::message::Message;
 
@@ -116,7 +116,7 @@ impl Parked {
     pub fn messages_below(&self, offset: u64) -> u64 {
         self.messages
             .iter_from(0)
-            .take_while(|it| it.0 < offset)
+            .take_while(|message| message.0 < offset)
             .count() as u64
     }
 
@@ -180,10 +180,10 @@ impl Parked {
 
     /// The delayed and retried messages that can be leased, in delivery order.
     pub fn due(&self, now_ms: u64) -> impl Iterator<Item = ParkedMessage> {
-        let timers = self.timers.iter_from((0, 0)).map(|it| it.0);
+        let timers = self.timers.iter_from((0, 0)).map(|entry| entry.0);
         timers
-            .take_while(move |it| it.0 <= now_ms)
-            .filter_map(|it| self.get(it.1))
+            .take_while(move |timer| timer.0 <= now_ms)
+            .filter_map(|timer| self.get(timer.1))
     }
 
     pub fn next_due_after(&self, now_ms: u64) -> Option<u64> {
@@ -205,7 +205,7 @@ impl Parked {
     pub fn failures_from(&self, offset: u64) -> impl Iterator<Item = PausedKey> {
         self.failures
             .range(offset..)
-            .filter_map(|it| encoding::decode(it.1).ok())
+            .filter_map(|failure| encoding::decode(failure.1).ok())
     }
 
     pub fn has_failure(&self, offset: u64) -> bool {

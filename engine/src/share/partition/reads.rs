@@ -7,10 +7,10 @@ use bytes::Bytes;
 use corelog_batch::transaction::Visibility;
 
 use crate::ids::{Offset, PartitionId};
+use crate::metadata::Isolation;
 use crate::request::{Fetch, FetchPartition, Request, RequestResult, Response};
 use crate::share::{CallToken, ShareContext, ShareEffect};
 use crate::time::Monotonic;
-use crate::transaction::Isolation;
 
 /// A sequence of reads, of which one is in flight at a time.
 #[derive(Debug)]
@@ -67,12 +67,12 @@ impl Reader {
 
     /// Whether a read other than a long poll is in flight.
     pub fn is_reading(&self) -> bool {
-        self.in_flight.is_some_and(|it| it.wait_until.is_none())
+        self.in_flight.is_some_and(|read| read.wait_until.is_none())
     }
 
     /// The offset of the read in flight.
     pub fn offset(&self) -> Option<u64> {
-        self.in_flight.map(|it| it.offset)
+        self.in_flight.map(|read| read.offset)
     }
 
     pub fn is_failing(&self) -> bool {
@@ -82,7 +82,7 @@ impl Reader {
     pub fn memory_bytes(&self) -> usize {
         self.in_flight
             .filter(|_| self.is_reading())
-            .map_or(0, |it| it.bytes_max)
+            .map_or(0, |read| read.bytes_max)
     }
 
     pub fn next_wake(&self, now: Monotonic) -> Option<Monotonic> {
@@ -94,7 +94,7 @@ impl Reader {
         let now = cx.now.monotonic;
         if now < self.retry_at
             || self.is_reading()
-            || self.in_flight.is_some_and(|it| it.offset == offset)
+            || self.in_flight.is_some_and(|read| read.offset == offset)
         {
             return;
         }
@@ -141,7 +141,7 @@ impl Reader {
         };
         let now = cx.now.monotonic;
         let part = match result {
-            Ok(Response::Fetched(mut parts)) => parts.pop().map(|it| it.result),
+            Ok(Response::Fetched(mut parts)) => parts.pop().map(|part| part.result),
             _ => None,
         };
         (self.is_failing, self.end_seen) = (false, None);

@@ -30,7 +30,7 @@ impl RecentSettlements {
         self.by_sequence
             .range(sequence..)
             .next()
-            .map(|it| (*it.0, *it.1))
+            .map(|entry| (*entry.0, *entry.1))
     }
 
     pub fn find(&self, holder: Holder, offset: u64) -> Option<&SettledRange> {

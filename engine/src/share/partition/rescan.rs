@@ -47,7 +47,7 @@ struct Pass {
 impl Rescan {
     /// The next source offset to read.
     pub fn position(&self) -> Option<u64> {
-        self.pass.as_ref().map(|it| it.position)
+        self.pass.as_ref().map(|pass| pass.position)
     }
 
     /// Moves the pending messages of a blocked key from the window to its backlog.
@@ -190,7 +190,10 @@ impl Pass {
     ) {
         let (offset, key) = (self.position, key_hash(record.key, cx));
         let run = pending_run(key, record, batch);
-        let Some(mut backlog) = self.backlog(key, state).filter(|it| offset <= it.last) else {
+        let Some(mut backlog) = self
+            .backlog(key, state)
+            .filter(|backlog| offset <= backlog.last)
+        else {
             return;
         };
         backlog.timestamp_ms = run.timestamp_ms;

@@ -10,7 +10,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use super::window::Origin;
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::{ShareContext, SubscriptionKind};
 
 /// The number of ranges in [`Losses`].
@@ -53,7 +53,7 @@ pub(super) fn expire(
             .window
             .failed(Origin::Source)
             .next()
-            .map(|it| (it.0, it.1));
+            .map(|run| (run.0, run.1));
         let lost = [state.window.ready().next(), failed]
             .into_iter()
             .flatten()
@@ -121,7 +121,10 @@ fn lost_prefix(first: u64, run: &Run, source: &SourceCache) -> Option<u32> {
     let end = match source.lookup(first) {
         _ if run.is_parked => return None,
         Lookup::Batch(batch) if !batch.has_gaps() => return None,
-        Lookup::Batch(batch) => batch.records(first).next().map_or(batch.end(), |it| it.0),
+        Lookup::Batch(batch) => batch
+            .records(first)
+            .next()
+            .map_or(batch.end(), |record| record.0),
         Lookup::Gap(end) | Lookup::Deleted(end) => end,
         Lookup::Uncached => return None,
     };

@@ -25,7 +25,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::FeatureLevel;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::message::{DeliveryEncoder, Message};
 use crate::share::{
     Availability, Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, Recipient,
@@ -279,9 +279,10 @@ impl<'a> Selection<'a> {
     /// The number of messages that may be taken from `offset` of a batch.
     fn allowance(&self, batch: &SourceBatch, offset: u64) -> u32 {
         let rest = u32::try_from(batch.end() - offset).unwrap_or(u32::MAX);
-        match rest.saturating_sub(self.messages_left) <= self.messages_extra {
-            true => rest,
-            false => self.messages_left,
+        if rest.saturating_sub(self.messages_left) <= self.messages_extra {
+            rest
+        } else {
+            self.messages_left
         }
     }
 
@@ -311,14 +312,14 @@ impl<'a> Selection<'a> {
         state: &mut State,
         cx: &mut ShareContext,
     ) -> Leased {
-        self.parts.sort_unstable_by_key(|it| it.first);
+        self.parts.sort_unstable_by_key(|part| part.first);
         let slots = cx.image.slot_map(source.topic);
-        let slot_epoch = slots.map_or(0, |it| it.epoch_of(source.partition.get()));
+        let slot_epoch = slots.map_or(0, |slots| slots.epoch_of(source.partition.get()));
         let batches = self.encode(source, slot_epoch);
         self.parts.dedup_by(|next, part| {
             let run = state.window.find(next.first);
             let is_same_run =
-                run.is_some_and(|it| it.0 <= part.first) && part.offsets().end == next.first;
+                run.is_some_and(|run| run.0 <= part.first) && part.offsets().end == next.first;
             if is_same_run {
                 part.run.count += next.run.count;
             }
@@ -394,7 +395,10 @@ impl<'a> Selection<'a> {
         let (mut previous_end, mut spare_bytes) = (0, self.bytes_left);
         let mut groups = self.parts.chunk_by(Part::shares_batch).peekable();
         while let Some(group) = groups.next() {
-            let free = previous_end..groups.peek().map_or(u64::MAX, |it| it[0].first);
+            let free = previous_end
+                ..groups
+                    .peek()
+                    .map_or(u64::MAX, |next_group| next_group[0].first);
             match group[0].content {
                 Content::Parked(message) => encoder.push(message),
                 Content::Source(batch) => {
@@ -405,7 +409,9 @@ impl<'a> Selection<'a> {
                         }
                         None => group
                             .iter()
-                            .flat_map(|it| batch.messages(it.first).take(it.run.count as usize))
+                            .flat_map(|part| {
+                                batch.messages(part.first).take(part.run.count as usize)
+                            })
                             .for_each(|message| encoder.push(&message)),
                     }
                 }
@@ -427,9 +433,12 @@ impl<'a> Selection<'a> {
         if self.needs_headers(batch) || batch.start() < free.start {
             return None;
         }
-        let count: u64 = parts.iter().map(|it| u64::from(it.run.count)).sum();
+        let count: u64 = parts.iter().map(|part| u64::from(part.run.count)).sum();
         if 2 * count > batch.header.record_count as u64 && batch.end() <= free.end {
-            let bytes: usize = parts.iter().map(|it| batch.slice(it.offsets()).len()).sum();
+            let bytes: usize = parts
+                .iter()
+                .map(|part| batch.slice(part.offsets()).len())
+                .sum();
             let extra_bytes = batch.stored.len().saturating_sub(HEADER_BYTES + bytes);
             if extra_bytes <= *spare_bytes {
                 *spare_bytes -= extra_bytes;

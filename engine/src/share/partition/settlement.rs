@@ -5,16 +5,16 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::Budget;
 use super::copies::Copies;
-use super::delays;
 use super::entry::{Entry, FailedDelivery, Lease, Phase, Run, SettledRange, SettlementKind};
 use super::state::State;
-use crate::partition::protocol::mutations::{Rule, holds};
+use super::{Budget, delays};
+use crate::limits::{DELAY_MS_MAX, LEASE_MS};
+use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::{
-    DELAY_MS_MAX, ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LEASE_MS, Outcome, SessionEnd,
-    SessionId, Settled, Settlement, ShareContext,
+    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, Outcome, SessionEnd, SessionId, Settled,
+    Settlement, ShareContext,
 };
 
 /// Leased messages of one run.
@@ -108,7 +108,11 @@ pub(super) fn settle_all(
         {
             results.extend(group.iter().map(|_| Ok(Settled::Applied)));
         } else {
-            results.extend(group.iter().map(|it| settle(it, state, copies, cx)));
+            results.extend(
+                group
+                    .iter()
+                    .map(|settlement| settle(settlement, state, copies, cx)),
+            );
         }
     }
     results
@@ -126,7 +130,7 @@ fn settle(
         Holder::Receipt(lease) => lease.0 > state.progress.last_lease,
         Holder::Session(_) => true,
     };
-    let is_held = held.as_ref().is_ok_and(|it| !it.is_empty());
+    let is_held = held.as_ref().is_ok_and(|held| !held.is_empty());
     if may_be_newer && !is_held && state.journal.batch_bytes() == 0 {
         // A deposed leader does not know the leases of its successor. It cannot commit this entry, so
         // it never reports them as stale or already settled.
@@ -135,7 +139,7 @@ fn settle(
     let mut held = held?;
     if let Outcome::Extend(duration_ms) = settlement.outcome {
         held.iter_mut()
-            .try_for_each(|it| extend(&mut it.lease, duration_ms, cx))?;
+            .try_for_each(|part| extend(&mut part.lease, duration_ms, cx))?;
     }
     for part in &held {
         part.settle(&settlement.outcome, state, copies, cx);
@@ -226,7 +230,7 @@ fn find_held(
             && Some(range.kind) == kind
         {
             // A session may hold later offsets of that range again.
-            let next_run = state.window.next(offset + 1).map_or(u64::MAX, |it| it.0);
+            let next_run = state.window.next(offset + 1).map_or(u64::MAX, |run| run.0);
             offset = next_run.min(range.first + u64::from(range.count));
         } else {
             return Err(Rejection::StaleReceipt);
@@ -252,7 +256,7 @@ pub(super) fn expire_leases(state: &mut State, budget: &mut Budget, cx: &mut Sha
     while !budget.is_spent() {
         let next = state.window.leased().next();
         let Some(held) = next
-            .filter(|it| it.2.deadline <= cx.now.monotonic)
+            .filter(|leased| leased.2.deadline <= cx.now.monotonic)
             .map(Held::new)
         else {
             return;
@@ -276,7 +280,7 @@ pub(super) fn end_session(
     let leased = state
         .window
         .leased()
-        .filter(|it| it.2.session == Some(session));
+        .filter(|leased| leased.2.session == Some(session));
     for held in Vec::from_iter(leased.map(Held::new)) {
         held.expire("the share session ended", Some(0), state, cx);
     }

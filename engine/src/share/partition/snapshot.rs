@@ -77,7 +77,7 @@ impl Snapshots {
         let live_bytes = state.memory_bytes() as u64 + state.copy_bytes();
         self.running.is_none()
             && total_bytes - self.end_bytes >= cx.settings.snapshot_bytes.max(1)
-            && total_bytes - self.complete.map_or(0, |it| it.bytes) >= 2 * live_bytes
+            && total_bytes - self.complete.map_or(0, |mark| mark.bytes) >= 2 * live_bytes
     }
 
     /// Starts a snapshot with its `SnapshotStart` entry.
@@ -196,13 +196,13 @@ fn carry_forward(log_offset: u64, entry: Entry, state: &mut State) {
         Entry::Parked(.., message) => {
             let parked = state.parked.get(message.offset.0);
             parked
-                .filter(|it| it.reason != Reason::Paused)
-                .map(|it| it.copy)
+                .filter(|parked| parked.reason != Reason::Paused)
+                .map(|parked| parked.copy)
         }
         Entry::DeadLetter(sequence, _) => state.dead_letters.get(*sequence),
         _ => None,
     };
-    if live.is_some_and(|it| it.log_offset == log_offset) {
+    if live.is_some_and(|copy| copy.log_offset == log_offset) {
         state.write(entry);
     }
 }
@@ -215,7 +215,7 @@ impl Snapshot {
                 let (first, run) = state
                     .window
                     .next(self.cursor)
-                    .filter(|it| it.0 < self.window_end)?;
+                    .filter(|run| run.0 < self.window_end)?;
                 state.write(Entry::Run(first, run.clone()));
                 Some(first)
             }
@@ -246,7 +246,7 @@ impl Snapshot {
                 let (sequence, range) = state
                     .recent
                     .next(self.cursor)
-                    .filter(|it| it.0 <= self.last_settlement)?;
+                    .filter(|settlement| settlement.0 <= self.last_settlement)?;
                 state.write(Entry::Settled(sequence, range));
                 Some(sequence)
             }

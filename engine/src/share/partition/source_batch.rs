@@ -112,8 +112,8 @@ impl SourceBatch {
             return self.body.len();
         }
         let delta = offset.saturating_sub(self.start()) as u32;
-        let earlier = &self.index[..self.index.partition_point(|it| it.0 <= delta)];
-        let mut position = earlier.last().map_or(0, |it| it.1 as usize);
+        let earlier = &self.index[..self.index.partition_point(|entry| entry.0 <= delta)];
+        let mut position = earlier.last().map_or(0, |entry| entry.1 as usize);
         let mut records = record_refs(&self.header, &self.body[position..]);
         while let Some(Ok(record)) = records.next()
             && (record.offset_delta as u32) < delta

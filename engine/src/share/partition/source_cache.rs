@@ -48,7 +48,7 @@ impl SourceCache {
 
     /// The end of the extent that contains `offset`.
     pub fn extent_end(&self, offset: u64) -> Option<u64> {
-        self.extent(offset).map(|it| it.offsets.end)
+        self.extent(offset).map(|extent| extent.offsets.end)
     }
 
     pub fn overlaps(&self, offsets: &Range<u64>) -> bool {
@@ -64,7 +64,7 @@ impl SourceCache {
         match self.extent(offset) {
             Some(Extent {
                 offsets, batches, ..
-            }) => match batches.get(batches.partition_point(|it| it.end() <= offset)) {
+            }) => match batches.get(batches.partition_point(|batch| batch.end() <= offset)) {
                 Some(batch) if batch.start() <= offset => Lookup::Batch(batch),
                 next => Lookup::Gap(next.map_or(offsets.end, SourceBatch::start)),
             },
@@ -106,16 +106,16 @@ impl SourceCache {
         let mut candidates: Vec<_> = self
             .extents
             .values()
-            .filter(|it| {
+            .filter(|extent| {
                 !pinned
                     .iter()
                     .flatten()
-                    .any(|offset| it.offsets.contains(offset))
+                    .any(|offset| extent.offsets.contains(offset))
             })
-            .map(|it| {
+            .map(|extent| {
                 (
-                    window.overlap(&it.offsets).is_some(),
-                    Reverse(it.offsets.start),
+                    window.overlap(&extent.offsets).is_some(),
+                    Reverse(extent.offsets.start),
                 )
             })
             .collect();

@@ -45,7 +45,7 @@ impl SourceLoader {
     pub fn offset(&self) -> Option<u64> {
         self.decoding
             .as_ref()
-            .map(|it| it.requested)
+            .map(|decoding| decoding.requested)
             .or(self.reader.offset())
     }
 
@@ -57,8 +57,12 @@ impl SourceLoader {
     pub fn memory_bytes(&self) -> usize {
         self.decoding
             .as_ref()
-            .map_or(self.reader.memory_bytes(), |it| {
-                it.extent.bytes + it.decoder.as_ref().map_or(0, BatchDecoder::memory_bytes)
+            .map_or(self.reader.memory_bytes(), |decoding| {
+                decoding.extent.bytes
+                    + decoding
+                        .decoder
+                        .as_ref()
+                        .map_or(0, BatchDecoder::memory_bytes)
             })
     }
 
@@ -102,9 +106,9 @@ impl SourceLoader {
         budget: &mut Budget,
         cx: &ShareContext,
     ) {
-        let is_complete = |it: &mut Box<Decoding>| {
+        let is_complete = |decoding: &mut Box<Decoding>| {
             while !budget.is_spent() {
-                if it.step(bytes_max, budget).is_none() {
+                if decoding.step(bytes_max, budget).is_none() {
                     return true;
                 }
             }

@@ -15,7 +15,7 @@ use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::PartitionId;
 use crate::limits::COPY_BYTES_MAX;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::request::{Request, RequestResult, Response};
 use crate::share::message::Message;
 use crate::share::{CallToken, ShareContext, ShareEffect, SubscriptionKind};

@@ -19,7 +19,7 @@ use super::journal::Journal;
 use super::parked::{CopyRef, Parked, ParkedMessage};
 use super::recent::RecentSettlements;
 use super::window::Window;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::mutations::{Rule, holds};
 use crate::share::{ShareContext, ShareEffect, ShareSettings};
 
 /// Copies are uncompressed and per group, so they can far exceed the published size. A tenant over its
@@ -187,14 +187,16 @@ impl State {
                     self.update_key(tombstone.key, |_| ());
                 }
             }
-            Entry::Run(first, run) => self.update(run.key, first, |it| it.window.put(first, run)),
+            Entry::Run(first, run) => {
+                self.update(run.key, first, |state| state.window.put(first, run))
+            }
             Entry::RunRemoved(first, count) => {
                 let key = self
                     .window
                     .find(first)
-                    .map_or(KeyHash::UNORDERED, |it| it.1.key);
-                self.update(key, first, |it| {
-                    it.window.remove(first..first + u64::from(count))
+                    .map_or(KeyHash::UNORDERED, |run| run.1.key);
+                self.update(key, first, |state| {
+                    state.window.remove(first..first + u64::from(count))
                 });
             }
             Entry::Parked(key, reason, due_ms, message) => {
@@ -228,12 +230,12 @@ impl State {
                 let key = self
                     .parked
                     .get(offset)
-                    .map_or(KeyHash::UNORDERED, |it| it.key);
-                self.update(key, offset, |it| it.parked.remove(offset));
+                    .map_or(KeyHash::UNORDERED, |message| message.key);
+                self.update(key, offset, |state| state.parked.remove(offset));
             }
             Entry::LastFailure(failure) => self.parked.put_failure(&failure),
             Entry::Backlog(key, backlog) => {
-                self.update_key(key, |it| it.backlogs.set(key, backlog))
+                self.update_key(key, |state| state.backlogs.set(key, backlog))
             }
             Entry::Held(key, held) => self.update_key(key, |state| state.held_keys.set(key, held)),
             Entry::Settled(sequence, range) => {
@@ -266,7 +268,9 @@ impl State {
     }
 
     fn park(&mut self, offset: u64, message: ParkedMessage) {
-        self.update(message.key, offset, |it| it.parked.put(offset, message));
+        self.update(message.key, offset, |state| {
+            state.parked.put(offset, message)
+        });
     }
 
     /// Changes a message, and updates the ready queues.
@@ -312,7 +316,7 @@ impl State {
             .filter(|head| !self.held_keys.blocks(key, *head) && !self.awaits_frontier(*head))?;
         self.backlogs
             .get(key)
-            .is_none_or(|it| head < it.cursor)
+            .is_none_or(|backlog| head < backlog.cursor)
             .then_some(head)
     }
 }

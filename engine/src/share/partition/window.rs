@@ -92,7 +92,7 @@ impl Window {
         let runs = self
             .unparked
             .range(..offset)
-            .filter_map(|it| self.find(*it));
+            .filter_map(|first| self.find(*first));
         runs.map(|(first, run)| run.end(first).min(offset) - first)
             .sum()
     }
@@ -105,12 +105,12 @@ impl Window {
 
     /// The runs that can be leased, in delivery order.
     pub fn ready(&self) -> impl Iterator<Item = (u64, &Run)> {
-        self.ready.iter().filter_map(|it| self.find(it.1))
+        self.ready.iter().filter_map(|entry| self.find(entry.1))
     }
 
     /// The leased runs, by deadline.
     pub fn leased(&self) -> impl Iterator<Item = (u64, &Run, Lease)> {
-        let runs = self.deadlines.iter().filter_map(|it| self.find(it.1));
+        let runs = self.deadlines.iter().filter_map(|entry| self.find(entry.1));
         runs.filter_map(|(first, run)| match run.phase {
             Phase::Leased(lease) => Some((first, run, lease)),
             _ => None,
@@ -123,7 +123,7 @@ impl Window {
             Origin::Source => &self.failed_unparked,
             Origin::RetryLog => &self.failed_parked,
         };
-        let runs = offsets.iter().filter_map(|it| self.find(*it));
+        let runs = offsets.iter().filter_map(|offset| self.find(*offset));
         runs.filter_map(|(first, run)| match &run.phase {
             Phase::Failed(delivery) => Some((first, run, &**delivery)),
             _ => None,
@@ -144,13 +144,15 @@ impl Window {
 
     /// The offsets of the pending messages of `key`.
     pub fn queue(&self, key: KeyHash) -> impl Iterator<Item = u64> {
-        self.queues.range((key, 0)..=(key, u64::MAX)).map(|it| it.1)
+        self.queues
+            .range((key, 0)..=(key, u64::MAX))
+            .map(|entry| entry.1)
     }
 
     /// The offset of the leased or failed message of `key`.
     pub fn outstanding(&self, key: KeyHash) -> Option<u64> {
         let mut offsets = self.outstanding.range((key, 0)..=(key, u64::MAX));
-        offsets.next().map(|it| it.1)
+        offsets.next().map(|entry| entry.1)
     }
 
     /// The lowest key above `after`.
@@ -161,7 +163,7 @@ impl Window {
     }
 
     pub fn put(&mut self, first: u64, run: Run) {
-        let position = self.runs.get(&first).and_then(|it| it.1);
+        let position = self.runs.get(&first).and_then(|existing| existing.1);
         let position = position.filter(|_| matches!(run.phase, Phase::Pending));
         self.remove(first..run.end(first));
         self.insert(first, run, position);

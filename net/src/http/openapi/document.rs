@@ -70,9 +70,10 @@ impl Operation {
         let body = &mut self.object["requestBody"];
         body["required"] = json!(true);
         for media_type in self.route.body.media_types {
-            body["content"][media_type]["schema"] = match media_type.ends_with("json") {
-                true => reference::<T>(),
-                false => json!({}),
+            body["content"][media_type]["schema"] = if media_type.ends_with("json") {
+                reference::<T>()
+            } else {
+                json!({})
             };
         }
         self.errors(BODY_ERRORS)

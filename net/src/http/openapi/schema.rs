@@ -4,14 +4,14 @@
 use std::cell::RefCell;
 
 use corelog_batch::payload::PAYLOAD_BYTES_MAX;
-use corelog_engine::limits::{SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
+use corelog_engine::limits::{
+    LEASE_MS, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX,
+};
 use corelog_engine::metadata::settings::{Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request;
-use corelog_engine::share::{self, LEASE_MS};
 use corelog_engine::tenant::Quota;
 use corelog_engine::tenant::limits::{NAME_BYTES_MAX, WEIGHTS};
-use corelog_engine::transaction;
+use corelog_engine::{request, share, transaction};
 use serde_json::{Map, Value, json};
 use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::{ObjectBuilder, RefOr};
@@ -74,8 +74,8 @@ named_schemas! {
     GroupType = choice(&["classic", "consumer", "share"]);
     Uint64 = integer(0, u64::MAX);
     Durability = {
-        use request::Durability::*;
-        choice(&[OneDisk, TwoZones].map(request::Durability::name))
+        use corelog_engine::metadata::Durability::{self, *};
+        choice(&[OneDisk, TwoZones].map(Durability::name))
     };
     GroupState = {
         use request::GroupState::*;
@@ -390,10 +390,10 @@ fn setting_value(setting: Setting) -> Value {
 
 /// An object of group settings, in which `wrap` adapts the schema of each value.
 fn group_settings(wrap: fn(Value) -> Value) -> Value {
-    let property = |it: &GroupSetting| {
+    let property = |setting: &GroupSetting| {
         (
-            it.name().to_owned(),
-            wrap(domain_value(it.domain(), it.documentation())),
+            setting.name().to_owned(),
+            wrap(domain_value(setting.domain(), setting.documentation())),
         )
     };
     let properties = Map::from_iter(GroupSetting::ALL.iter().map(property));

@@ -29,7 +29,7 @@ fn context() -> PublishContext {
         inline_bytes_max: INLINE_BYTES_MAX,
         requires_keys: false,
         now: Wall(NOW_MS),
-        delay_ms_max: corelog_engine::share::DELAY_MS_MAX,
+        delay_ms_max: corelog_engine::limits::DELAY_MS_MAX,
         timestamp_range_ms: (0, (NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT) as i64),
         unkeyed_partition_seed: 2,
         message_id_seed: 0xff,

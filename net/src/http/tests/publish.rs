@@ -8,8 +8,9 @@ use corelog_batch::{
 };
 use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::limits::{INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT};
+use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Durability, Published};
+use corelog_engine::request::Published;
 use proptest::prelude::*;
 use serde_json::json;
 

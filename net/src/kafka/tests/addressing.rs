@@ -92,7 +92,10 @@ fn external_clients_never_receive_an_internal_address() {
         false,
     )
     .partitions;
-    let mut leaders: Vec<i32> = partitions.iter().map(|it| it.leader_id).collect();
+    let mut leaders: Vec<i32> = partitions
+        .iter()
+        .map(|partition| partition.leader_id)
+        .collect();
     leaders.sort_unstable();
     leaders.dedup();
     assert_eq!(leaders, [-1, 4]);

@@ -100,7 +100,13 @@ fn unknown_or_invalid_topic_returns_per_topic_error() {
         let results = describe_page(&cluster, &request);
         let topics = results.topics.into_iter();
         let results: Vec<_> = topics
-            .map(|it| (it.name.unwrap().to_string(), it.error_code, it.is_internal))
+            .map(|topic| {
+                (
+                    topic.name.unwrap().to_string(),
+                    topic.error_code,
+                    topic.is_internal,
+                )
+            })
             .collect();
         results
     };
@@ -143,9 +149,18 @@ fn describe_log_dirs_returns_only_requested_logs() {
     });
     let describe = |requested: Option<&[DescribableLogDirTopic]>| {
         let directory = describe_log_dir("/data", cluster.catalog(), requested, logs.clone());
-        let partitions = directory.topics.into_iter().flat_map(|it| it.partitions);
+        let partitions = directory
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
         let results: Vec<_> = partitions
-            .map(|it| (it.partition_index, it.partition_size, it.offset_lag))
+            .map(|partition| {
+                (
+                    partition.partition_index,
+                    partition.partition_size,
+                    partition.offset_lag,
+                )
+            })
             .collect();
         results
     };
@@ -203,7 +218,9 @@ fn offset_delete_rejects_subscribed_topics() {
     assert_eq!((unread.len(), unread[0].topic), (1, unsubscribed.id));
     let removed = vec![(unread[0], Ok(()))];
     let results = planned.response(removed).topics.into_iter();
-    let codes: Vec<ErrorCode> = results.map(|it| it.partitions[0].error_code).collect();
+    let codes: Vec<ErrorCode> = results
+        .map(|topic| topic.partitions[0].error_code)
+        .collect();
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(
         codes,

@@ -107,7 +107,7 @@ fn zstd_requires_fetch_version_10() {
 #[test]
 fn last_stable_offset_defaults_to_the_high_watermark() {
     let committed = FetchOptions {
-        isolation: corelog_engine::transaction::Isolation::ReadCommitted,
+        isolation: corelog_engine::metadata::Isolation::ReadCommitted,
         ..options()
     };
     let data = partition_data(2, fetched(9, Vec::new()), &committed, 11);

@@ -2,8 +2,9 @@ use bytes::{Bytes, BytesMut};
 use corelog_batch::{BatchError, Codec, RecordError};
 use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::ids::{LeaderEpoch, Offset};
+use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Durability, Published};
+use corelog_engine::request::Published;
 use corelog_wire::{
     ErrorCode, Message, PartitionProduceData, ProduceRequest, Records, TopicProduceData, Uuid,
 };

@@ -98,8 +98,8 @@ proptest! {
                 continue;
             }
             let settled = session.take(KEY, offsets.clone()).into_iter().flat_map(|delivery| {
-                let it = delivery.settlement(Outcome::Ack);
-                (it.first.get()..).zip(vec![it.holder; it.count as usize])
+                let settlement = delivery.settlement(Outcome::Ack);
+                (settlement.first.get()..).zip(vec![settlement.holder; settlement.count as usize])
             });
             assert!(settled.eq(offsets.filter_map(|offset| model.remove_entry(&offset))));
         }

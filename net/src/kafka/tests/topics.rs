@@ -1,8 +1,9 @@
 use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId};
+use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{EpochEnd, FoundOffset, OffsetQuery};
+use corelog_engine::request::{EpochEnd, FoundOffset};
 use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::{
     CreatableTopic, DescribeConfigsResource, ErrorCode, InitProducerIdRequest,
@@ -126,7 +127,7 @@ fn duplicate_topic_name_yields_one_error() {
     let entries = reject_duplicates(&topics, |topic| &topic.name);
     let entries: Vec<_> = entries
         .iter()
-        .map(|(it, result)| (&*it.name, result.is_ok()))
+        .map(|(topic, result)| (&*topic.name, result.is_ok()))
         .collect();
     assert_eq!(entries, [("a", false), ("b", true)]);
     let request = topic_request(&topic("a"), Addressing::Brokers, true);

@@ -6,18 +6,21 @@ use corelog_engine::ids::{
     Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, Producer, ProducerEpoch,
     ProducerId, Sequence, TopicId,
 };
+use corelog_engine::metadata::{Durability, OffsetQuery};
 use corelog_engine::partition::query::{Query, QueryResponse};
 use corelog_engine::producer::ActiveProducer;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Commit, Durability, Fetch, FetchPartition, Fetched, FetchedPartition, FindOffset, GroupAction,
-    GroupRequest, GroupResponse, MemberFence, OffsetQuery, OffsetToCommit, Published, Request,
-    RequestId, Response, Sync,
+    Commit, Fetch, FetchPartition, Fetched, FetchedPartition, FindOffset, GroupAction,
+    GroupRequest, GroupResponse, MemberFence, OffsetToCommit, Published, Request, RequestId,
+    Response, Sync,
 };
 use corelog_engine::time::Monotonic;
 
-use crate::peer::forward::{ForwardedRequest, ForwardedResponse, encode_request, encode_response};
-use crate::peer::{controller, forward, replication};
+use crate::peer::forward::{
+    self, ForwardedRequest, ForwardedResponse, encode_request, encode_response,
+};
+use crate::peer::{controller, replication};
 
 const PARTITION: PartitionId = PartitionId {
     topic: TopicId([1; 16]),

@@ -8,8 +8,9 @@ use crate::counters::Counter;
 
 impl Snapshot {
     pub(super) fn authentication(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        let unlabeled =
-            |wanted: Counter| self.counter_samples(move |it| (it == wanted).then(Vec::new));
+        let unlabeled = |wanted: Counter| {
+            self.counter_samples(move |counter| (counter == wanted).then(Vec::new))
+        };
         out.counters(
             "corelog_authentications",
             "Successful Kafka logins and authenticated HTTP requests",

@@ -15,32 +15,32 @@ const COUNTERS: [Counter; 6] = [
     (
         "corelog_compaction_passes",
         "Completed compaction passes",
-        |it| it.passes,
+        |counters| counters.passes,
     ),
     (
         "corelog_compaction_full_maps",
         "Compaction passes that ended early because the key map was full",
-        |it| it.full_maps,
+        |counters| counters.full_maps,
     ),
     (
         "corelog_compaction_failures",
         "Compaction passes that failed and are retried",
-        |it| it.failures,
+        |counters| counters.failures,
     ),
     (
         "corelog_compaction_removed_records",
         "Records and transaction markers that compaction has removed",
-        |it| it.records_removed,
+        |counters| counters.records_removed,
     ),
     (
         "corelog_compaction_read_bytes",
         "Bytes that compaction has read",
-        |it| it.bytes_read,
+        |counters| counters.bytes_read,
     ),
     (
         "corelog_compaction_written_bytes",
         "Bytes that compaction has written",
-        |it| it.bytes_written,
+        |counters| counters.bytes_written,
     ),
 ];
 
@@ -56,14 +56,18 @@ impl Snapshot {
         out.gauges(
             "corelog_compaction_dirty_bytes",
             "Bytes that are not compacted yet, over the compacted partitions that the core leads",
-            self.by_core(|core| compacted(core).map(|it| it.dirty_bytes).sum()),
+            self.by_core(|core| {
+                compacted(core)
+                    .map(|compaction| compaction.dirty_bytes)
+                    .sum()
+            }),
         )?;
         out.gauges(
             "corelog_compaction_lagging_partitions",
             "Partitions that the core leads and that another replica has not compacted, or a share group has not read, as far",
             self.by_core(|core| {
                 compacted(core)
-                    .filter(|it| it.horizon < it.clean_offset)
+                    .filter(|compaction| compaction.horizon < compaction.clean_offset)
                     .count() as u64
             }),
         )
@@ -71,5 +75,7 @@ impl Snapshot {
 }
 
 fn compacted(core: &CoreReport) -> impl Iterator<Item = CompactionDescription> {
-    core.partitions.values().filter_map(|it| it.compaction)
+    core.partitions
+        .values()
+        .filter_map(|partition| partition.compaction)
 }

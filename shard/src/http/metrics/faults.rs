@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 
 use corelog_engine::core_state::Counters;
-use corelog_engine::metadata::placement::PartitionerConflict;
+use corelog_engine::partitioner::PartitionerConflict;
 use corelog_engine::rejection::Rejection;
 
 use super::Snapshot;

@@ -74,9 +74,9 @@ impl GroupLags {
     fn trim_offsets(&mut self) {
         let offsets = std::mem::take(&mut self.offsets);
         let count = offsets.len();
-        self.offsets = select_fairly(offsets, OFFSETS_MAX, |it| {
-            let lag = Reverse(magnitude(it.lag / RANKED_LAG_MIN));
-            (it.tenant, (lag, it.series, it.partition))
+        self.offsets = select_fairly(offsets, OFFSETS_MAX, |offset| {
+            let lag = Reverse(magnitude(offset.lag / RANKED_LAG_MIN));
+            (offset.tenant, (lag, offset.series, offset.partition))
         });
         self.omitted_offsets += count - self.offsets.len();
     }
@@ -200,7 +200,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
                 positions.entry(*partition).or_default();
             }
             describe_remote_logs(service, &positions, &mut logs).await;
-            let mut missing = BTreeSet::from_iter(positions.keys().map(|it| it.topic));
+            let mut missing = BTreeSet::from_iter(positions.keys().map(|id| id.topic));
             missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
             for (id, mut series) in topic_series(&positions, &shares, &logs) {
                 service.catalog(|catalog| {
@@ -253,7 +253,7 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
         series.metrics.net_rate = rate;
     }
     result.trim_offsets();
-    result.series = collected.into_iter().map(|it| it.metrics).collect();
+    result.series = collected.into_iter().map(|series| series.metrics).collect();
     result
 }
 
@@ -311,12 +311,12 @@ fn topic_series(
                 }));
                 let offset = |offset| (lag.partition, offset, lag.records(&stats));
                 series.offsets.extend(lag.committed.map(offset));
-                statuses.extend(shares.get(id).and_then(|it| it.1.as_ref().ok()));
+                statuses.extend(shares.get(id).and_then(|share| share.1.as_ref().ok()));
             }
             metrics.share = (statuses.len() == lags.len()).then(|| ShareMetrics::sum(&statuses));
             series.oldest_parked_ms = statuses
                 .iter()
-                .filter_map(|it| it.oldest_timestamp_ms)
+                .filter_map(|status| status.oldest_timestamp_ms)
                 .min();
             series.cursors.sort_by_key(|cursor| Reverse(cursor.bytes));
             Some((lags[0].0.topic, series))
@@ -372,7 +372,7 @@ mod tests {
         let lags = BTreeMap::from_iter(
             topic_series(&positions, &ShareStatuses::new(), &ranges)
                 .iter()
-                .map(|(id, it)| (*id, it.metrics.records)),
+                .map(|(id, series)| (*id, series.metrics.records)),
         );
         assert_eq!(
             lags,
@@ -396,11 +396,15 @@ mod tests {
             }));
         }
         lags.trim_offsets();
-        let behind = lags.offsets.iter().filter(|it| it.partition == 599).count();
+        let behind = lags
+            .offsets
+            .iter()
+            .filter(|offset| offset.partition == 599)
+            .count();
         let counts = (lags.offsets.len(), lags.omitted_offsets, behind);
         assert_eq!(counts, (OFFSETS_MAX, 2_000, 5));
         // The small lags do not displace the first series.
-        let first = lags.offsets.iter().filter(|it| it.series == 0);
+        let first = lags.offsets.iter().filter(|offset| offset.series == 0);
         assert_eq!(first.count(), 600);
     }
 

@@ -14,25 +14,25 @@ use crate::counters::Counter;
 type Field = (&'static str, fn(&ShareStatus) -> u64);
 
 const STATES: [Field; 4] = [
-    ("leased", |it| it.leased),
-    ("retrying", |it| it.retrying),
-    ("delayed", |it| it.delayed),
-    ("dead_letter_pending", |it| it.dead_letters_pending),
+    ("leased", |status| status.leased),
+    ("retrying", |status| status.retrying),
+    ("delayed", |status| status.delayed),
+    ("dead_letter_pending", |status| status.dead_letters_pending),
 ];
 
 const EVENTS: [Field; 12] = [
-    ("delivered", |it| it.totals.delivered),
-    ("redelivered", |it| it.totals.redelivered),
-    ("acked", |it| it.totals.acked),
-    ("nacked", |it| it.totals.nacked),
-    ("lease_expired", |it| it.totals.leases_expired),
-    ("dead_lettered", |it| it.totals.dead_lettered),
-    ("skipped", |it| it.totals.skipped),
-    ("expired", |it| it.totals.expired),
-    ("redriven", |it| it.totals.redriven),
-    ("redrive_ignored", |it| it.not_redriven.ignored),
-    ("redrive_deferred", |it| it.not_redriven.deferred),
-    ("redrive_expired", |it| it.not_redriven.expired),
+    ("delivered", |status| status.totals.delivered),
+    ("redelivered", |status| status.totals.redelivered),
+    ("acked", |status| status.totals.acked),
+    ("nacked", |status| status.totals.nacked),
+    ("lease_expired", |status| status.totals.leases_expired),
+    ("dead_lettered", |status| status.totals.dead_lettered),
+    ("skipped", |status| status.totals.skipped),
+    ("expired", |status| status.totals.expired),
+    ("redriven", |status| status.totals.redriven),
+    ("redrive_ignored", |status| status.not_redriven.ignored),
+    ("redrive_deferred", |status| status.not_redriven.deferred),
+    ("redrive_expired", |status| status.not_redriven.expired),
 ];
 
 /// The sums over the partitions of a subscription.
@@ -49,13 +49,13 @@ impl ShareMetrics {
         let sum = |value: fn(&ShareStatus) -> u64| {
             statuses
                 .iter()
-                .map(|it| value(it))
+                .map(|status| value(status))
                 .fold(0, u64::saturating_add)
         };
         Self {
-            states: STATES.map(|it| sum(it.1)),
-            events: EVENTS.map(|it| sum(it.1)),
-            paused_keys: sum(|it| it.paused_keys),
+            states: STATES.map(|field| sum(field.1)),
+            events: EVENTS.map(|field| sum(field.1)),
+            paused_keys: sum(|status| status.paused_keys),
             held_keys: sum(|status| status.held_keys),
         }
     }
@@ -70,38 +70,38 @@ impl Snapshot {
                 self.group_lags
                     .series
                     .iter()
-                    .filter_map(|it| Some((it.labels.clone(), value(it)?))),
+                    .filter_map(|metrics| Some((metrics.labels.clone(), value(metrics)?))),
             )
         };
         gauge(
             "corelog_group_lag_records",
             "Records that the group has not finished",
-            |it| Some(it.records),
+            |metrics| Some(metrics.records),
         )?;
         gauge(
             "corelog_group_lag_bytes",
             "Estimated size of the records that the group has not finished",
-            |it| Some(it.bytes),
+            |metrics| Some(metrics.bytes),
         )?;
         gauge(
             "corelog_group_lag_seconds",
             "Age of the oldest record that the group has not finished",
-            |it| Some(it.age_ms? / 1_000),
+            |metrics| Some(metrics.age_ms? / 1_000),
         )?;
         gauge(
             "corelog_group_catch_up_seconds",
             "Time until the lag is zero at the current net rate",
-            |it| Some(catch_up_ms(it.records, it.net_rate)?.div_ceil(1_000)),
+            |metrics| Some(catch_up_ms(metrics.records, metrics.net_rate)?.div_ceil(1_000)),
         )?;
         gauge(
             "corelog_group_retention_used_percent",
             "Part of the topic's retention that the oldest unread record has used",
-            |it| Some(it.retention_percent),
+            |metrics| Some(metrics.retention_percent),
         )?;
         gauge(
             "corelog_share_paused_keys",
             "Keys and partitions that wait for a redrive or a skip",
-            |it| Some(it.share.as_ref()?.paused_keys),
+            |metrics| Some(metrics.share.as_ref()?.paused_keys),
         )?;
         gauge(
             "corelog_share_held_keys",
@@ -111,21 +111,21 @@ impl Snapshot {
         out.gauges(
             "corelog_group_committed_offset",
             "The committed offset, or the oldest unfinished offset of a share group",
-            self.group_lags.offsets.iter().filter_map(|it| {
-                let mut labels = self.group_lags.series.get(it.series)?.labels.clone();
-                labels.push(("partition", it.partition.to_string()));
-                Some((labels, it.offset.get()))
+            self.group_lags.offsets.iter().filter_map(|offset| {
+                let mut labels = self.group_lags.series.get(offset.series)?.labels.clone();
+                labels.push(("partition", offset.partition.to_string()));
+                Some((labels, offset.offset.get()))
             }),
         )?;
         out.gauges(
             "corelog_share_messages",
             "Messages of a share group, by state",
-            self.share_samples("state", &STATES, |it| &it.states),
+            self.share_samples("state", &STATES, |share| &share.states),
         )?;
         out.counters(
             "corelog_share_events",
             "Deliveries and their outcomes",
-            self.share_samples("event", &EVENTS, |it| &it.events),
+            self.share_samples("event", &EVENTS, |share| &share.events),
         )?;
         out.gauges(
             "corelog_share_stalled_partitions",
@@ -134,7 +134,7 @@ impl Snapshot {
                 let stalls = self.cores.iter().flat_map(|(_, core)| &core.share_stalls);
                 (
                     vec![("reason", stall.name().to_owned())],
-                    stalls.filter(|it| **it == stall).count() as u64,
+                    stalls.filter(|other| **other == stall).count() as u64,
                 )
             }),
         )?;

@@ -14,27 +14,27 @@ const COUNTERS: [Counter; 5] = [
     (
         "corelog_journal_appends",
         "Small appends that the journal has made durable",
-        |it| it.appends,
+        |counters| counters.appends,
     ),
     (
         "corelog_journal_writes",
         "Durable writes that combine those appends",
-        |it| it.writes,
+        |counters| counters.writes,
     ),
     (
         "corelog_journal_flushes",
         "Writes of journaled bytes to a segment",
-        |it| it.flushes,
+        |counters| counters.flushes,
     ),
     (
         "corelog_journal_overflows",
         "Small appends that were written directly because the journal was full",
-        |it| it.overflows,
+        |counters| counters.overflows,
     ),
     (
         "corelog_journal_failures",
         "Failed writes and flushes of the journal",
-        |it| it.failures,
+        |counters| counters.failures,
     ),
 ];
 

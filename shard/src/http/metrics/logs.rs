@@ -169,7 +169,7 @@ impl Snapshot {
             "corelog_follower_lag_records",
             "Maximum follower lag, in committed records, over the partitions that the core leads",
             self.by_core(|core| {
-                let lags = core.activity.values().map(|it| it.follower_lag);
+                let lags = core.activity.values().map(|activity| activity.follower_lag);
                 lags.max().unwrap_or(0)
             }),
         )?;
@@ -232,37 +232,37 @@ impl Snapshot {
         out.counters(
             "corelog_partition_published_records",
             "Records that this replica has appended as the leader",
-            partitions(|it| it.activity.ingress.records),
+            partitions(|replica| replica.activity.ingress.records),
         )?;
         out.counters(
             "corelog_partition_published_bytes",
             "Bytes of record batches that this replica has appended as the leader",
-            partitions(|it| it.activity.ingress.bytes),
+            partitions(|replica| replica.activity.ingress.bytes),
         )?;
         out.gauges(
             "corelog_partition_follower_lag_records",
             "Committed records that the slowest follower lacks; 0 unless this replica is the leader",
-            partitions(|it| it.activity.follower_lag),
+            partitions(|replica| replica.activity.follower_lag),
         )?;
         out.gauges(
             "corelog_partition_log_start_offset",
             "The oldest retained offset",
-            partitions(|it| it.log.log_start_offset.get()),
+            partitions(|replica| replica.log.log_start_offset.get()),
         )?;
         out.gauges(
             "corelog_partition_high_watermark",
             "The high watermark: the first offset that is not readable yet",
-            partitions(|it| it.log.high_watermark.get()),
+            partitions(|replica| replica.log.high_watermark.get()),
         )?;
         out.gauges(
             "corelog_partition_last_stable_offset",
             "The first offset that read_committed consumers cannot read yet",
-            partitions(|it| it.log.stable_end().get()),
+            partitions(|replica| replica.log.stable_end().get()),
         )?;
         out.gauges(
             "corelog_partition_log_bytes",
             "Bytes of the local log",
-            partitions(|it| it.log.log_bytes),
+            partitions(|replica| replica.log.log_bytes),
         )
     }
 }

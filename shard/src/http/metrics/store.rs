@@ -17,52 +17,52 @@ const ENGINE_COUNTERS: [EngineCounter; 10] = [
     (
         "corelog_remote_uploaded_segments",
         "Segments that were uploaded and verified",
-        |it| it.segments_uploaded,
+        |counters| counters.segments_uploaded,
     ),
     (
         "corelog_remote_uploaded_bytes",
         "Bytes of segments that were uploaded and verified",
-        |it| it.bytes_uploaded,
+        |counters| counters.bytes_uploaded,
     ),
     (
         "corelog_remote_task_failures",
         "Uploads, manifest updates and sweeps that failed and are retried",
-        |it| it.tier_failures,
+        |counters| counters.tier_failures,
     ),
     (
         "corelog_remote_read_bytes",
         "Bytes that fetches have read from the remote tier",
-        |it| it.remote_bytes_out,
+        |counters| counters.remote_bytes_out,
     ),
     (
         "corelog_orphaned_objects_deleted",
         "Objects that were deleted because nothing referred to them",
-        |it| it.orphans_deleted,
+        |counters| counters.orphans_deleted,
     ),
     (
         "corelog_upload_sessions_opened",
         "Upload sessions that were opened",
-        |it| it.sessions_opened,
+        |counters| counters.sessions_opened,
     ),
     (
         "corelog_upload_sessions_expired",
         "Upload sessions that expired without a publish",
-        |it| it.sessions_expired,
+        |counters| counters.sessions_expired,
     ),
     (
         "corelog_payloads_deleted",
         "Large payloads that were deleted after their last reference",
-        |it| it.payloads_deleted,
+        |counters| counters.payloads_deleted,
     ),
     (
         "corelog_scrubbed_bytes",
         "Bytes of local segments that the scrubber has verified",
-        |it| it.bytes_scrubbed,
+        |counters| counters.bytes_scrubbed,
     ),
     (
         "corelog_scrub_errors",
         "Reads of the scrubber that found corruption or failed",
-        |it| it.scrub_errors,
+        |counters| counters.scrub_errors,
     ),
 ];
 
@@ -126,21 +126,21 @@ impl Snapshot {
             "corelog_remote_read_failures",
             "Reads of the remote tier that failed",
             [
-                failures("unavailable", |it| it.reads_unavailable),
-                failures("lost", |it| it.reads_lost),
+                failures("unavailable", |counters| counters.reads_unavailable),
+                failures("lost", |counters| counters.reads_lost),
             ],
         )?;
         out.gauges(
             "corelog_remote_upload_lag_bytes",
             "Bytes of closed segments that await upload, over the partitions that the core leads",
-            self.by_core(|core| remote_tiers(core).map(|it| it.pending_bytes).sum()),
+            self.by_core(|core| remote_tiers(core).map(|tier| tier.pending_bytes).sum()),
         )?;
         out.gauges(
             "corelog_remote_upload_lag_seconds",
             "Time since the last append to the oldest segment that awaits upload",
             self.by_core(|core| {
                 let oldest_ms = remote_tiers(core)
-                    .filter_map(|it| it.pending_since_ms)
+                    .filter_map(|tier| tier.pending_since_ms)
                     .min();
                 oldest_ms.map_or(0, |time_ms| self.now_ms.saturating_sub(time_ms) / 1_000)
             }),
@@ -149,5 +149,7 @@ impl Snapshot {
 }
 
 fn remote_tiers(core: &CoreReport) -> impl Iterator<Item = RemoteDescription> {
-    core.partitions.values().filter_map(|it| it.remote)
+    core.partitions
+        .values()
+        .filter_map(|partition| partition.remote)
 }

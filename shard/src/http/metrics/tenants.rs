@@ -59,7 +59,8 @@ pub(super) struct TenantMetrics {
 impl TenantMetrics {
     pub fn new(view: Arc<QuotaView>, registry: &Registry) -> Self {
         let tenants = registry.tenants();
-        let tenants = tenants.map(|it| (it.id, (it.name.clone(), it.quotas.clone())));
+        let tenants =
+            tenants.map(|tenant| (tenant.id, (tenant.name.clone(), tenant.quotas.clone())));
         Self {
             view,
             tenants: tenants.collect(),
@@ -69,7 +70,7 @@ impl TenantMetrics {
     pub fn encode(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let QuotaView { broker, totals, .. } = &*self.view;
         for (quota, name, help) in RATE_COUNTERS {
-            let entries = totals.iter().filter(|it| it.1 == quota);
+            let entries = totals.iter().filter(|entry| entry.1 == quota);
             let samples = entries.filter_map(|(id, _, usage)| {
                 Some((
                     vec![("tenant", self.tenants.get(&id)?.0.clone())],
@@ -91,19 +92,20 @@ impl TenantMetrics {
         out.gauges(
             "corelog_tenant_quota_usage",
             "The tenant's current rate or amount on this broker",
-            self.entries(broker).map(|(labels, it)| (labels, it.used)),
+            self.entries(broker)
+                .map(|(labels, usage)| (labels, usage.used)),
         )?;
         out.counters(
             "corelog_tenant_throttled_milliseconds",
             "Time for which the quota delayed requests",
             self.entries(totals)
-                .map(|(labels, it)| (labels, it.throttled_ms)),
+                .map(|(labels, usage)| (labels, usage.throttled_ms)),
         )?;
         out.counters(
             "corelog_tenant_rejections",
             "Requests and connections that the quota rejected",
             self.entries(totals)
-                .map(|(labels, it)| (labels, it.rejections)),
+                .map(|(labels, usage)| (labels, usage.rejections)),
         )?;
         out.gauges(
             "corelog_disk_pressure",
@@ -114,7 +116,9 @@ impl TenantMetrics {
 
     fn entries(&self, table: &UsageTable) -> impl Iterator<Item = (Labels, Usage)> {
         let entries = table.iter();
-        entries.filter_map(|(id, quota, it)| Some((labels(&self.tenants.get(&id)?.0, quota), it)))
+        entries.filter_map(|(id, quota, usage)| {
+            Some((labels(&self.tenants.get(&id)?.0, quota), usage))
+        })
     }
 }
 

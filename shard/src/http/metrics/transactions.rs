@@ -14,42 +14,42 @@ const COUNTERS: [EngineCounter; 8] = [
     (
         "corelog_transactions_committed",
         "Transactions that were committed",
-        |it| it.committed,
+        |counters| counters.committed,
     ),
     (
         "corelog_transactions_aborted",
         "Transactions that were aborted, for any reason",
-        |it| it.aborted,
+        |counters| counters.aborted,
     ),
     (
         "corelog_transactions_timed_out",
         "Transactions that were aborted by their timeout",
-        |it| it.timed_out,
+        |counters| counters.timed_out,
     ),
     (
         "corelog_transactions_fenced",
         "Transactions that were aborted because a new producer took over their id",
-        |it| it.fenced,
+        |counters| counters.fenced,
     ),
     (
         "corelog_transactional_ids_expired",
         "Transactional ids that were removed after seven idle days",
-        |it| it.ids_expired,
+        |counters| counters.ids_expired,
     ),
     (
         "corelog_transaction_marker_retries",
         "Markers that a coordinator had to send again",
-        |it| it.marker_retries,
+        |counters| counters.marker_retries,
     ),
     (
         "corelog_transaction_markers",
         "Markers that were appended to the partitions that the core leads",
-        |it| it.markers,
+        |counters| counters.markers,
     ),
     (
         "corelog_transaction_duplicate_markers",
         "Markers that those partitions already had",
-        |it| it.duplicate_markers,
+        |counters| counters.duplicate_markers,
     ),
 ];
 

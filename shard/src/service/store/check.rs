@@ -61,7 +61,7 @@ impl Service {
         let topic = body
             .topic
             .as_deref()
-            .map(|name| self.topic(name, |it| it.id));
+            .map(|name| self.topic(name, |topic| topic.id));
         let mut check = Check {
             objects: self.own_namespace()?,
             service: self,
@@ -76,7 +76,7 @@ impl Service {
                 let bytes = self.shard.image(|image| {
                     check
                         .logs_from(image, TopicId::ZERO)
-                        .map(|it| it.1.bytes())
+                        .map(|log| log.1.bytes())
                         .sum()
                 });
                 check.progress.total_bytes = Some(bytes);
@@ -110,7 +110,7 @@ impl Service {
 
 impl Check<'_> {
     fn includes(&self, topic: TopicId) -> bool {
-        self.topic.is_none_or(|it| it == topic)
+        self.topic.is_none_or(|selected| selected == topic)
     }
 
     fn logs_from(
@@ -120,10 +120,10 @@ impl Check<'_> {
     ) -> impl Iterator<Item = (PartitionId, RemoteLog)> {
         let topics = image
             .topics()
-            .filter(move |it| it.id >= first && self.includes(it.id));
+            .filter(move |topic| topic.id >= first && self.includes(topic.id));
         topics
             .flat_map(Topic::iter)
-            .filter_map(|(id, it)| Some((id, *it.remote.as_deref()?)))
+            .filter_map(|(id, partition)| Some((id, *partition.remote.as_deref()?)))
     }
 
     fn report(&mut self, topic: TopicId, finding: StoreFinding) {
@@ -141,7 +141,7 @@ impl Check<'_> {
     async fn segments(&mut self, from: PartitionId, offset: u64) -> Result<Cursor> {
         let shard = &self.service.shard;
         let Some((id, log)) =
-            shard.image(|image| self.logs_from(image, from.topic).find(|it| it.0 >= from))
+            shard.image(|image| self.logs_from(image, from.topic).find(|log| log.0 >= from))
         else {
             return Ok(Cursor::Payloads(0, None));
         };
@@ -182,7 +182,7 @@ impl Check<'_> {
             let path = objects.path(&needed.name.path(id));
             let is_listed = listed
                 .remove(&path)
-                .is_some_and(|it| needed.size.is_none_or(|size| size == it.size));
+                .is_some_and(|object| needed.size.is_none_or(|size| size == object.size));
             let is_read = self.is_deep && needed.name.kind == Kind::Part;
             async move {
                 let finding = match (is_read, is_listed) {
@@ -190,7 +190,7 @@ impl Check<'_> {
                     (false, true) => None,
                     (false, false) => objects.check_size(&path, needed.size).await?.err(),
                 };
-                Ok(finding.map(|it| (needed.name, it)))
+                Ok(finding.map(|finding| (needed.name, finding)))
             }
         };
         let limit = if self.is_deep {
@@ -200,13 +200,13 @@ impl Check<'_> {
         };
         let failed = concurrently(limit, window.needed.iter().map(verify)).await?;
         self.progress.objects = window.needed.len() as u64;
-        self.progress.bytes = window.needed.iter().filter_map(|it| it.size).sum();
+        self.progress.bytes = window.needed.iter().filter_map(|object| object.size).sum();
 
         // The objects below the log start are waiting for their deletion.
-        let is_orphan = |it: &corelog_store::ObjectInfo| {
+        let is_orphan = |object: &corelog_store::ObjectInfo| {
             window.damaged.is_empty()
-                && self.is_old(it)
-                && ObjectName::parse(&it.path).is_none_or(|it| it.end > log.start.0)
+                && self.is_old(object)
+                && ObjectName::parse(&object.path).is_none_or(|name| name.end > log.start.0)
         };
         let orphans = Vec::from_iter(listed.into_values().filter(is_orphan));
         let mut failed = Vec::from_iter(
@@ -221,22 +221,26 @@ impl Check<'_> {
         let current = shard
             .image(|image| image.remote_log(id))
             .unwrap_or_default();
-        if current.version != log.version && failed.iter().any(|it| it.0.kind == Kind::Manifest) {
+        if current.version != log.version
+            && failed
+                .iter()
+                .any(|failure| failure.0.kind == Kind::Manifest)
+        {
             return Ok(Cursor::Segments(topic, id.partition.0, offset));
         }
         failed.retain(|(name, _)| {
             current
                 .manifest
-                .is_some_and(|it| name.kind == Kind::Manifest || name.end > it.start.0)
+                .is_some_and(|manifest| name.kind == Kind::Manifest || name.end > manifest.start.0)
         });
         failed
             .into_iter()
-            .for_each(|it| self.report(id.topic, it.1));
+            .for_each(|failure| self.report(id.topic, failure.1));
         // A slow upload may have been committed meanwhile.
         let is_new = |name: ObjectName| log.end.0 < name.end && name.end <= current.end.0;
         for orphan in orphans
             .iter()
-            .filter(|it| !ObjectName::parse(&it.path).is_some_and(is_new))
+            .filter(|orphan| !ObjectName::parse(&orphan.path).is_some_and(is_new))
         {
             self.report(
                 id.topic,
@@ -285,9 +289,9 @@ impl Check<'_> {
         let (mut after, end) = (bound(from), end.map(bound));
         for _ in 0..LISTINGS_MAX {
             let mut page = self.objects.list(&prefix, Some(&after), PATHS_MAX).await?;
-            page.retain(|it| end.as_ref().is_none_or(|end| it.path < *end));
-            let last = page.get(PATHS_MAX - 1).map(|it| it.path.clone());
-            listed.extend(page.into_iter().map(|it| (it.path.clone(), it)));
+            page.retain(|object| end.as_ref().is_none_or(|end| object.path < *end));
+            let last = page.get(PATHS_MAX - 1).map(|object| object.path.clone());
+            listed.extend(page.into_iter().map(|object| (object.path.clone(), object)));
             let Some(last) = last else { break };
             after = last;
         }
@@ -316,26 +320,29 @@ impl Check<'_> {
 
     async fn payloads(&mut self, catalog: u32, after: Option<u128>) -> Result<Cursor> {
         let mut entries = self.entries(catalog, after).await?;
-        let mut last = entries.get(PATHS_MAX - 1).map(|it| it.id);
-        entries.retain(|it| it.state == ObjectState::Pinned && self.includes(it.topic));
+        let mut last = entries.get(PATHS_MAX - 1).map(|entry| entry.id);
+        entries.retain(|entry| entry.state == ObjectState::Pinned && self.includes(entry.topic));
         let (bytes, limit) = if self.is_deep {
             (STEP_BYTES, READS_MAX)
         } else {
             (u64::MAX, REQUESTS_MAX)
         };
-        let count = count_for(entries.iter().map(|it| it.size), bytes).min(PAYLOADS_MAX);
+        let count = count_for(entries.iter().map(|entry| entry.size), bytes).min(PAYLOADS_MAX);
         if count < entries.len() {
             entries.truncate(count);
-            last = entries.last().map(|it| it.id);
+            last = entries.last().map(|entry| entry.id);
         }
-        let findings =
-            concurrently(limit, entries.iter().map(|it| self.payload(catalog, it))).await?;
+        let findings = concurrently(
+            limit,
+            entries.iter().map(|entry| self.payload(catalog, entry)),
+        )
+        .await?;
         for (entry, finding) in entries.iter().zip(findings) {
             self.progress.objects += 1;
             self.progress.bytes += entry.size;
             finding
                 .into_iter()
-                .for_each(|it| self.report(entry.topic, it));
+                .for_each(|finding| self.report(entry.topic, finding));
         }
         Ok(match last {
             Some(id) => Cursor::Payloads(catalog, Some(number(id))),
@@ -355,8 +362,8 @@ impl Check<'_> {
                 )
             };
             let digest = found(&path, self.objects.store.sha256(&path).await)?;
-            checked = digest.and_then(|it| {
-                (Some(it) == entry.sha256)
+            checked = digest.and_then(|digest| {
+                (Some(digest) == entry.sha256)
                     .then_some(())
                     .ok_or_else(mismatch)
             });
@@ -369,7 +376,7 @@ impl Check<'_> {
             .await?;
         let is_needed = current
             .first()
-            .is_some_and(|it| it.id == entry.id && it.state == ObjectState::Pinned);
+            .is_some_and(|current| current.id == entry.id && current.state == ObjectState::Pinned);
         Ok(is_needed.then_some(finding))
     }
 
@@ -393,10 +400,10 @@ impl Check<'_> {
                 .unwrap_or_default();
             let is_known = |known: &[ObjectInfo]| {
                 let entry = known
-                    .binary_search_by_key(&id, |it| it.id)
+                    .binary_search_by_key(&id, |entry| entry.id)
                     .ok()
                     .map(|index| &known[index]);
-                entry.is_some_and(|it| object.path.ends_with(&payload_path(it.tenant, id)))
+                entry.is_some_and(|entry| object.path.ends_with(&payload_path(entry.tenant, id)))
             };
             if !is_known(&known) {
                 known = self.entries(catalog, number(id).checked_sub(1)).await?;
@@ -421,8 +428,10 @@ impl Check<'_> {
         let mut topics = self.objects.topics().await?;
         self.service.refresh_metadata().await?;
         self.service.shard.image(|image| {
-            let is_known =
-                |id| image.topic(id).is_some() || image.deleted_remote_topics().any(|it| it == id);
+            let is_known = |id| {
+                image.topic(id).is_some()
+                    || image.deleted_remote_topics().any(|deleted| deleted == id)
+            };
             topics.retain(|id| Some(u128::from_be_bytes(id.0)) > after && !is_known(*id));
         });
         for id in topics.iter().take(LISTINGS_MAX) {
@@ -432,7 +441,7 @@ impl Check<'_> {
                 .list(&prefix, None, 1)
                 .await?
                 .iter()
-                .any(|it| self.is_old(it))
+                .any(|object| self.is_old(object))
             {
                 let detail = "no topic has this id; it may belong to an unfinished restore";
                 self.progress.findings.push(finding(
@@ -443,7 +452,7 @@ impl Check<'_> {
             }
         }
         let last = topics.get(LISTINGS_MAX - 1);
-        Ok(last.map(|it| Cursor::OrphanedTopics(Some(u128::from_be_bytes(it.0)))))
+        Ok(last.map(|topic| Cursor::OrphanedTopics(Some(u128::from_be_bytes(topic.0)))))
     }
 }
 

@@ -11,8 +11,7 @@ mod restore;
 
 use corelog_batch::payload::parse_hex;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::http::Page;
 use corelog_net::http::store::{StoredTopic, StoredTopicList};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -40,10 +39,9 @@ impl Service {
         let (own, mut list, mut weight) = (self.own_namespace()?, StoredTopicList::default(), 0);
         let after = page.after.as_deref().unwrap_or_default();
         let clusters = own.store.directories("").await.map_err(unavailable)?;
-        for cluster in clusters
-            .into_iter()
-            .filter(|it| parse_hex::<16>(it).is_some() && format!("{it}0").as_str() > after)
-        {
+        for cluster in clusters.into_iter().filter(|cluster| {
+            parse_hex::<16>(cluster).is_some() && format!("{cluster}0").as_str() > after
+        }) {
             let namespace = own.of_cluster(&cluster);
             for id in namespace.topics().await? {
                 let token = format!("{cluster}/{id}");

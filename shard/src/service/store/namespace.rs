@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::limits::{BATCH_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_engine::metadata::{DecodeError, DetailedRejection, RemoteLog};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{DecodeError, RemoteLog};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::store::PATHS_MAX;
 use corelog_engine::tier::TopicState;
 use corelog_engine::tier::format::{
@@ -136,7 +136,7 @@ pub(super) fn lost(finding: StoreFinding) -> DetailedRejection {
 }
 
 fn compare_size(path: &str, actual: u64, expected: Option<u64>) -> Result<(), StoreFinding> {
-    match expected.filter(|it| *it != actual) {
+    match expected.filter(|expected| *expected != actual) {
         Some(size) => Err(finding(
             FindingKind::Corrupt,
             path,
@@ -178,7 +178,10 @@ impl Namespace<'_> {
             .directories(&self.path("topics"))
             .await
             .map_err(unavailable)?;
-        Ok(names.iter().filter_map(|it| parse_topic_id(it)).collect())
+        Ok(names
+            .iter()
+            .filter_map(|name| parse_topic_id(name))
+            .collect())
     }
 
     /// Checks that an object exists and has the expected size, if there is one.
@@ -211,7 +214,7 @@ impl Namespace<'_> {
 
     pub async fn manifest(&self, path: &str) -> Checked<Manifest> {
         Ok(self
-            .read(path, |it| decode::<Manifest>(it))
+            .read(path, |bytes| decode::<Manifest>(bytes))
             .await?
             .and_then(|(manifest, _)| {
                 let is_valid = manifest.log.start < manifest.log.end
@@ -344,25 +347,34 @@ impl Namespace<'_> {
         from: u64,
         bytes_min: u64,
     ) -> Result<Window> {
-        let start = manifest.log.manifest.map_or(0, |it| it.start.0).max(from);
+        let start = manifest
+            .log
+            .manifest
+            .map_or(0, |summary| summary.start.0)
+            .max(from);
         let (mut window, mut segments) = (Window::default(), manifest.segments.clone());
         let mut end = manifest.log.end.0;
-        if let Some(page) = manifest.pages.iter().find(|it| it.end.0 > start) {
+        if let Some(page) = manifest.pages.iter().find(|page| page.end.0 > start) {
             let name = page.name(Kind::Page);
             let read = self
-                .read(&self.path(&name.path(id)), |it| decode::<Vec<Extent>>(it))
+                .read(&self.path(&name.path(id)), |bytes| {
+                    decode::<Vec<Extent>>(bytes)
+                })
                 .await?;
             (segments, end) = (window.add(name, read).unwrap_or_default(), page.end.0);
         }
-        segments.retain(|it| it.end.0 > start);
-        let count =
-            count_for(segments.iter().map(|it| it.bytes), bytes_min).min(WINDOW_SEGMENTS_MAX);
-        end = segments.get(count).map_or(end, |it| it.base.0);
+        segments.retain(|segment| segment.end.0 > start);
+        let count = count_for(segments.iter().map(|segment| segment.bytes), bytes_min)
+            .min(WINDOW_SEGMENTS_MAX);
+        end = segments.get(count).map_or(end, |segment| segment.base.0);
         segments.truncate(count);
 
         let read = |segment: &Extent| {
             let path = self.path(&segment.name(Kind::Index).path(id));
-            async move { self.read(&path, |it| decode::<SegmentIndex>(it)).await }
+            async move {
+                self.read(&path, |bytes| decode::<SegmentIndex>(bytes))
+                    .await
+            }
         };
         let indexes = concurrently(REQUESTS_MAX, segments.iter().map(read)).await?;
         for (segment, read) in segments.iter().zip(indexes) {
@@ -379,21 +391,28 @@ impl Namespace<'_> {
                 .needed
                 .extend(
                     parts
-                        .filter(|it| it[0].part_end.0 > start)
+                        .filter(|blocks| blocks[0].part_end.0 > start)
                         .map(|blocks| Needed {
                             name: segment.part_name(&blocks[0]),
-                            size: Some(blocks.iter().map(|it| u64::from(it.bytes)).sum()),
+                            size: Some(blocks.iter().map(|block| u64::from(block.bytes)).sum()),
                             blocks: blocks.to_vec(),
                         }),
                 );
         }
 
-        window.needed.retain(|it| it.name.base >= from);
-        let parts = || window.needed.iter().filter(|it| it.name.kind == Kind::Part);
-        let count = count_for(parts().filter_map(|it| it.size), bytes_min);
-        end = parts().nth(count).map_or(end, |it| it.name.base);
-        window.needed.retain(|it| it.name.base < end);
-        window.damaged.retain(|it| (from..end).contains(&it.0.base));
+        window.needed.retain(|object| object.name.base >= from);
+        let parts = || {
+            window
+                .needed
+                .iter()
+                .filter(|object| object.name.kind == Kind::Part)
+        };
+        let count = count_for(parts().filter_map(|part| part.size), bytes_min);
+        end = parts().nth(count).map_or(end, |part| part.name.base);
+        window.needed.retain(|object| object.name.base < end);
+        window
+            .damaged
+            .retain(|damage| (from..end).contains(&damage.0.base));
         window.end = (from < end && end < manifest.log.end.0).then_some(end);
         Ok(window)
     }
@@ -415,9 +434,9 @@ impl Namespace<'_> {
         let read = found(&path, self.store.get_range(&path, range).await)?;
         let verify = move || {
             let bytes = read.as_ref().cloned().unwrap_or_default();
-            let intact = Vec::from_iter(blocks.iter().filter_map(|it| it.read_from(&bytes)));
+            let intact = Vec::from_iter(blocks.iter().filter_map(|block| block.read_from(&bytes)));
             let error = read
-                .and_then(|it| compare_size(&path, it.len() as u64, size))
+                .and_then(|contents| compare_size(&path, contents.len() as u64, size))
                 .err();
             let mismatch = || finding(FindingKind::Corrupt, &path, "a checksum does not match");
             let error = error.or_else(|| (intact.len() < blocks.len()).then(mismatch));
@@ -429,7 +448,9 @@ impl Namespace<'_> {
 
 impl Window {
     fn add<T>(&mut self, name: ObjectName, read: Result<(T, u64), StoreFinding>) -> Option<T> {
-        let (value, size) = read.map_err(|it| self.damaged.push((name, it))).ok()?;
+        let (value, size) = read
+            .map_err(|finding| self.damaged.push((name, finding)))
+            .ok()?;
         self.needed.push(Needed {
             name,
             size: Some(size),

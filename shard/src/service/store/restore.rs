@@ -20,10 +20,10 @@ use corelog_engine::controller::{
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId};
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
-use corelog_engine::metadata::{DetailedRejection, FeatureLevel, Image, Setting};
+use corelog_engine::metadata::{FeatureLevel, Image, Setting};
 use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
 use corelog_engine::operation::DescribePartition;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tier::format::{Kind, Manifest, ObjectName, encode, topic_prefix};
 use corelog_net::http::store::{
     FindingKind, RestoreBody, RestoredTopic, StoreFinding, StoreProgress,
@@ -96,7 +96,7 @@ impl Service {
                 image
                     .registry()
                     .require_tenant(&body.tenant)
-                    .map(|it| it.id)
+                    .map(|tenant| tenant.id)
             })?,
         };
         let mut progress = StoreProgress::default();
@@ -217,9 +217,9 @@ impl Restore<'_> {
         let used: Vec<TopicId> = self.service.shard.image(|image| {
             let ids = image
                 .topics()
-                .map(|it| it.id)
+                .map(|topic| topic.id)
                 .chain(image.deleted_remote_topics());
-            ids.filter(|it| it.0[..8] == prefix).collect()
+            ids.filter(|id| id.0[..8] == prefix).collect()
         });
         let (directories, mut after) = (format!("topics/{}", hex(&prefix)), None);
         while let Some(first) = self
@@ -343,21 +343,21 @@ impl Restore<'_> {
                 .or_insert((reference, [offset; 2]))
                 .1[1] = offset;
         }
-        let copy = |it| self.copy_payload(manifest.topic.tenant_id, to, it);
+        let copy = |payload| self.copy_payload(manifest.topic.tenant_id, to, payload);
         let mut findings = concurrently(REQUESTS_MAX, payloads.values().map(copy)).await?;
         progress.objects = payloads.len() as u64;
-        progress.bytes = payloads.values().map(|it| it.0.size).sum();
+        progress.bytes = payloads.values().map(|payload| payload.0.size).sum();
         cursor.references = done;
-        let copy = |it: &Needed| {
+        let copy = |object: &Needed| {
             self.copy(
-                self.source.path(&it.name.path(from)),
-                self.target.path(&it.name.path(to)),
-                it.size,
+                self.source.path(&object.name.path(from)),
+                self.target.path(&object.name.path(to)),
+                object.size,
             )
         };
         // A later attempt would keep the copy of a corrupt part, even if the original had been repaired.
-        let is_copied = |it: &&Needed| {
-            self.body.accept_loss || window.damaged.iter().all(|(name, _)| *name != it.name)
+        let is_copied = |object: &&Needed| {
+            self.body.accept_loss || window.damaged.iter().all(|(name, _)| *name != object.name)
         };
         findings.extend(
             concurrently(
@@ -367,12 +367,16 @@ impl Restore<'_> {
             .await?,
         );
         progress.objects += window.needed.len() as u64;
-        progress.bytes += window.needed.iter().filter_map(|it| it.size).sum::<u64>();
+        progress.bytes += window
+            .needed
+            .iter()
+            .filter_map(|object| object.size)
+            .sum::<u64>();
         progress.findings.extend(
             window
                 .damaged
                 .into_iter()
-                .map(|it| it.1)
+                .map(|damage| damage.1)
                 .chain(findings.into_iter().flatten()),
         );
         progress.findings.sort_by(|a, b| a.path.cmp(&b.path));
@@ -454,7 +458,10 @@ impl Restore<'_> {
             return Ok(Some(finding));
         }
         let finding = self.target.check_size(&to, size).await?.err();
-        Ok(finding.map(|it| StoreFinding { path: from, ..it }))
+        Ok(finding.map(|finding| StoreFinding {
+            path: from,
+            ..finding
+        }))
     }
 
     /// Returns the references of a window, except for the first `skipped`. If they are too many for one step, the window
@@ -467,7 +474,10 @@ impl Restore<'_> {
         mut skipped: usize,
     ) -> Result<(Vec<(Offset, PayloadRef)>, usize)> {
         let (start, mut references, mut end) = (manifest.log.start, Vec::new(), None);
-        let parts = window.needed.iter().filter(|it| it.name.kind == Kind::Part);
+        let parts = window
+            .needed
+            .iter()
+            .filter(|object| object.name.kind == Kind::Part);
         let scans = parts.map(|part| {
             let skipped = std::mem::take(&mut skipped);
             let scan = move |blocks| references_in(blocks, start, skipped);
@@ -483,22 +493,27 @@ impl Restore<'_> {
         while let Some((name, skipped, scanned)) = scans.next().await {
             let (earlier, (new, finding)) = (references.len(), scanned?);
             references.extend(new);
-            let count = count_for(references.iter().map(|it| it.1.size), PAYLOAD_STEP_BYTES)
-                .min(PAYLOADS_MAX);
+            let count = count_for(
+                references.iter().map(|reference| reference.1.size),
+                PAYLOAD_STEP_BYTES,
+            )
+            .min(PAYLOADS_MAX);
             if count < references.len() {
                 references.truncate(count);
                 end = Some((name.base, skipped + count - earlier));
                 break;
             }
-            window.damaged.extend(finding.map(|it| (name, it)));
+            window
+                .damaged
+                .extend(finding.map(|finding| (name, finding)));
         }
         drop(scans);
         if let Some((end, _)) = end {
-            window.needed.retain(|it| it.name.base < end);
-            window.damaged.retain(|it| it.0.base < end);
+            window.needed.retain(|object| object.name.base < end);
+            window.damaged.retain(|damage| damage.0.base < end);
             window.end = Some(end);
         }
-        Ok((references, end.map_or(0, |it| it.1)))
+        Ok((references, end.map_or(0, |end| end.1)))
     }
 
     async fn copy_payload(
@@ -560,13 +575,14 @@ fn describe_outcome(outcome: &RestoreOutcome, now_ms: u64) -> RestoredTopic {
 fn references_in(blocks: Vec<Bytes>, start: Offset, skipped: usize) -> Vec<(Offset, PayloadRef)> {
     let batches = blocks
         .into_iter()
-        .flat_map(|it| corelog_batch::batches(it).map_while(Result::ok));
+        .flat_map(|block| corelog_batch::batches(block).map_while(Result::ok));
     let references = batches.flat_map(|(header, batch)| {
         let body = corelog_batch::decompress(&batch, BATCH_DECOMPRESSED_BYTES_MAX);
         let records =
             corelog_batch::records(&header, body.unwrap_or_default()).map_while(Result::ok);
         records.filter_map(move |record| {
-            let offset = Offset::from_wire(record.offset(&header)).filter(|it| *it >= start)?;
+            let offset =
+                Offset::from_wire(record.offset(&header)).filter(|offset| *offset >= start)?;
             Some((offset, PayloadRef::from_headers(record.headers.refs())?))
         })
     });

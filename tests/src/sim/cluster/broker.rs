@@ -231,7 +231,7 @@ impl Broker {
             from.journal()
                 .writes
                 .keys()
-                .all(|it| it.partition != partition),
+                .all(|write| write.partition != partition),
             "{partition} moved to another core with records in the journal"
         );
         if let Some(directory) = from.directories.remove(&partition) {
@@ -254,7 +254,9 @@ impl Broker {
 
     /// Returns the running cores.
     pub fn running_cores(&self) -> &[Core] {
-        self.incarnation.as_ref().map_or(&[], |it| &it.cores)
+        self.incarnation
+            .as_ref()
+            .map_or(&[], |incarnation| &incarnation.cores)
     }
 
     /// Whether the process is running and not paused.

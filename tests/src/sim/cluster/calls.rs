@@ -58,7 +58,7 @@ impl World {
             incarnation: sender.start_count,
         };
         let now = sender.now(self.now_us).monotonic;
-        let timeout_ms = deadline(&mut request).map_or(0, |it| it.ms_since(now));
+        let timeout_ms = deadline(&mut request).map_or(0, |deadline| deadline.ms_since(now));
         let Some(metadata) = sender.running_cores()[core]
             .state
             .image()
@@ -67,7 +67,9 @@ impl World {
             return self.respond_to_call(broker, caller, Err(Rejection::UnknownTopicOrPartition));
         };
         let leader = metadata.replica_on(metadata.leader);
-        let Some(leader) = leader.filter(|it| self.broker(it.broker).incarnation.is_some()) else {
+        let Some(leader) =
+            leader.filter(|replica| self.broker(replica.broker).incarnation.is_some())
+        else {
             return self.respond_to_call(broker, caller, Err(Rejection::NotLeader));
         };
         let route = Route {

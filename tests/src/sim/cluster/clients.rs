@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{BrokerId, LeaderEpoch, PartitionId};
-use corelog_engine::metadata::{DetailedRejection, Topic};
+use corelog_engine::metadata::Topic;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::request::RequestId;
 
 use super::combined::SOURCE_TOPIC;
@@ -160,9 +161,15 @@ impl World {
 
     /// Returns the partitions of all topics to which clients publish.
     pub(super) fn user_partitions(&self) -> Vec<PartitionId> {
-        let topics = self.consensus.image.topics().filter(|it| !it.internal);
-        let topics = topics.filter(|it| !is_dead_letter_topic(&it.name));
-        topics.flat_map(|it| it.iter().map(|(id, _)| id)).collect()
+        let topics = self
+            .consensus
+            .image
+            .topics()
+            .filter(|topic| !topic.internal);
+        let topics = topics.filter(|topic| !is_dead_letter_topic(&topic.name));
+        topics
+            .flat_map(|topic| topic.iter().map(|(id, _)| id))
+            .collect()
     }
 
     /// Like [`World::user_partitions`], for the tenant that runs the workloads.
@@ -196,12 +203,11 @@ impl World {
     pub(super) fn route(&mut self, partition: PartitionId) -> Option<Route> {
         let metadata = self.consensus.image.partition(partition)?;
         let is_misrouted = !self.in_liveness_phase && self.rng.one_in(self.plan.wrong_route_one_in);
-        let replica = match is_misrouted {
-            true => {
-                let index = self.rng.below(metadata.replicas.len() as u64) as usize;
-                metadata.replicas.get(index)?
-            }
-            false => metadata.replica_on(metadata.leader)?,
+        let replica = if is_misrouted {
+            let index = self.rng.below(metadata.replicas.len() as u64) as usize;
+            metadata.replicas.get(index)?
+        } else {
+            metadata.replica_on(metadata.leader)?
         };
         Some(Route {
             broker: replica.broker,
@@ -214,15 +220,22 @@ impl World {
     pub(super) fn run_client(&mut self, client: usize) -> CheckResult {
         let pause = 1 + self.rng.skewed(self.plan.client_pause_us);
         self.schedule(pause, SimEvent::ClientAction(client));
-        if self.brokers.iter().all(|it| it.running_cores().is_empty()) {
+        if self
+            .brokers
+            .iter()
+            .all(|broker| broker.running_cores().is_empty())
+        {
             return Ok(());
         }
         self.clients.delay_us = self.rng.skewed(self.plan.conditions.latency_us);
         match self.clients.all.get(client) {
-            Some(Client::Producer(_)) => match self.renew_producer(client)? {
-                true => self.produce(client),
-                false => return Ok(()),
-            },
+            Some(Client::Producer(_)) => {
+                if self.renew_producer(client)? {
+                    self.produce(client)
+                } else {
+                    return Ok(());
+                }
+            }
             Some(Client::Consumer(_)) => self.run_consumer(client),
             Some(Client::Reader(_)) => self.run_reader(client)?,
             Some(Client::Member(_)) => self.run_member(client)?,

@@ -2,13 +2,13 @@
 //! latest offset.
 
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
+use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindOffset, OffsetQuery,
-    Request, RequestId, Response,
+    Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindOffset, Request,
+    RequestId, Response,
 };
 use corelog_engine::time::Monotonic;
-use corelog_engine::transaction::Isolation;
 
 use super::clients::Route;
 use super::log_inspection;
@@ -109,14 +109,18 @@ impl World {
 
     /// In a run with transactions, most reads are `read_committed`.
     pub(super) fn random_isolation(&mut self) -> Isolation {
-        match self.plan.transactions.is_enabled() && !self.rng.one_in(4) {
-            true => Isolation::ReadCommitted,
-            false => Isolation::ReadUncommitted,
+        if self.plan.transactions.is_enabled() && !self.rng.one_in(4) {
+            Isolation::ReadCommitted
+        } else {
+            Isolation::ReadUncommitted
         }
     }
 
     fn isolation_of(&mut self, client: usize) -> Isolation {
-        let own = self.clients.consumer(client).map(|it| it.isolation);
+        let own = self
+            .clients
+            .consumer(client)
+            .map(|consumer| consumer.isolation);
         own.unwrap_or_else(|| self.random_isolation())
     }
 
@@ -170,7 +174,7 @@ impl World {
             offset: Offset(offset),
             bytes_max,
             leader_epoch: epoch,
-            last_fetched_epoch: previous.and_then(|it| LeaderEpoch::from_wire(it.epoch)),
+            last_fetched_epoch: previous.and_then(|batch| LeaderEpoch::from_wire(batch.epoch)),
         };
         let isolation = self.isolation_of(client);
         let target_broker = self.consensus.image.broker(route.broker);
@@ -334,7 +338,7 @@ impl World {
                     let known_start = consumer.log_start;
                     let start = self
                         .describe(pending)
-                        .map_or(latest, |it| it.log_start_offset.get());
+                        .map_or(latest, |description| description.log_start_offset.get());
                     self.check_stable_offset(pending.partition, start, latest)?;
                     // A DeleteRecords request raises the offset at once, and a new leader may lack an unacknowledged one.
                     may_decrease |= start < previous && previous <= known_start;

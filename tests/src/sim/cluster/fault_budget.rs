@@ -140,7 +140,9 @@ impl World {
         let image = &self.consensus.image;
         let cores = image.broker(id).map_or(1, Broker::cores);
         let core_of = |partition| {
-            let core = image.partition(partition).and_then(|it| it.core_on(id));
+            let core = image
+                .partition(partition)
+                .and_then(|metadata| metadata.core_on(id));
             let core = core.map_or(0, |core| usize::from(core.0 % cores));
             (!is_reassigned(image, partition, id)).then_some(core)
         };

@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_engine::group::{GroupType, MemberHeartbeat, TopicAssignment};
+use corelog_engine::group::{MemberHeartbeat, TopicAssignment};
 use corelog_engine::ids::{Generation, Offset, PartitionId, PartitionIndex};
+use corelog_engine::metadata::GroupType;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, LeavingMember, MemberFence,
@@ -140,7 +141,7 @@ impl Member {
     pub(super) fn fences(&self) -> impl Iterator<Item = &MemberFence> {
         let current = (self.state == MemberState::Stable).then_some(&self.fence);
         let all = current.into_iter().chain(&self.stale_fence);
-        all.filter(|it| !it.member_id.is_empty())
+        all.filter(|fence| !fence.member_id.is_empty())
     }
 
     fn member_heartbeat(&mut self, principal: Principal) -> GroupAction {
@@ -232,9 +233,9 @@ impl Member {
 }
 
 pub(super) fn partitions_of(topics: &[TopicAssignment]) -> impl Iterator<Item = PartitionId> {
-    topics.iter().flat_map(|it| {
-        it.partitions.iter().map(|index| PartitionId {
-            topic: it.topic,
+    topics.iter().flat_map(|assignment| {
+        assignment.partitions.iter().map(|index| PartitionId {
+            topic: assignment.topic,
             partition: PartitionIndex(*index),
         })
     })
@@ -286,8 +287,12 @@ impl World {
                 member.member_heartbeat(principal)
             }
             (MemberState::Unjoined, _) => {
-                let topics = self.consensus.image.topics().filter(|it| !it.internal);
-                member.join(&topics.map(|it| it.name.as_str()).collect::<Vec<_>>())
+                let topics = self
+                    .consensus
+                    .image
+                    .topics()
+                    .filter(|topic| !topic.internal);
+                member.join(&topics.map(|topic| topic.name.as_str()).collect::<Vec<_>>())
             }
             (MemberState::Joined, _)
                 if self.plan.features.has(Feature::Growth) || member.group == MIGRATING_GROUP =>
@@ -379,8 +384,8 @@ impl World {
                 PendingGroupRequest::Commit(offset.partition, number, reason)
             }
             GroupAction::Sync(sync) => PendingGroupRequest::Sync(sync.fence.clone()),
-            GroupAction::MemberHeartbeat(it) => {
-                PendingGroupRequest::MemberHeartbeat(it.member_id.clone())
+            GroupAction::MemberHeartbeat(heartbeat) => {
+                PendingGroupRequest::MemberHeartbeat(heartbeat.member_id.clone())
             }
             _ => PendingGroupRequest::Other,
         };
@@ -439,7 +444,10 @@ impl World {
         let group = member.group;
         let is_intact = self.ledger.is_intact(pending.partition) && !self.plan.expires_groups;
         let details = || format!("{group}: {result:?}");
-        for id in result.map(|it| self.assignment_in(it)).unwrap_or_default() {
+        for id in result
+            .map(|response| self.assignment_in(response))
+            .unwrap_or_default()
+        {
             self.check_assigned(group, id)?;
         }
         if let Ok(response) = result {
@@ -485,7 +493,7 @@ impl World {
                 let epoch = status.member_epoch.cast_unsigned();
                 partitions_of(status.assignment.as_deref().unwrap_or_default())
                     .filter(|_| is_intact)
-                    .try_for_each(|it| self.groups.record_owner(group, it, id, epoch))
+                    .try_for_each(|partition| self.groups.record_owner(group, partition, id, epoch))
             }
             (Sync(fence), Ok(GroupResponse::Synced { assignment, .. }))
                 if has_member_epochs(group) =>
@@ -625,7 +633,7 @@ impl World {
         let Some(member) = self.clients.member(pending.client) else {
             return;
         };
-        let is_awaited = member.in_flight.take_if(|it| *it == id).is_some();
+        let is_awaited = member.in_flight.take_if(|request| *request == id).is_some();
         if !is_awaited && member.state != MemberState::Stable {
             return;
         }

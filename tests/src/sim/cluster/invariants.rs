@@ -16,9 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
-use corelog_engine::log::LogPhase;
+use corelog_engine::log::{EpochStart, LogPhase};
 use corelog_engine::partition::Replica;
-use corelog_engine::partition::protocol::{EpochStart, PeerBody, PeerMessage, ReplicaReport};
+use corelog_engine::partition::protocol::{PeerBody, PeerMessage, ReplicaReport};
 
 use super::log_inspection::{self, StoredBatch};
 use super::requests::PendingRequest;
@@ -94,15 +94,15 @@ impl InvariantChecker {
             .get(&partition)?
             .range(..=offset)
             .next_back()?;
-        Some(&last.batch).filter(|it| offset < it.end)
+        Some(&last.batch).filter(|batch| offset < batch.end)
     }
 
     /// Rounds an offset up to a batch boundary. DeleteRecords can leave a log start inside a batch.
     pub fn batch_boundary(&self, partition: PartitionId, offset: u64) -> u64 {
         let batch = self.batch_at(partition, offset);
         batch
-            .filter(|it| it.base < offset)
-            .map_or(offset, |it| it.end)
+            .filter(|batch| batch.base < offset)
+            .map_or(offset, |batch| batch.end)
     }
 
     /// Returns the batches that were first seen committed since the last call.
@@ -125,8 +125,10 @@ impl InvariantChecker {
     fn is_committed_copy(&self, partition: PartitionId, copy: &StoredBatch) -> bool {
         let originals = self
             .committed_from(partition, copy.base)
-            .map(|it| &it.batch);
-        let originals: Vec<_> = originals.take_while(|it| it.base < copy.end).collect();
+            .map(|committed| &committed.batch);
+        let originals: Vec<_> = originals
+            .take_while(|batch| batch.base < copy.end)
+            .collect();
         originals == [copy]
             || (self.compacted.contains(&partition) && is_compacted_copy(copy, &originals))
     }
@@ -143,7 +145,7 @@ impl InvariantChecker {
         broker: BrokerId,
     ) -> CheckResult {
         let known = self.batch_at(partition, batch.base);
-        if self.compacted.contains(&partition) && known.is_some_and(|it| it != batch) {
+        if self.compacted.contains(&partition) && known.is_some_and(|known| known != batch) {
             return ensure(
                 self.is_committed_copy(partition, batch),
                 COMPACTED_COPIES,
@@ -239,7 +241,7 @@ impl World {
             let log_id = replica.log().log_id();
             // The old core keeps a moved replica until it has applied the record, even if the replica has moved back since.
             let moves = [incarnation.cores[core].state.image(), &self.consensus.image]
-                .map(|it| it.broker(id).and_then(|it| it.last_core_move));
+                .map(|image| image.broker(id).and_then(|broker| broker.last_core_move));
             if replica.log().phase() == LogPhase::Stopped && moves[0] != moves[1] {
                 continue;
             }
@@ -254,7 +256,7 @@ impl World {
                 .batch_boundary(partition, replica.log().start().get());
             // The high watermark is at least the leader's log start offset, which may be inside a batch.
             let containing = self.invariants.batch_at(partition, high_watermark);
-            let end = containing.map_or(high_watermark, |it| it.base);
+            let end = containing.map_or(high_watermark, |batch| batch.base);
             let initial = ObservedReplica {
                 incarnation: incarnation.number,
                 log_id,
@@ -295,12 +297,12 @@ impl World {
             }
             // Skip corrupted files: the replica detects corruption only when it reads them.
             let is_corrupted = disk.corrupted.contains(&partition);
-            let batches = match is_corrupted {
-                true => log_inspection::in_memory(replica, from, end),
-                false if self.ledger.is_compacted(partition) => {
-                    log_inspection::read_compacted_range(replica, disk, from, end)
-                }
-                false => log_inspection::read_range(replica, disk, from, end),
+            let batches = if is_corrupted {
+                log_inspection::in_memory(replica, from, end)
+            } else if self.ledger.is_compacted(partition) {
+                log_inspection::read_compacted_range(replica, disk, from, end)
+            } else {
+                log_inspection::read_range(replica, disk, from, end)
             };
             let Some(batches) = batches else {
                 // A leader's disk may lag behind its followers while the batches are no longer
@@ -434,7 +436,7 @@ impl World {
         let oldest_common = oldest(leader).max(oldest(follower));
         let epochs = leader.log().history().map(|entry| entry.epoch);
         let first = epochs
-            .filter(|it| self.invariants.first_epochs.contains(&(partition, *it)))
+            .filter(|epoch| self.invariants.first_epochs.contains(&(partition, *epoch)))
             .last();
         let entries = |replica: &Replica| -> Vec<EpochStart> {
             let entries = replica.log().history();
@@ -513,10 +515,12 @@ impl World {
         }
         self.invariants.leaders.insert((partition, epoch), leader);
         let is_older = |committed: &CommittedBatch| committed.commit_epoch < epoch;
-        match self.has_corruption(id, partition) {
-            _ if !self.ledger.is_intact(partition) => Ok(()),
-            true => self.check_extent(id, partition, is_older),
-            false => self.check_completeness(id, partition, is_older),
+        if !self.ledger.is_intact(partition) {
+            Ok(())
+        } else if self.has_corruption(id, partition) {
+            self.check_extent(id, partition, is_older)
+        } else {
+            self.check_completeness(id, partition, is_older)
         }
     }
 
@@ -584,9 +588,10 @@ impl World {
             .batch_boundary(partition, replica.log().start().get());
         let mut committed = self.invariants.committed_from(partition, start);
         // Batches that are not yet on disk may be in memory.
-        let mut actual = match self.ledger.is_compacted(partition) {
-            true => log_inspection::compacted_on_disk(replica, disk, start),
-            false => log_inspection::on_disk(disk, partition, start),
+        let mut actual = if self.ledger.is_compacted(partition) {
+            log_inspection::compacted_on_disk(replica, disk, start)
+        } else {
+            log_inspection::on_disk(disk, partition, start)
         };
         let next = actual.last().map_or(start, |last| last.end);
         actual.extend(
@@ -598,9 +603,9 @@ impl World {
             .collect();
         let is_stored = |batch: &StoredBatch| {
             let copy = actual.range(..=batch.base).next_back();
-            copy.is_some_and(|(_, it)| {
-                it == batch
-                    || (batch.end <= it.end && self.invariants.is_committed_copy(partition, it))
+            copy.is_some_and(|(_, copy)| {
+                copy == batch
+                    || (batch.end <= copy.end && self.invariants.is_committed_copy(partition, copy))
             })
         };
         let missing = committed.find(|entry| predicate(entry) && !is_stored(&entry.batch));

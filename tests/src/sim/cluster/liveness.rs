@@ -119,7 +119,7 @@ impl World {
                 .consensus
                 .image
                 .partitions()
-                .any(|(_, it)| it.replication_factor() < 3);
+                .any(|(_, partition)| partition.replication_factor() < 3);
         let should_remove = self.rng.one_in(2) && !may_be_needed && self.is_available_without(id);
         should_remove.then(|| {
             self.broker_mut(id).stays_down = true;
@@ -226,7 +226,7 @@ impl World {
         self.eventually("all publishes and fetches complete", |world| {
             let mut pending = world.requests.values();
             world.publishes_complete()
-                && !pending.any(|it| matches!(it.kind, RequestKind::Fetch(_)))
+                && !pending.any(|request| matches!(request.kind, RequestKind::Fetch(_)))
         })
     }
 
@@ -309,7 +309,7 @@ impl World {
                 let has_left_disk = was_local && !is_local(self);
                 if let Some(Response::Fetched(parts)) = response
                     // The response is empty if the log start has passed the offset during the read.
-                    && let start = parts[0].result.as_ref().map(|it| it.log_start_offset.get())
+                    && let start = parts[0].result.as_ref().map(|fetched| fetched.log_start_offset.get())
                     && let Some(next) = next_position(&parts[0]).or(start.ok())
                     && next > position
                 {

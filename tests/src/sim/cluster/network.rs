@@ -153,9 +153,12 @@ impl Network {
         if rng.one_in(conditions.lost_one_in) {
             return [None, None];
         }
-        let sample_delay = |rng: &mut Rng| match rng.one_in(conditions.late_one_in) {
-            true => rng.below(conditions.late_us + 1),
-            false => 1 + rng.skewed(conditions.latency_us),
+        let sample_delay = |rng: &mut Rng| {
+            if rng.one_in(conditions.late_one_in) {
+                rng.below(conditions.late_us + 1)
+            } else {
+                1 + rng.skewed(conditions.latency_us)
+            }
         };
         let first = sample_delay(rng);
         let second = rng

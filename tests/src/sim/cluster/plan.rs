@@ -4,8 +4,7 @@ use corelog_engine::controller::ControllerSettings;
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::metadata::{OFFSETS_TOPIC, TimestampType, TopicSettings};
-use corelog_engine::request::Durability;
+use corelog_engine::metadata::{Durability, OFFSETS_TOPIC, TimestampType, TopicSettings};
 
 use super::administrator::AdministratorPlan;
 use super::delivery::{DeliveryPlan, MessagePlan};
@@ -300,10 +299,8 @@ impl Plan {
         let names = &TOPIC_NAMES[..rng.between(1, 2) as usize];
         let topics: Vec<TopicPlan> = names.iter().map(|name| random_topic(name, rng)).collect();
         let kinds = rng.between(1, 5);
-        let pick_or_zero = |rng: &mut Rng, choices: &[u64]| match rng.one_in(2) {
-            true => rng.pick(choices),
-            false => 0,
-        };
+        let pick_or_zero =
+            |rng: &mut Rng, choices: &[u64]| if rng.one_in(2) { rng.pick(choices) } else { 0 };
         let faults: Vec<Fault> = (0..kinds).map(|_| rng.pick(&Fault::REPLICATED)).collect();
         let mut core = random_core_settings(rng);
         let expires_groups = faults.contains(&Fault::ClockStep) && rng.one_in(2);

@@ -88,10 +88,13 @@ impl World {
             .consensus
             .image
             .broker(id)
-            .and_then(|it| it.incarnation)
+            .and_then(|broker| broker.incarnation)
         {
             Some(previous) if self.has_mutant(Mutant::ReusedEpoch) => incarnation_id = previous,
-            _ => records.into_iter().flatten().for_each(|it| self.commit(it)),
+            _ => records
+                .into_iter()
+                .flatten()
+                .for_each(|record| self.commit(record)),
         }
         self.reassign_directories(id);
         self.recover_deletions(id);
@@ -165,7 +168,7 @@ impl World {
         let moved = match record {
             MetadataRecord::CoreMoved(moved) => {
                 let partition = self.consensus.image.partition(moved.partition);
-                partition.and_then(|it| Some((moved, *it.replica_of(moved.log_id)?)))
+                partition.and_then(|partition| Some((moved, *partition.replica_of(moved.log_id)?)))
             }
             _ => None,
         };
@@ -174,7 +177,7 @@ impl World {
             self.trace.cover("move between cores");
             self.broker_mut(replica.broker).move_directory(
                 moved.partition,
-                [replica.core, moved.to].map(|it| it.0.into()),
+                [replica.core, moved.to].map(|core| core.0.into()),
             );
         }
         if applied {
@@ -328,7 +331,7 @@ impl World {
             for file in disk
                 .directories
                 .values()
-                .flat_map(|it| it.files.iter().flatten())
+                .flat_map(|directory| directory.files.iter().flatten())
             {
                 match file.0 {
                     LogFile::StagedSegment(_) => self.trace.cover("crash during a rewrite"),

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
+use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::request::{
-    Fetch, FetchPartition, FindOffset, OffsetQuery, PartitionDescription, Request, RequestId,
-    Response,
+    Fetch, FetchPartition, FindOffset, PartitionDescription, Request, RequestId, Response,
 };
 use corelog_engine::time::Monotonic;
-use corelog_engine::transaction::Isolation;
 
 use super::clients::Route;
 use super::consumers::next_position;
@@ -34,7 +33,11 @@ pub struct ReferenceScan {
 
 impl World {
     pub(super) fn run_reader(&mut self, client: usize) -> CheckResult {
-        match self.clients.reader(client).and_then(|it| it.in_flight) {
+        match self
+            .clients
+            .reader(client)
+            .and_then(|reader| reader.in_flight)
+        {
             Some(id) if self.rng.one_in(10) => return self.complete_early(id),
             None if !self.in_liveness_phase => {}
             _ => return Ok(()),
@@ -190,9 +193,9 @@ impl World {
         if ledger.is_compacted(partition) {
             // Any record may have been removed, but the result must be one of them.
             let mut records = ledger.timestamps(partition, 0, end);
-            let is_valid = found.is_none_or(|it| {
-                records.any(|record| record == it)
-                    && scan([it].into_iter(), expected.query) == found
+            let is_valid = found.is_none_or(|candidate| {
+                records.any(|record| record == candidate)
+                    && scan([candidate].into_iter(), expected.query) == found
             });
             return ensure(
                 is_valid,
@@ -219,9 +222,10 @@ impl World {
         offsets: &PartitionDescription,
     ) -> CheckResult {
         let (start, end) = (offsets.log_start_offset.get(), offsets.high_watermark.get());
-        match self.plan.is_standalone() {
-            true => self.ledger.observe_offsets(partition, start, end),
-            false => self.ledger.observe_stale_offsets(partition, start, end),
+        if self.plan.is_standalone() {
+            self.ledger.observe_offsets(partition, start, end)
+        } else {
+            self.ledger.observe_stale_offsets(partition, start, end)
         }
     }
 }

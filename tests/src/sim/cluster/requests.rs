@@ -174,7 +174,7 @@ impl World {
             (Request::FindOffset(find), RequestKind::TimestampLookup(expected)) => {
                 *expected = offsets
                     .as_ref()
-                    .and_then(|it| self.reference_scan(find, it));
+                    .and_then(|offsets| self.reference_scan(find, offsets));
             }
             (Request::ShareFetch(fetch), _) => fetch.wait_until.0 += now.0,
             (_, RequestKind::Unchecked) => {}
@@ -234,7 +234,9 @@ impl World {
         for id in lost {
             // An unknown outcome cannot violate an invariant.
             let _ = self.complete_request(id, Outcome::Unknown);
-            if let Some(RequestKind::Call(call)) = self.requests.remove(&id).map(|it| it.kind) {
+            if let Some(RequestKind::Call(call)) =
+                self.requests.remove(&id).map(|request| request.kind)
+            {
                 self.respond_to_call(broker, call.caller, Err(Rejection::RequestTimedOut));
             }
         }
@@ -279,9 +281,10 @@ impl World {
         }
         // The response may be lost in transit.
         let is_lost = !self.must_be_available && self.rng.one_in(self.plan.lost_response_one_in);
-        let outcome = match is_lost {
-            true => Outcome::Unknown,
-            false => Outcome::Completed(response),
+        let outcome = if is_lost {
+            Outcome::Unknown
+        } else {
+            Outcome::Completed(response)
         };
         self.complete_request(id, outcome)?;
         self.requests.remove(&id);
@@ -311,10 +314,12 @@ impl World {
             (RequestKind::TimestampLookup(Some(expected)), Ok(Response::OffsetFound(found))) => {
                 let found = found.offset.zip(found.timestamp_ms);
                 let found = found.map(|(offset, timestamp)| (offset.get(), timestamp as i64));
-                let remote = self.describe(pending).and_then(|it| it.remote);
+                let remote = self
+                    .describe(pending)
+                    .and_then(|description| description.remote);
                 let is_remote = remote
                     .zip(found)
-                    .is_some_and(|(tier, it)| it.0 < tier.local_start.get());
+                    .is_some_and(|(tier, record)| record.0 < tier.local_start.get());
                 self.trace.cover_if(is_remote, "remote timestamp lookup");
                 self.check_timestamp_lookup(pending, expected, found)
             }

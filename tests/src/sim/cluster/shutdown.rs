@@ -41,7 +41,11 @@ impl World {
     /// Exits the process if its shutdown has completed.
     pub(super) fn poll_shutdown(&mut self, id: BrokerId) -> CheckResult {
         let broker = self.broker(id);
-        let Some(shutdown) = broker.incarnation.as_ref().and_then(|it| it.shutdown) else {
+        let Some(shutdown) = broker
+            .incarnation
+            .as_ref()
+            .and_then(|incarnation| incarnation.shutdown)
+        else {
             return Ok(());
         };
         let cores = broker.running_cores();
@@ -65,7 +69,7 @@ impl World {
             && broker
                 .disks
                 .iter()
-                .all(|it| it.failed_partitions.is_empty())
+                .all(|disk| disk.failed_partitions.is_empty())
             && cores
                 .iter()
                 .flat_map(|core| core.state.replicas())

@@ -167,19 +167,26 @@ impl World {
     }
 
     fn stored_topics(&self, id: BrokerId) -> impl Iterator<Item = TopicId> {
-        let directories = self.broker(id).disks.iter().flat_map(|it| &it.directories);
-        let directories =
-            directories.filter(|it| !corelog_engine::disk::is_journal_directory(it.0));
+        let directories = self
+            .broker(id)
+            .disks
+            .iter()
+            .flat_map(|disk| &disk.directories);
+        let directories = directories
+            .filter(|directory| !corelog_engine::disk::is_journal_directory(directory.0));
         directories.filter_map(|(id, disk)| disk.files.as_ref().map(|_| id.topic))
     }
 
     /// Whether no running broker has a directory or a marker of a deleted topic.
     pub(super) fn deletions_complete(&self) -> bool {
-        self.brokers.iter().filter(|it| it.is_up()).all(|broker| {
-            let marked = broker.disks[0].deletion_markers.iter().copied();
-            let mut topics = self.stored_topics(broker.id).chain(marked);
-            topics.all(|topic| self.consensus.image.topic(topic).is_some())
-        })
+        self.brokers
+            .iter()
+            .filter(|broker| broker.is_up())
+            .all(|broker| {
+                let marked = broker.disks[0].deletion_markers.iter().copied();
+                let mut topics = self.stored_topics(broker.id).chain(marked);
+                topics.all(|topic| self.consensus.image.topic(topic).is_some())
+            })
     }
 
     fn schedule_deletion(&mut self, id: BrokerId, topic: TopicId, step: Option<DeletionStep<()>>) {
@@ -234,8 +241,8 @@ impl World {
             }
             DeletionStep::RemoveDirectory => {
                 let mut directories = disks.iter().flat_map(|disk| &disk.directories);
-                let is_idle =
-                    directories.all(|(id, it)| id.topic != topic || it.pending.is_empty());
+                let is_idle = directories
+                    .all(|(id, directory)| id.topic != topic || directory.pending.is_empty());
                 let invariant = "a topic's directory is removed only once it is deleted and unused";
                 ensure(is_deleted && is_idle, invariant, describe)?;
                 for disk in disks {

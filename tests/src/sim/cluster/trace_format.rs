@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use corelog_engine::disk::{DiskReply, DiskRequest, DiskResult, OperationId};
 use corelog_engine::ids::BrokerId;
+use corelog_engine::log::Preceding;
 use corelog_engine::metadata::MetadataRecord;
-use corelog_engine::partition::protocol::{PeerBody, Preceding};
+use corelog_engine::partition::protocol::PeerBody;
 use corelog_engine::request::{Request, RequestResult, Response};
 
 use super::broker::Component;

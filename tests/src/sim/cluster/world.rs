@@ -9,6 +9,7 @@ use corelog_engine::broker::DeletionStep;
 use corelog_engine::disk::{DiskRequest, OperationId};
 use corelog_engine::effect::{Effect, Effects, Event, Report};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId, TopicId};
+use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::request::{Request, RequestId};
 use corelog_engine::store::{StoreId, StoreResult};
@@ -373,7 +374,8 @@ impl World {
     pub(super) fn step(&mut self, id: BrokerId, core: usize, event: Event) -> CheckResult {
         let is_held = self.plan.hold_us > 0 && event.is_groupable();
         let incarnation = self.broker_mut(id).incarnation.as_mut();
-        let Some(current) = incarnation.and_then(|it| it.cores.get_mut(core)) else {
+        let Some(current) = incarnation.and_then(|incarnation| incarnation.cores.get_mut(core))
+        else {
             return Ok(());
         };
         if is_held {
@@ -421,9 +423,10 @@ impl World {
                 .state
                 .step_all(current.held.drain(..), now, &mut effects),
         }
-        current.idle_ticks = match is_tick && effects.is_empty() {
-            true => current.idle_ticks + 1,
-            false => 0,
+        current.idle_ticks = if is_tick && effects.is_empty() {
+            current.idle_ticks + 1
+        } else {
+            0
         };
         ensure(
             current.idle_ticks < IDLE_TICKS_MAX,
@@ -490,11 +493,11 @@ impl World {
 
     fn apply_effect(&mut self, id: BrokerId, core: usize, effect: Effect) -> CheckResult {
         match effect {
-            Effect::Disk {
+            Effect::Disk(IssuedRequest {
                 operation,
                 request,
                 background,
-            } => {
+            }) => {
                 self.record_trace(&[3, operation.0, id.0.into()], || {
                     let description = trace_format::request(operation, &request);
                     format!("broker {id}.{core}: {description}")
@@ -717,7 +720,7 @@ impl World {
             let applied = broker
                 .running_cores()
                 .get(core)
-                .map(|it| it.listener.applied_records);
+                .map(|core| core.listener.applied_records);
             // Only deferred leaders depend on this event.
             if self.plan.core.replication.eager_partitions_max == 0
                 && applied == Some(self.consensus.len())

@@ -54,9 +54,9 @@ fn check(address: &str, is_kafka: bool) {
 fn check_session(member: &mut Member, is_kafka: bool) {
     // Kafka reports a stored start offset, which can be behind the acknowledgments.
     let reports = |member: &mut Member, start, lag| {
-        member
-            .position()
-            .is_some_and(|it| it == (start, lag) || (is_kafka && it.0 < start && it.1 == lag))
+        member.position().is_some_and(|position| {
+            position == (start, lag) || (is_kafka && position.0 < start && position.1 == lag)
+        })
     };
     let first = [range(0, 0, &[ACCEPT])];
     assert_eq!(
@@ -154,7 +154,7 @@ fn check_consumer_group(member: &mut Member) {
         request.member_epoch = response.member_epoch;
         response
             .assignment
-            .is_some_and(|it| !it.topic_partitions.is_empty())
+            .is_some_and(|assignment| !assignment.topic_partitions.is_empty())
     });
     let mut error = |change: fn(&mut ConsumerGroupHeartbeatRequest)| {
         let mut request = join.clone();
@@ -162,23 +162,23 @@ fn check_consumer_group(member: &mut Member) {
         member.call(&request).error_code
     };
     assert_eq!(
-        error(|it| it.group_id = "jobs".into()),
+        error(|request| request.group_id = "jobs".into()),
         ErrorCode::GROUP_ID_NOT_FOUND
     );
     assert_eq!(
-        error(|it| it.member_id = "".into()),
+        error(|request| request.member_id = "".into()),
         ErrorCode::INVALID_REQUEST
     );
     assert_eq!(
-        error(|it| it.server_assignor = Some("none".into())),
+        error(|request| request.server_assignor = Some("none".into())),
         ErrorCode::UNSUPPORTED_ASSIGNOR
     );
     assert_eq!(
-        error(|it| it.subscribed_topic_regex = Some("(".into())),
+        error(|request| request.subscribed_topic_regex = Some("(".into())),
         ErrorCode::INVALID_REGULAR_EXPRESSION
     );
     assert_eq!(
-        error(|it| (it.member_id, it.member_epoch) = ("other".into(), 1)),
+        error(|request| (request.member_id, request.member_epoch) = ("other".into(), 1)),
         ErrorCode::UNKNOWN_MEMBER_ID
     );
     for (epoch, expected) in [
@@ -232,14 +232,14 @@ fn check_descriptions(member: &mut Member) {
     let mut consumers = member
         .call(&message!(ConsumerGroupDescribeRequest { group_ids: names }))
         .groups;
-    shared.sort_by_key(|it| it.group_id.clone());
-    consumers.sort_by_key(|it| it.group_id.clone());
+    shared.sort_by_key(|group| group.group_id.clone());
+    consumers.sort_by_key(|group| group.group_id.clone());
     assert_eq!(
-        Vec::from_iter(shared.iter().map(|it| it.error_code.0)),
+        Vec::from_iter(shared.iter().map(|group| group.error_code.0)),
         [0, 69, 69]
     );
     assert_eq!(
-        Vec::from_iter(consumers.iter().map(|it| it.error_code.0)),
+        Vec::from_iter(consumers.iter().map(|group| group.error_code.0)),
         [69, 0, 69]
     );
     let expected = [message!(DescribedAssignmentTopic {
@@ -252,7 +252,7 @@ fn check_descriptions(member: &mut Member) {
     let reader = consumers[1]
         .members
         .iter()
-        .find(|it| it.member_id == MEMBER_ID)
+        .find(|member| member.member_id == MEMBER_ID)
         .unwrap();
     assert_eq!(reader.assignment.topic_partitions, expected);
     assert_eq!(
@@ -273,7 +273,7 @@ fn check_descriptions(member: &mut Member) {
             Vec::from_iter(
                 listed
                     .iter()
-                    .map(|it| format!("{} {}", it.group_id, it.protocol_type))
+                    .map(|group| format!("{} {}", group.group_id, group.protocol_type))
             ),
             expected
         );

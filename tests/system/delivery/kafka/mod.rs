@@ -39,7 +39,7 @@ fn partition(mut response: ShareFetchResponse) -> ShareFetchPartitionData {
     response
         .responses
         .pop()
-        .and_then(|mut it| it.partitions.pop())
+        .and_then(|mut topic| topic.partitions.pop())
         .unwrap_or_default()
 }
 
@@ -47,7 +47,9 @@ fn partition(mut response: ShareFetchResponse) -> ShareFetchPartitionData {
 fn acquired(data: &ShareFetchPartitionData) -> Vec<(i64, i16)> {
     let ranges = data.acquired_records.iter();
     ranges
-        .flat_map(|it| (it.first_offset..=it.last_offset).map(|offset| (offset, it.delivery_count)))
+        .flat_map(|range| {
+            (range.first_offset..=range.last_offset).map(|offset| (offset, range.delivery_count))
+        })
         .collect()
 }
 
@@ -141,7 +143,7 @@ impl Member {
             share_session_epoch: self.epoch,
             is_renew_ack: batches
                 .iter()
-                .any(|it| it.acknowledge_types == [AcknowledgementBatch::RENEW]),
+                .any(|batch| batch.acknowledge_types == [AcknowledgementBatch::RENEW]),
             topics: self.topics(batches),
             ..Default::default()
         });
@@ -195,7 +197,7 @@ impl Member {
             self.call(&message!(FindCoordinatorRequest {
                 coordinator_keys: [request.group_id.clone()]
             }));
-            Some(self.call(&request)).filter(|it| !it.error_code.is_retriable())
+            Some(self.call(&request)).filter(|response| !response.error_code.is_retriable())
         })
     }
 
@@ -206,8 +208,9 @@ impl Member {
             let response = self.heartbeat(epoch);
             assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
             epoch = response.member_epoch;
-            response.assignment.is_some_and(|it| {
-                it.topic_partitions
+            response.assignment.is_some_and(|assignment| {
+                assignment
+                    .topic_partitions
                     .iter()
                     .any(|topic| topic.partitions == [0])
             })

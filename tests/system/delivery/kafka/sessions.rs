@@ -113,7 +113,7 @@ fn default_acquire_mode_completes_a_nearly_complete_batch() {
                 ..member.fetch_request(8, &[])
             };
             member.epoch += 1;
-            Some(acquired(&partition(member.call(&request))).len()).filter(|it| *it > 0)
+            Some(acquired(&partition(member.call(&request))).len()).filter(|count| *count > 0)
         });
         assert_eq!(leased, expected);
         if leased < batch {
@@ -242,14 +242,17 @@ fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
     assert_eq!(member.acquire(1), [(0, 1)]);
     let addresses = fixture.cluster.addresses();
     let leader = zones::leader(&addresses, "jobs", 0).unwrap();
-    let next = addresses.iter().position(|it| *it != leader).unwrap();
+    let next = addresses
+        .iter()
+        .position(|address| *address != leader)
+        .unwrap();
     let change =
         json!({ "change": "move_leader", "topic": "jobs", "partition": 0, "to": next + 1 });
     wait::until("the leader moves", || {
         fixture.cluster.request_change(&change).unwrap() == 204
     });
     let response = wait::for_value("a leader hint", || {
-        Some(member.fetch(1, &[])).filter(|it| !it.node_endpoints.is_empty())
+        Some(member.fetch(1, &[])).filter(|response| !response.node_endpoints.is_empty())
     });
     assert!(addresses[next].ends_with(&format!(":{}", response.node_endpoints[0].port)));
     let data = partition(response);

@@ -265,8 +265,8 @@ impl Target {
                 redrives,
                 json!({ "topic": "failing", "shadow_group": "hidden-shadow" }),
             );
-            secured.wait_everywhere(OWNER, redrives, |it| {
-                it["redrives"][0]["state"] == "completed"
+            secured.wait_everywhere(OWNER, redrives, |response| {
+                response["redrives"][0]["state"] == "completed"
             });
         }
         if is_missing("/v1/topics/large") {
@@ -303,10 +303,11 @@ impl Target {
                 wait::for_value("the transactional id has a producer", || {
                     (0..3).find_map(|broker| {
                         let mut connection = secured.kafka(broker, &secured.user(OWNER));
-                        let it = connection.request(&request, 4).unwrap();
-                        it.error_code
+                        let response = connection.request(&request, 4).unwrap();
+                        response
+                            .error_code
                             .is_none()
-                            .then_some((it.producer_id, it.producer_epoch))
+                            .then_some((response.producer_id, response.producer_epoch))
                     })
                 })
             });
@@ -463,8 +464,8 @@ fn set_acls(secured: &Secured, allowed: &[Grant], denied: &[Grant]) {
     };
     let acls: Vec<Value> = allowed
         .iter()
-        .map(|it| acl(it, "allow"))
-        .chain(denied.iter().map(|it| acl(it, "deny")))
+        .map(|grant| acl(grant, "allow"))
+        .chain(denied.iter().map(|grant| acl(grant, "deny")))
         .collect();
     secured.change(
         "POST",
@@ -488,7 +489,7 @@ fn call_without_permission(secured: &Secured, target: &Target, user: Option<&str
     for case in target.cases() {
         for broker in 0..3 {
             let response = caller.send(broker, &case);
-            let error = response.as_ref().map(|it| it.error);
+            let error = response.as_ref().map(|response| response.error);
             let is_expected = match (user, case.needs) {
                 (_, Needs::Nothing) => true,
                 (None, _) => matches!(error, None | Some(401)),
@@ -501,7 +502,7 @@ fn call_without_permission(secured: &Secured, target: &Target, user: Option<&str
             if !is_expected
                 || response
                     .as_ref()
-                    .is_some_and(|it| target.is_revealed_by(it))
+                    .is_some_and(|response| target.is_revealed_by(response))
             {
                 failures.push(format!(
                     "{} as {user:?} on broker {broker}: {response:?}",
@@ -644,7 +645,7 @@ fn every_api_and_route_enforces_its_permission() {
     let target = Target::seed(&secured, crate::restore::write_expired_topic(store.path()));
     // A description omits the values of a broker that responds late.
     let before = wait::for_value("the state is stable", || {
-        Some(state(&secured)).filter(|it| *it == state(&secured))
+        Some(state(&secured)).filter(|snapshot| *snapshot == state(&secured))
     });
 
     let mut failures = call_with_other_permissions(&secured, &target);

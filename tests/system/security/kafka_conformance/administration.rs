@@ -158,7 +158,12 @@ fn acl_filters(scenario: &mut Scenario) {
         "any any - - - any deny",
         "delegation-token any - - - any any",
     ] {
-        let index = |acl| all.creations.iter().position(|it| *it == acl).unwrap();
+        let index = |acl| {
+            all.creations
+                .iter()
+                .position(|creation| *creation == acl)
+                .unwrap()
+        };
         let matches: BTreeSet<_> = matching_acls(scenario, filter)
             .into_iter()
             .map(index)
@@ -175,7 +180,7 @@ fn acl_filters(scenario: &mut Scenario) {
         let counts = Vec::from_iter(
             results
                 .iter()
-                .map(|it| (it.error_code.code(), it.matching_acls.len())),
+                .map(|result| (result.error_code.code(), result.matching_acls.len())),
         );
         scenario.record(format!("DeleteAcls {case}"), format!("{counts:?}"));
     }
@@ -208,7 +213,7 @@ fn acl_validation(scenario: &mut Scenario) {
         "topic literal '' User:bob * read allow",
         ACLS[0],
     ]));
-    let codes = Vec::from_iter(mixed.results.iter().map(|it| it.error_code.name()));
+    let codes = Vec::from_iter(mixed.results.iter().map(|result| result.error_code.name()));
     scenario.record("CreateAcls invalid and valid", codes.join(" "));
     let unknown = "unknown any - - - any any";
     scenario.check(unknown, &describe_acls(unknown));
@@ -270,7 +275,7 @@ fn scram_credentials(scenario: &mut Scenario) {
     wait::until("carol has both credentials", || {
         let results = scenario.call(&describe("carol")).results;
         let infos = results[0].credential_infos.iter();
-        BTreeSet::from_iter(infos.map(|it| (it.mechanism, it.iterations)))
+        BTreeSet::from_iter(infos.map(|credential| (credential.mechanism, credential.iterations)))
             == BTreeSet::from([(1, 4_096), (2, 16_384)])
     });
     for names in ["dave", "unknown", "carol carol"] {

@@ -93,9 +93,10 @@ fn errors(response: &io::Result<impl Debug>) -> String {
         .skip(1)
         .filter_map(|rest| rest.split(' ').next());
     let codes: BTreeSet<_> = codes.filter(|code| *code != "NONE").collect();
-    match codes.is_empty() {
-        true => "ok".into(),
-        false => Vec::from_iter(codes).join("+"),
+    if codes.is_empty() {
+        "ok".into()
+    } else {
+        Vec::from_iter(codes).join("+")
     }
 }
 

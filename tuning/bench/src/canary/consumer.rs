@@ -132,7 +132,10 @@ impl<'a> GroupMember<'a> {
         if deliveries.is_empty() {
             return Ok(measured);
         }
-        let messages = deliveries.iter().map(|it| (it.key, it.offset)).collect();
+        let messages = deliveries
+            .iter()
+            .map(|delivery| (delivery.key, delivery.offset))
+            .collect();
         let existing = canary.state.process(messages).await?;
         let elapsed = started.elapsed();
         for (delivery, existing) in deliveries.into_iter().zip(existing) {

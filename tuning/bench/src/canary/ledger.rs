@@ -233,7 +233,7 @@ impl Ledger {
     pub fn commits(&self) -> Vec<(i32, i64)> {
         let partitions = self.header.partitions.iter();
         partitions
-            .map(|(index, it)| (*index, it.committed))
+            .map(|(index, positions)| (*index, positions.committed))
             .collect()
     }
 
@@ -264,7 +264,10 @@ impl Ledger {
         let changed = std::mem::take(&mut self.changed).into_iter();
         let entry = |key: Key| self.entries.get(&key.0)?.get(&key.1).cloned();
         let floors = self.header.partitions.iter().map(|(partition, positions)| {
-            let first = self.entries.get(partition).and_then(|it| it.keys().next());
+            let first = self
+                .entries
+                .get(partition)
+                .and_then(|entries| entries.keys().next());
             (*partition, *first.unwrap_or(&positions.next_sequence))
         });
         Changes {
@@ -278,7 +281,7 @@ impl Ledger {
     pub fn start_scan(&self, partition: i32) -> Scan {
         let entries = self.entries.get(&partition).into_iter().flatten();
         let entries = entries.filter(|(_, entry)| entry.outcome != Outcome::InFlight);
-        let offsets = (entries.clone()).map(|(_, it)| it.offset.unwrap_or(it.offset_min));
+        let offsets = (entries.clone()).map(|(_, entry)| entry.offset.unwrap_or(entry.offset_min));
         Scan {
             partition,
             start_offset: offsets.min().unwrap_or(i64::MAX),
@@ -373,9 +376,10 @@ impl<F: FnMut(Finding)> MessageCheck<'_, F> {
         }
         // A result is durable before its commit, and the results were read after the offset.
         if self.result.is_none() {
-            (self.report)(match self.entry.is_processed {
-                true => Finding::ResultLost,
-                false => Finding::Skipped,
+            (self.report)(if self.entry.is_processed {
+                Finding::ResultLost
+            } else {
+                Finding::Skipped
             });
             return true;
         }
@@ -389,7 +393,9 @@ impl<F: FnMut(Finding)> MessageCheck<'_, F> {
     fn absence(&mut self, is_followed: bool) -> bool {
         let is_acknowledged = self.entry.outcome == Outcome::Acknowledged;
         // A result proves that the message was readable, even if its acknowledgment was lost.
-        let consumed_at = self.result.filter(|it| *it >= self.scan.start_offset);
+        let consumed_at = self
+            .result
+            .filter(|offset| *offset >= self.scan.start_offset);
         let offset = self.entry.offset.or(consumed_at);
         let is_removed = offset.unwrap_or(self.entry.offset_min) < self.scan.log_start_offset;
         // The margin covers the clocks of the brokers that have led the partition.
@@ -400,16 +406,21 @@ impl<F: FnMut(Finding)> MessageCheck<'_, F> {
                 return false;
             }
             let is_unknown = self.entry.outcome == Outcome::Unknown;
-            is_unknown.then_some(match is_removed {
-                true => Finding::Expired,
-                false => Finding::UnknownNotStored,
+            is_unknown.then_some(if is_removed {
+                Finding::Expired
+            } else {
+                Finding::UnknownNotStored
             })
         } else if is_removed && is_expired {
             (!self.entry.was_verified).then_some(Finding::Expired)
         } else if is_removed {
             Some(Finding::Deleted)
-        } else if offset.is_some_and(|it| self.scan.corrupt.iter().any(|range| range.contains(&it)))
-        {
+        } else if offset.is_some_and(|offset| {
+            self.scan
+                .corrupt
+                .iter()
+                .any(|range| range.contains(&offset))
+        }) {
             Some(Finding::Corrupt)
         } else if (is_acknowledged && is_followed)
             || offset.is_some_and(|offset| offset < self.scan.high_watermark)

@@ -173,7 +173,8 @@ impl Metrics {
         // All series of a broker appear with its first publish.
         let published = self.published.get_or_create_owned(&labels);
         let acknowledged = self.acknowledged.get_or_create_owned(&labels);
-        let [failed, unknown] = ["not_stored", "unknown"].map(|it| self.failures(it, broker));
+        let [failed, unknown] =
+            ["not_stored", "unknown"].map(|outcome| self.failures(outcome, broker));
         let totals = &mut *self.totals.borrow_mut();
         let (counter, total) = match outcome {
             Outcome::InFlight => (published, &mut totals.published),
@@ -236,7 +237,9 @@ impl Metrics {
         let count = |finding: Finding| self.findings[&finding].get();
         let counts = |(_, _, _, values): FindingFamily| -> BTreeMap<&'static str, u64> {
             let values = values.iter();
-            values.map(|(name, it)| (*name, count(*it))).collect()
+            values
+                .map(|(name, finding)| (*name, count(*finding)))
+                .collect()
         };
         let stages = self.stages.borrow();
         let latencies = STAGES.into_iter().filter_map(|stage| {
@@ -249,7 +252,10 @@ impl Metrics {
                 max_us: latencies.max_us(),
             })
         });
-        let violations = self.findings.keys().filter(|it| it.violation().is_some());
+        let violations = self
+            .findings
+            .keys()
+            .filter(|finding| finding.violation().is_some());
         Summary {
             verified: count(Finding::Verified),
             pending: self.pending.get().cast_unsigned(),
@@ -258,7 +264,7 @@ impl Metrics {
             losses: counts(LOSSES),
             duplicates: counts(DUPLICATES),
             order_violations: count(Finding::Reordered),
-            violations: violations.map(|it| count(*it)).sum(),
+            violations: violations.map(|finding| count(*finding)).sum(),
             latencies: latencies.collect(),
             is_complete,
             ..self.totals.borrow().clone()

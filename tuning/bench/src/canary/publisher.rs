@@ -64,7 +64,10 @@ pub async fn run(
 /// Allocates a message for each partition that has no publish in flight.
 fn begin(canary: &Canary<'_>, busy: &mut BTreeSet<i32>) -> Vec<Key> {
     let (view, mut ledger) = (canary.view.borrow(), canary.ledger.borrow_mut());
-    let idle = view.leaders.keys().filter(|it| busy.insert(**it));
+    let idle = view
+        .leaders
+        .keys()
+        .filter(|partition| busy.insert(**partition));
     let keys = idle.map(|partition| {
         let (key, has_evicted) = ledger.begin(*partition, wall_ms());
         (canary.metrics).count_finding(Finding::Evicted, has_evicted.into());

@@ -60,7 +60,7 @@ async fn reconcile(canary: &Canary<'_>) -> Result<bool, Error> {
         }
     };
     let count = client.metadata().partition_count(topic);
-    let count = count.map_or(1, |it| it.get().cast_signed());
+    let count = count.map_or(1, |count| count.get().cast_signed());
     let mut by_leader: BTreeMap<i32, Vec<(i32, Scan)>> = BTreeMap::new();
     for partition in 0..count.max(canary.ledger.borrow().partition_count()) {
         let scan = canary.ledger.borrow().start_scan(partition);
@@ -81,12 +81,12 @@ async fn reconcile(canary: &Canary<'_>) -> Result<bool, Error> {
             scan.committed = offsets.get(&partition).copied();
             scan.results = canary.state.results(partition).await?;
             let described = client.metadata().topic(topic);
-            let described = described.and_then(|it| it.partitions.get(&partition));
+            let described = described.and_then(|topic| topic.partitions.get(&partition));
             let mut log = LogReader {
                 connection: &mut connection,
                 topic,
                 partition,
-                is_replicated: described.is_none_or(|it| it.replicas.len() > 1),
+                is_replicated: described.is_none_or(|partition| partition.replicas.len() > 1),
             };
             match log.read(canary.id, &mut scan).await {
                 Ok(()) => judge(canary, &scan),
@@ -114,15 +114,16 @@ async fn committed_offsets(
     canary: &Canary<'_>,
     client: &mut Client,
 ) -> Result<BTreeMap<i32, i64>, ClientError> {
-    let acknowledged = match canary.has_committed.get() {
-        true => canary.ledger.borrow().commits(),
-        false => Vec::new(),
+    let acknowledged = if canary.has_committed.get() {
+        canary.ledger.borrow().commits()
+    } else {
+        Vec::new()
     };
     let offsets = client.stable_offsets(&canary.options.group).await?;
     let offsets = offsets
         .into_iter()
-        .filter(|it| it.0 == canary.options.topic);
-    let offsets: BTreeMap<i32, i64> = offsets.map(|it| (it.1, it.2)).collect();
+        .filter(|commit| commit.0 == canary.options.topic);
+    let offsets: BTreeMap<i32, i64> = offsets.map(|commit| (commit.1, commit.2)).collect();
     let mut acknowledged = acknowledged.into_iter();
     if acknowledged.any(|(partition, offset)| *offsets.get(&partition).unwrap_or(&0) < offset) {
         canary.needs_rewind.set(true);
@@ -234,7 +235,7 @@ impl LogReader<'_> {
         let Some(data) = response
             .responses
             .iter()
-            .find_map(|it| it.partitions.first())
+            .find_map(|topic| topic.partitions.first())
         else {
             return Ok(Bytes::new());
         };
@@ -256,12 +257,15 @@ impl LogReader<'_> {
             ..ListOffsetsRequest::default()
         };
         let response = self.connection.call(&request, REQUEST_TIMEOUT_MS).await?;
-        let result = response.topics.iter().find_map(|it| it.partitions.first());
+        let result = response
+            .topics
+            .iter()
+            .find_map(|topic| topic.partitions.first());
         ClientError::check_outcome(
             || format!("listing offsets of {topic}/{partition}"),
-            result.map(|it| (it.error_code, &None)),
+            result.map(|result| (result.error_code, &None)),
         )?;
-        Ok(result.map_or(0, |it| it.offset))
+        Ok(result.map_or(0, |result| result.offset))
     }
 }
 

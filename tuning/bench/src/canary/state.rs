@@ -105,7 +105,7 @@ impl State {
             let mut table = transaction.open_table(RESULTS)?;
             let mut existing = Vec::with_capacity(messages.len());
             for (key, offset) in messages {
-                let stored = table.get(key)?.map(|it| it.value());
+                let stored = table.get(key)?.map(|guard| guard.value());
                 if stored.is_none() {
                     table.insert(key, offset)?;
                 }

@@ -340,7 +340,7 @@ fn documentation_lists_every_metric() {
     metrics.observe("publish", Some(1), std::time::Duration::ZERO);
     metrics.set_coverage(&[(1, true)].into());
     let text = metrics.text();
-    let types = text.lines().filter_map(|it| it.strip_prefix("# TYPE "));
+    let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let exposed: BTreeSet<String> = types
         .map(|line| match line.split_once(' ').unwrap() {
             (name, "counter") => format!("{name}_total"),

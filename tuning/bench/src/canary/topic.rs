@@ -77,7 +77,8 @@ impl TopicMonitor {
         ClientError::check(|| format!("topic {name}"), topic.error)?;
         let brokers = client.metadata().brokers().clone();
         let leaders = topic.partitions.keys();
-        let leaders = leaders.map(|it| (*it, client.metadata().leader(name, *it)));
+        let leaders =
+            leaders.map(|partition| (*partition, client.metadata().leader(name, *partition)));
         let leaders: BTreeMap<i32, Option<i32>> = leaders.collect();
         let leads = |broker: i32| leaders.values().any(|leader| *leader == Some(broker));
         let coverage: BTreeMap<i32, bool> = brokers.keys().map(|id| (*id, leads(*id))).collect();
@@ -93,7 +94,8 @@ impl TopicMonitor {
         let (now, mut count) = (Instant::now(), topic.partitions.len());
         for (&broker, _) in coverage.iter().filter(|(_, is_covered)| !**is_covered) {
             let mut partitions = topic.partitions.values();
-            let may_lead = !is_new && partitions.any(|it| it.replicas.contains(&broker));
+            let may_lead =
+                !is_new && partitions.any(|partition| partition.replicas.contains(&broker));
             let first_due = if may_lead { now + REBALANCE_WAIT } else { now };
             let due = self.due.entry(broker).or_insert(first_due);
             if *due > now || !has_leaders || count >= brokers.len() * PARTITIONS_PER_BROKER_MAX {
@@ -150,9 +152,13 @@ pub fn replicas_led_by(
     topic: &TopicMetadata,
     brokers: &BTreeMap<i32, BrokerAddress>,
 ) -> Option<Vec<i32>> {
-    let mut candidates = topic.partitions.values().rev().map(|it| &it.replicas);
+    let mut candidates = topic
+        .partitions
+        .values()
+        .rev()
+        .map(|partition| &partition.replicas);
     let model = candidates.find(|ids| ids.iter().all(|id| brokers.contains_key(id)))?;
-    let zone = |id: i32| brokers.get(&id).and_then(|it| it.rack.as_ref());
+    let zone = |id: i32| brokers.get(&id).and_then(|broker| broker.rack.as_ref());
     let shares_zone = |id: i32| zone(id).is_some() && zone(id) == zone(leader);
     let followers = model.iter().copied();
     let followers = followers.filter(|id| *id != leader && !shares_zone(*id));
@@ -178,7 +184,7 @@ async fn add_partition(
     };
     let response = client.call(&request).await?;
     let result = response.results.first();
-    let outcome = result.map(|it| (it.error_code, &it.error_message));
+    let outcome = result.map(|result| (result.error_code, &result.error_message));
     ClientError::check_outcome(|| operation, outcome)
 }
 

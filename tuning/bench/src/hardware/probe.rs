@@ -14,7 +14,9 @@ use corelog_runtime::{
 use corelog_shard::broker::BrokerOptions;
 use corelog_shard::resources::Resources;
 use corelog_tuning::probe::readings::{PATH_PATTERNS, TEXT_BYTES_MAX, cgroup_limit_paths};
-use corelog_tuning::probe::{DataDirectory, Limits, Readings, Report, RuntimeChecks, Shortfall};
+use corelog_tuning::probe::{
+    DataDirectory, DirectIo, Limits, Readings, Report, RingProbe, RuntimeChecks, Shortfall,
+};
 
 /// The interval over which CPU steal time is measured. The kernel counts it in 10 ms ticks.
 const STEAL_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +47,7 @@ pub fn tune_probe(options: &BrokerOptions) -> io::Result<Report> {
     let checks = RuntimeChecks {
         stat_later: read_text(Path::new(PROC_STAT)),
         device: (rustix::fs::major(device), rustix::fs::minor(device)),
-        io_uring: probe_io_uring(),
+        io_uring: ring_support(),
         limits: limits(options, &resources),
         directory: describe(&directory, &resources),
     };
@@ -60,7 +62,40 @@ fn describe(directory: &Path, resources: &Resources) -> DataDirectory {
         available_bytes: space.map(|space| space.available_bytes),
         low_bytes: resources.disk_low_free_bytes,
         full_bytes: resources.disk_full_free_bytes,
-        direct_io: probe_direct_io(directory),
+        direct_io: direct_io_support(directory),
+    }
+}
+
+fn ring_support() -> RingProbe {
+    match probe_io_uring() {
+        Ok(ring) => RingProbe::Available {
+            features: ring.features,
+            operations: ring.operations,
+        },
+        Err(error) => RingProbe::Unavailable {
+            is_forbidden: error.kind() == io::ErrorKind::PermissionDenied,
+            error: error.to_string(),
+        },
+    }
+}
+
+fn direct_io_support(directory: &Path) -> DirectIo {
+    match probe_direct_io(directory) {
+        Ok(Some(alignment)) if alignment.offset_bytes == 0 => DirectIo::Unavailable {
+            reason: String::from("statx reports no direct I/O support"),
+        },
+        Ok(alignment) => DirectIo::Available {
+            offset_align_bytes: alignment.map(|alignment| alignment.offset_bytes),
+            memory_align_bytes: alignment.map(|alignment| alignment.memory_bytes),
+        },
+        Err(error) => {
+            let reason = error.to_string();
+            match error.kind() {
+                io::ErrorKind::InvalidInput => DirectIo::Unavailable { reason },
+                io::ErrorKind::PermissionDenied => DirectIo::Forbidden { reason },
+                _ => DirectIo::Unknown { reason },
+            }
+        }
     }
 }
 

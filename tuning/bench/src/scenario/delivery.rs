@@ -175,16 +175,13 @@ impl DeliveryTracker {
             *position = (*position).max(offset.saturating_add(1));
         }
         let seen = state.seen.get_mut(producer);
-        match seen.is_some_and(|seen| seen.insert(sequence)) {
-            true => {}
-            false if is_known_offset => {
+        if !seen.is_some_and(|seen| seen.insert(sequence)) {
+            if is_known_offset {
                 state.redelivered += 1;
                 return ReadOutcome::Redelivered;
             }
-            false => {
-                state.duplicates += 1;
-                return ReadOutcome::Duplicate;
-            }
+            state.duplicates += 1;
+            return ReadOutcome::Duplicate;
         }
         state.new += 1;
         let next_sequence = state

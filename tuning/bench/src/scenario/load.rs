@@ -144,9 +144,10 @@ impl Load {
         let (phase, at_s) = (self.phases.len(), self.started_at.elapsed().as_secs_f64());
         self.phases.push(PhaseStats::new(self.rate_limits.len()));
         for (index, schedule) in self.schedules.iter_mut().enumerate() {
-            let producer_rate = match index < producers as usize {
-                true => records_per_s.map(|rate| rate / f64::from(producers)),
-                false => Some(0.0),
+            let producer_rate = if index < producers as usize {
+                records_per_s.map(|rate| rate / f64::from(producers))
+            } else {
+                Some(0.0)
             };
             schedule.set_rate(phase, at_s, producer_rate, self.delivery.sent(index));
         }

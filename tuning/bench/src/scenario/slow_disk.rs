@@ -116,9 +116,10 @@ impl Drop for ThrottledCgroup {
 /// cannot be throttled.
 fn disk_of(directory: &Path) -> Option<String> {
     let device = fs::canonicalize(format!("/sys/dev/block/{}", device_of(directory)?)).ok()?;
-    let disk = match device.join("partition").exists() {
-        true => device.parent()?,
-        false => &device,
+    let disk = if device.join("partition").exists() {
+        device.parent()?
+    } else {
+        &device
     };
     let numbers = fs::read_to_string(disk.join("dev")).ok()?;
     Some(numbers.trim().to_owned())

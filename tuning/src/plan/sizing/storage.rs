@@ -41,8 +41,8 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
     let outage = outage(demand);
     let outage_bytes = outage
         .as_ref()
-        .and_then(|it| it.value)
-        .map_or(0.0, |it| it.0);
+        .and_then(|outage| outage.value)
+        .map_or(0.0, |bytes| bytes.0);
     let retained = retained("retained_bytes", demand, local_s);
     let retained_bytes = retained.value.map_or(0.0, |value| value.0);
     let bytes = (retained_bytes + outage_bytes) * replicas * DELETION_OVERHEAD_FACTOR;
@@ -125,7 +125,11 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
 /// Computes the additional local data at the end of an outage of the store, before replication. Local retention continues
 /// to delete the uploaded segments, so only a longer outage needs space.
 fn outage(demand: &Demand) -> Option<PlanItem> {
-    let bytes = |seconds| retained("", demand, seconds).value.map_or(0.0, |it| it.0);
+    let bytes = |seconds| {
+        retained("", demand, seconds)
+            .value
+            .map_or(0.0, |bytes| bytes.0)
+    };
     let (local, unsent) = (
         bytes(demand.local_retention_s?),
         bytes(demand.store_outage_s),

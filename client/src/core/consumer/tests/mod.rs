@@ -163,7 +163,7 @@ fn position_passes_invisible_batches_with_the_last_record_before_them() {
     let mut consumer = consumer_at(0);
     let batches = [batch(0, 1, true), batch(1, 2, false), batch(3, 97, true)];
     fetch(&mut consumer, fetch_response(0, ErrorCode::NONE, &batches));
-    let lags = |consumer: &ConsumerCore| Vec::from_iter(consumer.lags().map(|it| it.2));
+    let lags = |consumer: &ConsumerCore| Vec::from_iter(consumer.lags().map(|lag| lag.2));
     assert_eq!(lags(&consumer), [99]);
     assert!(
         consumer

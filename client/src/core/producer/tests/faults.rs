@@ -148,9 +148,10 @@ impl<'a> Harness<'a> {
         // A disconnect also loses all later requests on that connection.
         let mut disconnected: Vec<i32> = Vec::new();
         for send in sends {
-            let behavior = match disconnected.contains(&send.broker) {
-                true => Behavior::RequestLost,
-                false => self.behaviors.next().unwrap_or(Behavior::Success),
+            let behavior = if disconnected.contains(&send.broker) {
+                Behavior::RequestLost
+            } else {
+                self.behaviors.next().unwrap_or(Behavior::Success)
             };
             match behavior {
                 Behavior::Success | Behavior::RetriableError | Behavior::FatalError => {

@@ -301,8 +301,8 @@ fn cutover_moves_only_the_records_that_are_not_stored() {
     let mut producer = established_producer(no_linger(), &metadata);
     let table = |ranges| corelog_batch::SlotTable::from_parts(PARTITIONS, 0, ranges).unwrap();
     let key = (0_u8..)
-        .map(|it| [it])
-        .find(|it| table(Vec::new()).partition_of(it) == 0)
+        .map(|byte| [byte])
+        .find(|key| table(Vec::new()).partition_of(key) == 0)
         .unwrap();
     let record = ProducerRecord {
         key: Some(&key),
@@ -325,13 +325,21 @@ fn cutover_moves_only_the_records_that_are_not_stored() {
     producer.publish(&record, 4, 0).unwrap();
     let mut sent = Vec::new();
     while let Some(send) = producer.next_request(&metadata, 100) {
-        sent.extend(headers(&send).iter().map(|it| (it.0, it.1.record_count)));
+        sent.extend(
+            headers(&send)
+                .iter()
+                .map(|batch| (batch.0, batch.1.record_count)),
+        );
         producer.on_response(send.id, &response_to(&send, |_| ErrorCode::NONE), 100);
     }
     assert_eq!(sent, [(0, 1), (3, 3)]);
     let outcomes = outcomes(&mut producer);
     let records = outcomes.iter().flat_map(BatchOutcome::records);
-    let stored = Vec::from_iter(records.filter(|it| it.result.is_ok()).map(|it| it.tag));
+    let stored = Vec::from_iter(
+        records
+            .filter(|record| record.result.is_ok())
+            .map(|record| record.tag),
+    );
     assert_eq!(stored, [1, 2, 3, 4]);
     assert!(producer.is_drained());
 }

@@ -9,10 +9,11 @@ use super::{Cluster, orders};
 use crate::batch_validation::VerifiedBatches;
 use crate::effect::Event;
 use crate::ids::{Offset, PartitionId};
+use crate::metadata::OffsetQuery;
 use crate::rejection::Rejection;
 use crate::request::{
-    Fetch, FetchPartition, FetchRejection, Fetched, FindOffset, OffsetQuery, Publish, Published,
-    Request, RequestId, RequestResult, Response,
+    Fetch, FetchPartition, FetchRejection, Fetched, FindOffset, Publish, Published, Request,
+    RequestId, RequestResult, Response,
 };
 use crate::time::Monotonic;
 

@@ -4,7 +4,7 @@ use corelog_batch::transaction::EndMarker;
 use corelog_batch::{BatchHeader, Codec, Compression, HEADER_BYTES, recompress, record_refs};
 
 use super::*;
-use crate::transaction::Isolation;
+use crate::metadata::Isolation;
 
 impl World {
     /// Publishes one batch in a transaction of producer 7.
@@ -87,7 +87,9 @@ fn compacted_offsets_are_neither_delivered_nor_counted() {
     for contract in CONTRACTS {
         let mut world = World::new(contract);
         world.publish("abcde");
-        [0, 2, 4].into_iter().for_each(|it| world.compact(it));
+        [0, 2, 4]
+            .into_iter()
+            .for_each(|offset| world.compact(offset));
         let mut header = BatchHeader::parse(&world.source.batches[0].1).unwrap();
         (header.record_count, header.last_offset_delta) = (0, i32::MAX - 1);
         world.source.append(&uncompressed(header, &[]));
@@ -107,7 +109,9 @@ fn compaction_skips_only_messages_that_have_no_lease_or_copy() {
         world.publish_delayed([("f".into(), 2_000)]);
         let leased = world.fetch(3);
         world.settle([&leased[0]], release());
-        [0, 1, 2, 3, 5].into_iter().for_each(|it| world.compact(it));
+        [0, 1, 2, 3, 5]
+            .into_iter()
+            .for_each(|offset| world.compact(offset));
         world.fail_over();
         world.settle([&leased[1]], Outcome::Ack);
         world.settle([&leased[2]], reject());
@@ -128,7 +132,7 @@ fn backlog_of_a_key_ends_when_compaction_has_removed_it() {
     world.settings.key_queue_max = 2;
     world.publish("aaaaaaaa");
     let [first] = world.expect([0]);
-    (0..7).for_each(|it| world.compact(it));
+    (0..7).for_each(|offset| world.compact(offset));
     world.fail_over();
     world.settle([&first], Outcome::Ack);
     assert_eq!(world.drain(Outcome::Ack), [7]);

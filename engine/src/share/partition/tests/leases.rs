@@ -1,7 +1,8 @@
 use corelog_batch::headers;
 
 use super::*;
-use crate::share::{ConsumerFailure, DELAY_MS_MAX, LeaseId, SessionEnd, SessionId};
+use crate::limits::DELAY_MS_MAX;
+use crate::share::{ConsumerFailure, LeaseId, SessionEnd, SessionId};
 
 const STALE: Result<Settled, Rejection> = Err(Rejection::StaleReceipt);
 
@@ -221,7 +222,7 @@ fn consumer_group_dead_letters_an_offset_once() {
         };
         assert_eq!(
             world.handle(ShareAction::DeadLetter(failure)),
-            expected.map(|it| ShareResponse::Settled(vec![Ok(it)]))
+            expected.map(|settled| ShareResponse::Settled(vec![Ok(settled)]))
         );
         world.run();
         world.fail_over();

@@ -280,8 +280,8 @@ fn delayed_messages_and_paused_keys_take_little_memory() {
     };
     let mut world = World::new(Contract::PauseKey);
     for batch in 0..delayed / 1_000 {
-        world.publish_delayed((0..200).map(|it| (format!("paused-{batch}-{}", it / 2), 0)));
-        let keys = (0..1_000).map(|it| batch * 1_000 + it);
+        world.publish_delayed((0..200).map(|index| (format!("paused-{batch}-{}", index / 2), 0)));
+        let keys = (0..1_000).map(|index| batch * 1_000 + index);
         world.publish_delayed(keys.map(|key| (key.to_string(), 1 + key * 7_919 % delayed)));
     }
     world.drain(reject());

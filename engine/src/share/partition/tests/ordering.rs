@@ -6,7 +6,7 @@ use super::*;
 fn failed_or_delayed_message_is_not_overtaken_by_its_key() {
     let mut world = World::new(Contract::PauseKey);
     world.publish_delayed(
-        [("a", 0), ("b", 5_000), ("a", 0), ("a", 1)].map(|it| (it.0.into(), it.1)),
+        [("a", 0), ("b", 5_000), ("a", 0), ("a", 1)].map(|message| (message.0.into(), message.1)),
     );
     world.publish("b..");
     let [failed, keyless @ ..] = world.expect([0, 5, 6]);
@@ -142,7 +142,10 @@ fn reset_voids_receipts_retries_and_pauses_but_keeps_dead_letters() {
     world.settle([&b], release());
     world.handle(ShareAction::Reset(Offset(1))).unwrap();
     world.fail_over();
-    assert_eq!(world.expect([1, 2, 3]).map(|it| it.attempt), [1; 3]);
+    assert_eq!(
+        world.expect([1, 2, 3]).map(|delivery| delivery.attempt),
+        [1; 3]
+    );
     assert_eq!(
         world.try_settle(&c, Outcome::Ack),
         Err(Rejection::StaleReceipt)
@@ -168,7 +171,7 @@ fn retention_during_a_rescan_does_not_drop_retained_messages_of_another_key() {
     while world.partition.as_ref().unwrap().rescan.position() != Some(5) {
         let (token, target, request) = world.calls.remove(0);
         if let Some(result) = world.execute(target, &request) {
-            world.call(|it, cx| it.on_response(token, result, cx));
+            world.call(|partition, cx| partition.on_response(token, result, cx));
         }
     }
     world.source.start = 3;

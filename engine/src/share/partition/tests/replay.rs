@@ -8,7 +8,7 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 
 use super::*;
 use crate::encoding::encode;
-use crate::log::tests::rng::Rng;
+use crate::tests::rng::Rng;
 
 /// The durable state and the ready queues.
 fn describe(partition: &SharePartition) -> String {
@@ -21,7 +21,7 @@ fn describe(partition: &SharePartition) -> String {
         progress,
         ..
     } = &partition.state;
-    let runs = successors(window.next(0), |it| window.next(it.0 + 1));
+    let runs = successors(window.next(0), |run| window.next(run.0 + 1));
     format!(
         "{:?}",
         (
@@ -30,14 +30,14 @@ fn describe(partition: &SharePartition) -> String {
                 admin::status(&partition.state),
                 partition.outbox.state()
             ),
-            Vec::from_iter(runs.map(|it| encode(&it, 0))),
-            BTreeSet::from_iter(window.ready().map(|it| it.0)),
-            Vec::from_iter(successors(parked.next(0), |it| parked.next(it.0 + 1))),
+            Vec::from_iter(runs.map(|run| encode(&run, 0))),
+            BTreeSet::from_iter(window.ready().map(|run| run.0)),
+            Vec::from_iter(successors(parked.next(0), |message| parked.next(message.0 + 1))),
             Vec::from_iter(parked.due(u64::MAX).chain(parked.redriven())),
             Vec::from_iter(parked.failures_from(0)),
-            Vec::from_iter(successors(backlogs.next(KeyHash(0)), |it| backlogs
-                .next(KeyHash(it.0.0 + 1)))),
-            Vec::from_iter(successors(recent.next(0), |it| recent.next(it.0 + 1))),
+            Vec::from_iter(successors(backlogs.next(KeyHash(0)), |backlog| backlogs
+                .next(KeyHash(backlog.0.0 + 1)))),
+            Vec::from_iter(successors(recent.next(0), |previous| recent.next(previous.0 + 1))),
             (
                 Vec::from_iter(dead_letters.iter_from(0)),
                 dead_letters.rates()
@@ -133,9 +133,12 @@ impl Workload {
                     .calls
                     .swap_remove(rng.below(world.calls.len() as u64) as usize);
                 match world.execute(target, &request) {
-                    _ if rng.one_in(30) => world
-                        .call(|it, cx| it.on_response(token, Err(Rejection::RequestTimedOut), cx)),
-                    Some(result) => world.call(|it, cx| it.on_response(token, result, cx)),
+                    _ if rng.one_in(30) => world.call(|partition, cx| {
+                        partition.on_response(token, Err(Rejection::RequestTimedOut), cx)
+                    }),
+                    Some(result) => {
+                        world.call(|partition, cx| partition.on_response(token, result, cx))
+                    }
                     None => world.calls.push((token, target, request)),
                 }
             }
@@ -176,7 +179,8 @@ impl Workload {
                     .unfinished
                     .range(self.world.source.start.min(offset)..offset);
                 assert_eq!(
-                    earlier.find(|it| self.published[**it as usize].0 == *key),
+                    earlier
+                        .find(|earlier_offset| self.published[**earlier_offset as usize].0 == *key),
                     None,
                     "overtaken by {offset}"
                 );
@@ -264,11 +268,11 @@ impl Workload {
         }
         let (dead, totals) = (self.world.dead_offsets(), self.world.status().totals);
         assert_eq!(dead.len() as u64, totals.dead_lettered);
-        self.unfinished.retain(|it| !dead.contains(it));
+        self.unfinished.retain(|offset| !dead.contains(offset));
         assert!(
             self.unfinished
                 .iter()
-                .all(|it| *it < self.world.source.start),
+                .all(|offset| *offset < self.world.source.start),
             "lost {:?}",
             self.unfinished
         );
@@ -336,7 +340,7 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
                 builder
                     .append(0, None, Some(value), &[])
                     .map(drop)
-                    .map_err(|it| it.to_string())
+                    .map_err(|error| error.to_string())
             };
             journal::read_entries(batch, corrupt).unwrap();
             let mut bytes = builder.build().unwrap();
@@ -353,12 +357,17 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
             ..world.request
         };
         for _ in 0..30 {
-            world.call(|it, cx| (it.lease(&request, Recipient::default(), cx), it.status()));
+            world.call(|partition, cx| {
+                (
+                    partition.lease(&request, Recipient::default(), cx),
+                    partition.status(),
+                )
+            });
             for (token, target, request) in core::mem::take(&mut world.calls) {
                 let result = world
                     .execute(target, &request)
                     .unwrap_or(Err(Rejection::RequestTimedOut));
-                world.call(|it, cx| it.on_response(token, result, cx));
+                world.call(|partition, cx| partition.on_response(token, result, cx));
             }
             world.advance_clock(1_000);
         }

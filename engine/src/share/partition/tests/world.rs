@@ -11,7 +11,6 @@ use crate::controller::{TopicChange, TopicDefaults, change_topic};
 use crate::disk::DiskLevel;
 use crate::ids::PartitionIndex;
 use crate::metadata::Image;
-use crate::metadata::tests::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::request::{
     Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription, Request, Response,
 };
@@ -19,6 +18,7 @@ use crate::share::message::messages;
 use crate::share::{
     DeadLetter, Redrive, RedriveId, RedriveState, RetryPolicy, SessionId, ShareEffect, Subscription,
 };
+use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
 use crate::time::{Now, Wall};
 use crate::transaction::aborted_in;
 
@@ -43,7 +43,7 @@ impl Log {
     }
 
     pub fn index_of(&self, offset: u64) -> usize {
-        self.batches.partition_point(|it| it.0.end <= offset)
+        self.batches.partition_point(|batch| batch.0.end <= offset)
     }
 
     /// Returns `None` while the fetch waits.
@@ -53,12 +53,12 @@ impl Log {
         let unstable = self.open_from.filter(|_| is_committed);
         let batches = self.batches[self.index_of(part.offset.0)..]
             .iter()
-            .take_while(|it| {
-                bytes += it.1.len();
-                bytes <= part.bytes_max.max(it.1.len())
-                    && unstable.is_none_or(|from| it.0.start < from)
+            .take_while(|batch| {
+                bytes += batch.1.len();
+                bytes <= part.bytes_max.max(batch.1.len())
+                    && unstable.is_none_or(|from| batch.0.start < from)
             });
-        let batches = Vec::from_iter(batches.map(|it| it.1.clone()));
+        let batches = Vec::from_iter(batches.map(|batch| batch.1.clone()));
         let (log_start_offset, high_watermark) = (Offset(self.start), Offset(self.end));
         let result = if !(self.start..=self.end).contains(&part.offset.0) {
             Err(FetchRejection {
@@ -70,8 +70,8 @@ impl Log {
             return None;
         } else {
             Ok(Fetched {
-                aborted: aborted_in(&batches, |_, it| {
-                    is_committed && self.aborted.contains(&it.0)
+                aborted: aborted_in(&batches, |_, offset| {
+                    is_committed && self.aborted.contains(&offset.0)
                 }),
                 high_watermark,
                 log_start_offset,
@@ -284,10 +284,10 @@ impl World {
         let mut partition = SharePartition::new(self.log_id, cx);
         batches
             .iter()
-            .try_for_each(|it| partition.replay(&it.1, cx))?;
+            .try_for_each(|batch| partition.replay(&batch.1, cx))?;
         let (start, end) = (
-            batches.first().map_or(0, |it| it.0.start),
-            batches.last().map_or(0, |it| it.0.end),
+            batches.first().map_or(0, |batch| batch.0.start),
+            batches.last().map_or(0, |batch| batch.0.end),
         );
         partition.activate(Offset(start)..Offset(end), cx)?;
         Ok(partition)
@@ -373,15 +373,15 @@ impl World {
             let mut is_busy = self
                 .partition
                 .as_ref()
-                .and_then(|it| it.next_wake())
-                .is_some_and(|it| it <= self.now.monotonic);
+                .and_then(|partition| partition.next_wake())
+                .is_some_and(|wake_at| wake_at <= self.now.monotonic);
             if is_busy {
                 self.call(|_, _| ());
             }
             for (token, target, request) in mem::take(&mut self.calls) {
                 match self.execute(target, &request) {
                     Some(result) => {
-                        self.call(|it, cx| it.on_response(token, result, cx));
+                        self.call(|partition, cx| partition.on_response(token, result, cx));
                         is_busy = true;
                     }
                     None => self.calls.push((token, target, request)),
@@ -446,20 +446,23 @@ impl World {
             leased
                 .batches
                 .iter()
-                .map(|it| corelog_batch::verify_stored_batch(it).unwrap()),
+                .map(|batch| corelog_batch::verify_stored_batch(batch).unwrap()),
         );
         assert!(
             headers.is_sorted_by(|a, b| a.next_offset() <= b.base_offset),
             "batches overlap"
         );
-        let mut records = leased.batches.iter().flat_map(|it| messages(it).unwrap());
+        let mut records = leased
+            .batches
+            .iter()
+            .flat_map(|batch| messages(batch).unwrap());
         let holder = request
             .session
             .map_or(Holder::Receipt(leased.lease), Holder::Session);
         let mut deliveries = Vec::new();
         for range in &leased.ranges {
             for offset in (range.first.0..).take(range.count as usize) {
-                let message = records.find(|it| it.offset.0 == offset).unwrap();
+                let message = records.find(|record| record.offset.0 == offset).unwrap();
                 let value = message.value.as_ref();
                 assert!(value.is_none_or(|value| value.starts_with(&offset.to_be_bytes())));
                 deliveries.push(Delivery {
@@ -501,7 +504,7 @@ impl World {
     }
 
     pub fn handle(&mut self, action: ShareAction) -> Result<ShareResponse, Rejection> {
-        self.call(|it, cx| it.handle(action, cx))
+        self.call(|partition, cx| partition.handle(action, cx))
     }
 
     pub fn submit(&mut self, settlements: Vec<Settlement>) -> Vec<Result<Settled, Rejection>> {
@@ -528,7 +531,7 @@ impl World {
         for result in self.submit(
             deliveries
                 .into_iter()
-                .map(|it| it.settlement(outcome.clone()))
+                .map(|delivery| delivery.settlement(outcome.clone()))
                 .collect(),
         ) {
             assert_eq!(result, Ok(Settled::Applied));
@@ -556,7 +559,7 @@ impl World {
                 self.subscription
                     .redrives
                     .first()
-                    .map_or(0, |it| it.id.0 + 1),
+                    .map_or(0, |redrive| redrive.id.0 + 1),
             ),
             origin: self.log_id.topic,
             dead_letter_topic: self.image.topic_named("default", "dlq").unwrap().id,
@@ -572,14 +575,14 @@ impl World {
         self.run();
         let batches = self.dead_letters.batches.iter();
         batches
-            .flat_map(|it| DeadLetter::read_batch(&it.1, self.subscription.secret))
+            .flat_map(|batch| DeadLetter::read_batch(&batch.1, self.subscription.secret))
             .collect()
     }
 
     pub fn dead_offsets(&mut self) -> Vec<u64> {
         self.dead_letters()
             .iter()
-            .map(|it| it.message.offset.0)
+            .map(|dead_letter| dead_letter.message.offset.0)
             .collect()
     }
 

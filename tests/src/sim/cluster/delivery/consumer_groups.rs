@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::group::{GroupType, MemberHeartbeat};
+use corelog_engine::group::MemberHeartbeat;
 use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId};
+use corelog_engine::metadata::{GroupType, Isolation, OffsetQuery};
 use corelog_engine::partition::readers::ReaderId;
 use corelog_engine::request::{
     Commit, Fetch, FetchPartition, FindOffset, GroupAction, GroupRequest, GroupResponse,
-    MemberFence, OffsetFetch, OffsetQuery, OffsetToCommit, Request, Response,
+    MemberFence, OffsetFetch, OffsetToCommit, Request, Response,
 };
 use corelog_engine::time::Monotonic;
-use corelog_engine::transaction::Isolation;
 
 use super::cutovers::{DRAINING, NO_HISTORY, RELEASE, sibling};
 use crate::sim::cluster::groups::partitions_of;

@@ -51,7 +51,9 @@ impl World {
         }
         let partitions = self.source_partitions();
         let (topic, count) = (partitions[0].topic, partitions.len() as u32);
-        let slot = self.slot_map().and_then(|it| it.table().slot_of(b"key-0"));
+        let slot = self
+            .slot_map()
+            .and_then(|slot_map| slot_map.table().slot_of(b"key-0"));
         let moved = slot.filter(|_| self.rng.one_in(2));
         let total = if slot.is_some() { count + 1 } else { 2 * count };
         if total > PARTITIONS_MAX {
@@ -130,7 +132,11 @@ impl World {
         sent: &[BatchIndex],
     ) -> Option<KeyCheck> {
         self.consensus.image.topic(id.topic)?.key_routing()?;
-        let cores = Vec::from_iter(self.brokers.iter().flat_map(|it| it.running_cores()));
+        let cores = Vec::from_iter(
+            self.brokers
+                .iter()
+                .flat_map(|broker| broker.running_cores()),
+        );
         let topic = self.rng.pick(&cores).state.image().topic(id.topic)?;
         // The stored form of a batch with a payload is not a valid publish.
         let bytes = self.concatenate(sent);
@@ -153,7 +159,7 @@ impl World {
             .slot_map()
             .into_iter()
             .flat_map(SlotMap::retained_cutovers);
-        cutovers.all(|it| it.2.is_some())
+        cutovers.all(|cutover| cutover.2.is_some())
     }
 
     /// The keys of the committed batches from offset `from`.

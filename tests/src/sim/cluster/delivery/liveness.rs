@@ -40,8 +40,8 @@ impl World {
         self.shares.is_draining = true;
         self.await_deliveries(|world, since_us| {
             let mut logs = world.shares.logs.iter();
-            let busy = logs.find(|(log, it)| !world.is_idle(**log, it, since_us));
-            let busy = busy.map(|(_, it)| (it.group, it.source));
+            let busy = logs.find(|(log, observed)| !world.is_idle(**log, observed, since_us));
+            let busy = busy.map(|(_, observed)| (observed.group, observed.source));
             world.check_histories(|_, observed| {
                 ensure(
                     busy != Some((observed.group, observed.source)),
@@ -58,8 +58,8 @@ impl World {
     /// and the timeout counts from that time.
     fn await_deliveries(&mut self, check: impl Fn(&mut Self, u64) -> CheckResult) -> CheckResult {
         let progress = |world: &Self| -> u64 {
-            let totals = world.shares.logs.values().map(|it| &it.status.totals);
-            totals.map(|it| it.delivered + it.skipped).sum()
+            let totals = world.shares.logs.values().map(|log| &log.status.totals);
+            totals.map(|totals| totals.delivered + totals.skipped).sum()
         };
         let mut since_us = self.now_us;
         let deadline_us = since_us + 10 * self.plan.liveness_timeout_us;
@@ -87,18 +87,20 @@ impl World {
             ..
         } = observed;
         let subscription = self.consensus.image.subscription(log.topic).into_iter();
-        let are_redrives_done = subscription.flat_map(|it| &it.redrives).all(|redrive| {
-            redrive.state == RedriveState::Canceled
-                || status
-                    .redrives
-                    .iter()
-                    .any(|it| it.id == redrive.id && it.is_complete)
-        });
+        let are_redrives_done = subscription
+            .flat_map(|subscription| &subscription.redrives)
+            .all(|redrive| {
+                redrive.state == RedriveState::Canceled
+                    || status
+                        .redrives
+                        .iter()
+                        .any(|progress| progress.id == redrive.id && progress.is_complete)
+            });
         are_redrives_done
             && history
                 .statuses
                 .last()
-                .is_some_and(|it| it.span.start_us > since_us)
+                .is_some_and(|status| status.span.start_us > since_us)
             && status.unfinished + status.paused_keys + status.dead_letters_pending == 0
             && (history.policy.is_shadow
                 || status.read_offset.get() >= self.invariants.committed_end(*source))

@@ -101,10 +101,10 @@ pub(super) fn failure(content: &Content) -> Option<Cause> {
     let summary = content
         .headers
         .iter()
-        .find(|it| it.0 == super::SUMMARY_HEADER);
+        .find(|header| header.0 == super::SUMMARY_HEADER);
     Cause::parse(
         summary
-            .map_or(&content.value, |it| &it.1)
+            .map_or(&content.value, |header| &header.1)
             .split(' ')
             .next()?,
     )
@@ -135,7 +135,7 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
         for record in corelog_batch::record_refs(&header, &body) {
             let record = record.map_err(invalid)?;
             let all = record.headers.clone();
-            let all = all.map(|it| (text(it.key), text(it.value.unwrap_or_default())));
+            let all = all.map(|header| (text(header.key), text(header.value.unwrap_or_default())));
             let own = all
                 .clone()
                 .filter(|(name, _)| !name.starts_with("corelog."));
@@ -228,7 +228,7 @@ impl Record {
             last_error: self
                 .headers
                 .get(headers::LAST_ERROR_CLASS)
-                .and_then(|it| Cause::parse(it)),
+                .and_then(|class| Cause::parse(class)),
         })
     }
 
@@ -236,7 +236,7 @@ impl Record {
     pub fn to_dead_letter(&self) -> Option<(String, usize, Received)> {
         self.headers
             .get(dead_letter::TOPIC)
-            .filter(|it| *it == SOURCE_TOPIC)?;
+            .filter(|topic| *topic == SOURCE_TOPIC)?;
         let message = Received {
             offset: self.header(dead_letter::OFFSET)?,
             id: self.header(headers::MESSAGE_ID),

@@ -95,7 +95,10 @@ impl ShareGroups {
     }
 
     fn logs_of(&self, group: &str) -> Vec<PartitionId> {
-        let matching = self.logs.iter().filter(|(_, it)| it.group == group);
+        let matching = self
+            .logs
+            .iter()
+            .filter(|(_, observed)| observed.group == group);
         matching.map(|(log, _)| *log).collect()
     }
 }
@@ -226,7 +229,7 @@ impl World {
                         self.record_compacted_offsets(partition, fetched)?;
                         fetched.log_start_offset.get()
                     }
-                    Err(rejection) => rejection.log_start_offset.map_or(0, |it| it.get()),
+                    Err(rejection) => rejection.log_start_offset.map_or(0, |offset| offset.get()),
                 };
                 self.shares.record_log_start(partition, log_start);
                 let is_local =
@@ -284,7 +287,7 @@ impl World {
         let topic = shares
             .dead_letter_topics
             .iter()
-            .position(|it| *it == partition.topic);
+            .position(|topic| *topic == partition.topic);
         for (position, record) in (base..).zip(messages::decode(batch)?) {
             let parsed = record.to_dead_letter().and_then(|(group, index, message)| {
                 Some((
@@ -356,7 +359,10 @@ impl World {
         }
         for (partition, end) in self.shares.recorded_ends.clone() {
             let committed = self.invariants.committed_from(partition, end);
-            for batch in committed.map(|it| it.batch.clone()).collect::<Vec<_>>() {
+            for batch in committed
+                .map(|committed| committed.batch.clone())
+                .collect::<Vec<_>>()
+            {
                 self.record_dead_letters(partition, batch.base, &batch.bytes)?;
                 self.shares.recorded_ends.insert(partition, batch.end);
             }

@@ -7,8 +7,8 @@ use corelog_engine::controller::{
 };
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, TopicId};
-use corelog_engine::metadata::{DetailedRejection, GroupConfigChange, MetadataRecord, Topic};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::{GroupConfigChange, MetadataRecord, Topic};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{RequestId, RequestResult, Response};
 use corelog_engine::share::{
     self, DeadLetterFilter, RedriveId, RedriveState, ShareAction, ShareResponse, ShareStatus,
@@ -47,7 +47,7 @@ impl World {
             _ if is_faulty => plan.repair_one_in,
             _ => 0,
         };
-        let dead_letter_topic = self.dead_letter_topic(log.topic).map(|it| it.id);
+        let dead_letter_topic = self.dead_letter_topic(log.topic).map(|topic| topic.id);
         if plan.shares_dead_letter_topic && dead_letter_topic.is_none() && self.rng.one_in(4) {
             self.create_shared_dead_letter_topic();
         } else if let Some(topic) = dead_letter_topic
@@ -88,12 +88,12 @@ impl World {
             self.record_trace(&[50], || format!("metadata change rejected: {rejection:?}"));
         }
         let is_applied =
-            records.is_ok_and(|records| records.into_iter().all(|it| self.try_commit(it)));
+            records.is_ok_and(|records| records.into_iter().all(|record| self.try_commit(record)));
         let shares = &mut self.shares;
         for topic in self.consensus.image.topics() {
             if is_dead_letter_topic(&topic.name) && !shares.dead_letter_topics.contains(&topic.id) {
                 let mut earlier = shares.dead_letter_topics.iter();
-                let is_recreated = earlier.any(|it| self.consensus.image.topic(*it).is_none());
+                let is_recreated = earlier.any(|id| self.consensus.image.topic(*id).is_none());
                 self.trace
                     .cover_if(is_recreated, "recreated dead-letter topic");
                 shares.dead_letter_topics.push(topic.id);
@@ -135,7 +135,7 @@ impl World {
         let records = create_topic(image, &request, &defaults, DiskLevel::Normal, &mut || {
             self.rng.id()
         });
-        self.commit_decision(records.map(|it| it.records));
+        self.commit_decision(records.map(|creation| creation.records));
     }
 
     /// Handles a core's request for the default dead-letter topic, which may be lost.
@@ -191,7 +191,9 @@ impl World {
             self.configure_group(group, "share.isolation.level", "read_committed".into());
         }
         let (sources, is_shadow) = (self.source_partitions(), group == SHADOW_GROUP);
-        let ends = sources.iter().map(|it| self.invariants.committed_end(*it));
+        let ends = sources
+            .iter()
+            .map(|source| self.invariants.committed_end(*source));
         let starts: Vec<Offset> = ends.map(|end| Offset(self.rng.below(end + 1))).collect();
         let request = SubscriptionRequest {
             group: group.into(),
@@ -224,7 +226,7 @@ impl World {
         };
         let redrives = known
             .first()
-            .map_or(0, |it| self.shares.logs[it].history.redrives.len());
+            .map_or(0, |log| self.shares.logs[log].history.redrives.len());
         for ((log, _), source) in retry.iter().zip(sources).skip(known.len()) {
             let index = source.partition.0;
             let history = History {
@@ -234,8 +236,8 @@ impl World {
                 },
                 slot_epoch: image
                     .slot_map(source.topic)
-                    .map_or(0, |it| it.epoch_of(index).into()),
-                start_offset: starts.get(index as usize).map_or(0, |it| it.get()),
+                    .map_or(0, |slot_map| slot_map.epoch_of(index).into()),
+                start_offset: starts.get(index as usize).map_or(0, |offset| offset.get()),
                 redrives: vec![Redrive::default(); redrives],
                 memory_bytes_max: self.plan.core.share.memory_bytes as u64 + MEMORY_EXCESS_BYTES,
                 // At the limit, the messages of the window can still fail, and a redrive adds one message.
@@ -282,16 +284,21 @@ impl World {
 
     /// Skips a key that was recently paused, or the first key in whatever state it is.
     fn skip_key(&mut self, client: usize, log: PartitionId, route: Route) {
-        let listed = self.shares.log(log).paused.pop().and_then(|it| it.key);
-        let key = listed.map_or("key-0".into(), |it| {
-            String::from_utf8_lossy(&it).into_owned()
+        let listed = self
+            .shares
+            .log(log)
+            .paused
+            .pop()
+            .and_then(|paused| paused.key);
+        let key = listed.map_or("key-0".into(), |key| {
+            String::from_utf8_lossy(&key).into_owned()
         });
         let key = match self.plan.delivery.policy.order {
             Order::Unordered => return,
             Order::Key => Some(key),
             Order::Partition => None,
         };
-        let action = ShareAction::Skip(key.clone().map(|it| it.into_bytes().into()));
+        let action = ShareAction::Skip(key.clone().map(|key| key.into_bytes().into()));
         let id = self.send_action(client, (log, route), action, Purpose::Skip);
         let skip = Skip {
             span: Span::open(self.now_us),
@@ -353,7 +360,7 @@ impl World {
                     u64::MAX
                 },
                 scope: selected
-                    .map(|(_, it)| (it.message.offset, it.message.redrives))
+                    .map(|(_, letter)| (letter.message.offset, letter.message.redrives))
                     .collect(),
                 is_complete: false,
             };
@@ -371,7 +378,7 @@ impl World {
             2..=6 => (
                 redrives
                     .iter()
-                    .find(|it| it.state == RedriveState::Paused)?
+                    .find(|redrive| redrive.state == RedriveState::Paused)?
                     .id,
                 RedriveState::Running,
             ),
@@ -424,7 +431,7 @@ impl World {
                     history
                         .skips
                         .entry(id.0)
-                        .and_modify(|it| (it.span, it.offset) = (span, Some(offset.get())));
+                        .and_modify(|skip| (skip.span, skip.offset) = (span, Some(offset.get())));
                 }
                 ShareResponse::Paused(paused) => observed.paused.clone_from(paused),
                 ShareResponse::Status(status) => self.record_status(pending, span, status),
@@ -443,7 +450,7 @@ impl World {
             .shares
             .logs
             .values()
-            .any(|it| !it.history.redrives.is_empty());
+            .any(|log| !log.history.redrives.is_empty());
         let (observed, totals) = (self.shares.log(pending.partition), &status.totals);
         observed.status = status.clone();
         observed.history.statuses.push(Status {

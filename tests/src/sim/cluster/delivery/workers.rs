@@ -58,7 +58,7 @@ impl Worker {
 
     /// Completes a request. The response has already been recorded.
     pub fn on_outcome(&mut self, id: RequestId, outcome: &Outcome) {
-        let is_current = self.pending.take_if(|it| *it == id).is_some();
+        let is_current = self.pending.take_if(|pending| *pending == id).is_some();
         if is_current && !matches!(outcome, Outcome::Completed(Ok(_))) {
             self.abandon_session();
         }
@@ -180,7 +180,7 @@ impl World {
             return;
         };
         logs.retain(|other| {
-            let owner = self.route(*other).map(|it| (it.broker, it.core));
+            let owner = self.route(*other).map(|route| (route.broker, route.core));
             *other == log || owner == Some((route.broker, route.core))
         });
         let new_session = SessionId(self.last_request + 1);
@@ -336,7 +336,7 @@ impl World {
         let is_ambiguous = matches!(held.holder, Holder::Session(_))
             && deliveries[..held.index]
                 .iter()
-                .any(|it| it.message.offset == held.offset);
+                .any(|delivery| delivery.message.offset == held.offset);
         match reply {
             Reply::Duplicate if is_ambiguous => Reply::Rejected,
             // An applied range can contain duplicates.
@@ -379,8 +379,9 @@ impl World {
         }
         for held in fetched {
             // A session cannot refer to its earlier delivery of the same message.
-            worker.received.retain(|it| {
-                (it.log, it.offset, it.holder) != (held.log, held.offset, held.holder)
+            worker.received.retain(|earlier| {
+                (earlier.log, earlier.offset, earlier.holder)
+                    != (held.log, held.offset, held.holder)
             });
             worker.received.push(held);
             worker.unsettled.push(held);
@@ -409,7 +410,10 @@ impl World {
         ensure(ascends, "leased records and ranges ascend", || {
             format!("{leased:?}")
         })?;
-        let records: BTreeMap<u64, _> = records.iter().map(|it| (it.offset, it)).collect();
+        let records: BTreeMap<u64, _> = records
+            .iter()
+            .map(|record| (record.offset, record))
+            .collect();
         let holder = request
             .session
             .map_or(Holder::Receipt(leased.lease), Holder::Session);
@@ -439,7 +443,7 @@ impl World {
         for range in &leased.ranges {
             for offset in (range.first.get()..).take(range.count as usize) {
                 let record = records.get(&offset);
-                let Some(message) = record.and_then(|it| it.to_delivered(range)) else {
+                let Some(message) = record.and_then(|record| record.to_delivered(range)) else {
                     return Err(Violation::new(
                         IDENTITY,
                         format!("offset {offset} of {range:?} is {record:?}"),
@@ -463,7 +467,7 @@ impl World {
                     span,
                     lease_ms: request.lease_ms.into(),
                     message,
-                    version: record.and_then(|it| it.version()),
+                    version: record.and_then(|record| record.version()),
                     settlements: Vec::new(),
                 });
             }

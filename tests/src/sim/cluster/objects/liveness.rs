@@ -89,10 +89,13 @@ impl World {
         self.poll(|world| {
             world.delete_everything(deletes_topics);
             world.check_garbage(|_| false)?;
-            let cores = world.brokers.iter().flat_map(|it| it.running_cores());
+            let cores = world
+                .brokers
+                .iter()
+                .flat_map(|broker| broker.running_cores());
             let bytes: u64 = cores
-                .flat_map(|it| it.state.object_usage())
-                .map(|it| it.1)
+                .flat_map(|core| core.state.object_usage())
+                .map(|usage| usage.1)
                 .sum();
             ensure(bytes == 0, NO_GARBAGE, || {
                 format!("the catalog counts {bytes} bytes")
@@ -122,7 +125,7 @@ impl World {
         self.objects
             .store
             .objects
-            .extend(paths.into_iter().map(|it| (it, Bytes::new())));
+            .extend(paths.into_iter().map(|path| (path, Bytes::new())));
     }
 
     /// Runs until `check` passes.
@@ -153,12 +156,18 @@ impl World {
     /// A partition whose leader has a closed segment that waits for its upload.
     fn pending_upload(&self) -> Option<PartitionId> {
         self.user_partitions().into_iter().find(|id| {
-            let leader = self.consensus.image.partition(*id).map(|it| it.leader);
-            let replica = leader.and_then(|it| self.broker(it).replica(*id));
-            replica.is_none_or(|it| {
-                it.1.describe()
+            let leader = self
+                .consensus
+                .image
+                .partition(*id)
+                .map(|partition| partition.leader);
+            let replica = leader.and_then(|leader| self.broker(leader).replica(*id));
+            replica.is_none_or(|replica| {
+                replica
+                    .1
+                    .describe()
                     .remote
-                    .is_some_and(|it| it.pending_bytes > 0)
+                    .is_some_and(|remote| remote.pending_bytes > 0)
             })
         })
     }
@@ -210,13 +219,23 @@ impl World {
 
     /// Requests the deletion of all topics, or of all their records.
     fn delete_everything(&mut self, deletes_topics: bool) {
-        let topics = self.consensus.image.topics().filter(|it| !it.internal);
-        let partitions = topics.flat_map(|it| it.iter().map(|(id, it)| (id, it.leader)));
+        let topics = self
+            .consensus
+            .image
+            .topics()
+            .filter(|topic| !topic.internal);
+        let partitions =
+            topics.flat_map(|topic| topic.iter().map(|(id, partition)| (id, partition.leader)));
         for (id, leader) in partitions.collect::<Vec<_>>() {
-            let range = self.broker(leader).replica(id).map(|it| it.1.describe());
+            let range = self
+                .broker(leader)
+                .replica(id)
+                .map(|replica| replica.1.describe());
             if deletes_topics {
                 self.request_deletion(id.topic);
-            } else if let Some(range) = range.filter(|it| it.log_start_offset < it.high_watermark) {
+            } else if let Some(range) =
+                range.filter(|range| range.log_start_offset < range.high_watermark)
+            {
                 self.delete_records(SCENARIO_CLIENT, id, range.high_watermark.get());
             }
         }

@@ -107,7 +107,9 @@ impl World {
             )
             | (ObjectRequest::DeleteRecords(_), Err(Rejection::OffsetOutOfRange(_))) => Ok(()),
             (_, result) => ensure(
-                result.as_ref().is_err_and(|it| it.is_retriable()),
+                result
+                    .as_ref()
+                    .is_err_and(|rejection| rejection.is_retriable()),
                 "a valid request succeeds or fails with a retriable error",
                 || format!("{result:?} for {pending:?}"),
             ),
@@ -132,11 +134,13 @@ impl World {
             // A lookup must not find local records that the metadata has already deleted.
             (Rejection::OffsetNotAvailable, RequestKind::TimestampLookup(_)) => {
                 let replica = self.broker(pending.broker).replica(partition);
-                replica.is_some_and(|(_, it, _)| it.log().start() < it.describe().log_start_offset)
+                replica.is_some_and(|(_, replica, _)| {
+                    replica.log().start() < replica.describe().log_start_offset
+                })
             }
-            (_, RequestKind::Publish(sent)) if is_upload_error(rejection) => {
-                sent.iter().any(|it| self.may_have_invalid_upload(*it))
-            }
+            (_, RequestKind::Publish(sent)) if is_upload_error(rejection) => sent
+                .iter()
+                .any(|batch| self.may_have_invalid_upload(*batch)),
             _ => false,
         };
         is_expected && self.plan.objects.is_enabled

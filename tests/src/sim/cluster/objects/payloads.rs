@@ -156,7 +156,7 @@ impl World {
             .payloads
             .uploads
             .first()
-            .map(|it| it.reference.id);
+            .map(|upload| upload.reference.id);
         let orphan = |(number, mut id): (u64, ObjectId)| {
             id.0[8..].copy_from_slice(&(u64::MAX - number).to_be_bytes());
             payload_path(self.plan.tenant_id(), id)
@@ -180,8 +180,10 @@ impl World {
             return uploads.iter().rev().nth(age);
         }
         let now_ms = WALL_BASE_MS as u64 + self.now_us / 1_000;
-        unused.retain(|it| uploads[*it].expires_at_ms > now_ms);
-        let position = unused.iter().rposition(|it| uploads[*it].topic == topic)?;
+        unused.retain(|index| uploads[*index].expires_at_ms > now_ms);
+        let position = unused
+            .iter()
+            .rposition(|index| uploads[*index].topic == topic)?;
         uploads.get(unused.remove(position))
     }
 
@@ -246,7 +248,7 @@ impl World {
     /// Returns a batch as its producer sends it.
     pub(in crate::sim::cluster) fn bytes_to_send(&self, index: BatchIndex) -> &Bytes {
         let original = self.objects.payloads.batches.get(&index);
-        original.map_or(&self.ledger.sent(index).batch.bytes, |it| &it.0)
+        original.map_or(&self.ledger.sent(index).batch.bytes, |original| &original.0)
     }
 
     /// Whether a batch has an upload that is incomplete, belongs to another topic, or has expired on some clock.
@@ -263,13 +265,15 @@ impl World {
         batch: &StoredBatch,
     ) -> CheckResult {
         let topic = self.consensus.image.topic(partition.topic);
-        let Some(topic) = topic.filter(|it| !it.internal && self.plan.objects.payload_one_in > 0)
+        let Some(topic) =
+            topic.filter(|topic| !topic.internal && self.plan.objects.payload_one_in > 0)
         else {
             return Ok(());
         };
-        let situation = match is_dead_letter_topic(&topic.name) {
-            true => "dead letter with a payload",
-            false => "published payload",
+        let situation = if is_dead_letter_topic(&topic.name) {
+            "dead letter with a payload"
+        } else {
+            "published payload"
         };
         let (header, body) = decompress(&batch.bytes);
         for (offset, record) in
@@ -296,12 +300,14 @@ impl World {
     }
 
     pub(super) fn check_deleted_payloads(&mut self, paths: &[String]) -> CheckResult {
-        if !paths.iter().any(|it| it.starts_with("payloads/")) {
+        if !paths.iter().any(|path| path.starts_with("payloads/")) {
             return Ok(());
         }
         let references = self.objects.payloads.references.iter();
-        let deleted = references.filter(|it| paths.contains(&self.path_of(&it.2)));
-        let deleted: Vec<_> = deleted.map(|it| (it.0, it.1)).collect();
+        let deleted = references.filter(|reference| paths.contains(&self.path_of(&reference.2)));
+        let deleted: Vec<_> = deleted
+            .map(|reference| (reference.0, reference.1))
+            .collect();
         (deleted.into_iter()).try_for_each(|(id, offset)| self.on_dangling_reference(id, offset))
     }
 
@@ -320,7 +326,7 @@ impl World {
         }
         let dangling = self.objects.payloads.dangling.entry(partition);
         dangling.or_default().insert(offset);
-        (self.brokers.iter()).try_for_each(|it| self.check_readable_references(it.id))
+        (self.brokers.iter()).try_for_each(|broker| self.check_readable_references(broker.id))
     }
 
     pub(super) fn check_readable_references(&self, id: BrokerId) -> CheckResult {
@@ -329,9 +335,10 @@ impl World {
             let assigned = image
                 .replica(partition, id)
                 .filter(|_| !self.is_corrupted(id, partition));
-            let replica =
-                assigned.and_then(|it| self.broker(id).replica_with_log(partition, it.log_id));
-            let Some(replica) = replica.filter(|it| it.log().phase() == LogPhase::Ready) else {
+            let replica = assigned
+                .and_then(|assigned| self.broker(id).replica_with_log(partition, assigned.log_id));
+            let Some(replica) = replica.filter(|replica| replica.log().phase() == LogPhase::Ready)
+            else {
                 continue;
             };
             // A broker that lags behind the metadata by more than the grace period has lost its lease.
@@ -343,11 +350,12 @@ impl World {
                     || self.has_stored_record(id, partition, **offset)
             });
             ensure(
-                first.is_none_or(|it| *it >= range.high_watermark.get()),
+                first.is_none_or(|offset| *offset >= range.high_watermark.get()),
                 LOG_REFERENCES,
                 || {
                     let mut references = self.objects.payloads.references.iter();
-                    let reference = references.find(|it| (it.0, Some(&it.1)) == (partition, first));
+                    let reference = references
+                        .find(|reference| (reference.0, Some(&reference.1)) == (partition, first));
                     format!("{reference:?} on broker {id}: {range:?}")
                 },
             )?;
@@ -361,8 +369,12 @@ impl World {
         upload_id: &str,
     ) -> CheckResult {
         let reference = PayloadRef::from_upload_id(upload_id.as_bytes());
-        let exists =
-            reference.is_some_and(|it| self.objects.store.objects.contains_key(&self.path_of(&it)));
+        let exists = reference.is_some_and(|reference| {
+            self.objects
+                .store
+                .objects
+                .contains_key(&self.path_of(&reference))
+        });
         ensure(exists, DELIVERED_REFERENCES, || upload_id.into())
     }
 }

@@ -55,7 +55,7 @@ impl World {
             )
         });
         if let StoreRequest::Put { path, parts } = &request {
-            let checksum = (parts.iter()).fold(0, |crc, it| crc32c::crc32c_append(crc, it));
+            let checksum = (parts.iter()).fold(0, |crc, part| crc32c::crc32c_append(crc, part));
             let first = self.objects.store.checksums.entry(path.clone());
             ensure(
                 *first.or_insert(checksum) == checksum,
@@ -141,7 +141,7 @@ impl World {
             }
             StoreRequest::Get { path, range } => {
                 let object = objects.get(path).ok_or(StoreError::NotFound)?;
-                let position = |it: u64| it.min(object.len() as u64) as usize;
+                let position = |offset: u64| offset.min(object.len() as u64) as usize;
                 let mut data = object[position(range.start)..position(range.end)].to_vec();
                 if !data.is_empty() && self.rng.one_in(self.plan.objects.damaged_read_one_in) {
                     let index = self.rng.below(data.len() as u64) as usize;
@@ -159,15 +159,18 @@ impl World {
                 after,
                 limit,
             } => {
-                let from = Bound::Excluded(after.as_ref().map_or(prefix, |it| it.max(prefix)));
+                let from =
+                    Bound::Excluded(after.as_ref().map_or(prefix, |after| after.max(prefix)));
                 let paths = objects
                     .range::<String, _>((from, Bound::Unbounded))
-                    .map(|it| it.0);
-                let paths = paths.take_while(|it| it.starts_with(prefix)).take(*limit);
+                    .map(|object| object.0);
+                let paths = paths
+                    .take_while(|path| path.starts_with(prefix))
+                    .take(*limit);
                 Ok(StoreResponse::Listed(paths.cloned().collect()))
             }
             StoreRequest::Delete { paths } => {
-                paths.iter().for_each(|it| drop(objects.remove(it)));
+                paths.iter().for_each(|path| drop(objects.remove(path)));
                 Ok(StoreResponse::Done)
             }
         }

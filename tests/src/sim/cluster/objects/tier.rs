@@ -44,7 +44,9 @@ struct Tiered {
 
 impl Tiers {
     pub fn is_needed(&self, path: &str) -> bool {
-        self.partitions.values().any(|it| it.needed.contains(path))
+        self.partitions
+            .values()
+            .any(|tiered| tiered.needed.contains(path))
     }
 }
 
@@ -95,7 +97,10 @@ impl World {
                 } => self.check_remote_log(partition, epoch)?,
                 // Disabling tiering can change the version.
                 MetadataRecord::TopicChanged { topic, .. } => {
-                    for (id, tiered) in tiers.partitions.iter_mut().filter(|it| it.0.topic == topic)
+                    for (id, tiered) in tiers
+                        .partitions
+                        .iter_mut()
+                        .filter(|partition| partition.0.topic == topic)
                     {
                         tiered.log = image.remote_log(*id).unwrap_or_default();
                     }
@@ -130,7 +135,7 @@ impl World {
         )?;
         let is_tiered = image
             .topic(id.topic)
-            .is_some_and(|it| it.settings.is_tiered());
+            .is_some_and(|topic| topic.settings.is_tiered());
         ensure(
             is_tiered || previous.has_records() || !log.has_records(),
             "a remote log gets its first records only while its topic is tiered",
@@ -186,27 +191,30 @@ impl World {
         }
         segments.extend(manifest.segments);
         let (start, mut next) = (summary.start, summary.start.get());
-        for segment in segments.iter().filter(|it| it.end > start) {
+        for segment in segments.iter().filter(|segment| segment.end > start) {
             let index: SegmentIndex =
                 decode(&load(self, segment.name(Kind::Index))?).map_err(invalid)?;
             if index.has_producers {
                 load(self, segment.name(Kind::Producers))?;
             }
-            for block in index.blocks.iter().filter(|it| it.end > start) {
+            for block in index.blocks.iter().filter(|block| block.end > start) {
                 let name = segment.part_name(block);
                 let part = load(self, name)?;
                 if !verified.contains(&name.path(id)) {
                     let range = block.position as usize..(block.position + block.bytes) as usize;
-                    let bytes = part.get(range).filter(|it| crc32c::crc32c(it) == block.crc);
+                    let bytes = part
+                        .get(range)
+                        .filter(|bytes| crc32c::crc32c(bytes) == block.crc);
                     let bytes = bytes.ok_or_else(|| broken(format!("{name:?} is corrupt")))?;
                     self.check_block(id, &part.slice_ref(bytes), next, block.end.get())?;
                 }
                 next = block.end.get();
             }
         }
-        match next == log.end.get() {
-            true => Ok(needed),
-            false => Err(broken(format!("the segments end at {next}"))),
+        if next == log.end.get() {
+            Ok(needed)
+        } else {
+            Err(broken(format!("the segments end at {next}")))
         }
     }
 
@@ -216,7 +224,7 @@ impl World {
         let offsets = batches
             .first()
             .zip(batches.last())
-            .map(|it| (it.0.base, it.1.end));
+            .map(|bounds| (bounds.0.base, bounds.1.end));
         ensure(
             offsets.is_some_and(|(base, end)| base <= from && end == to),
             COMPLETE_MANIFESTS,
@@ -240,7 +248,7 @@ impl World {
 
     /// Checks the write of an object when a broker sends it.
     pub(super) fn check_upload(&self, broker: BrokerId, path: &str) -> CheckResult {
-        let mut partitions = self.ledger.partitions().map(|it| it.0);
+        let mut partitions = self.ledger.partitions().map(|partition| partition.0);
         let id = partitions.find(|id| path.starts_with(&Kind::Part.prefix(*id)));
         let Some((id, name)) = id.zip(ObjectName::parse(path)) else {
             return Ok(());
@@ -253,7 +261,7 @@ impl World {
     }
 
     pub(super) fn check_deleted_segments(&self, paths: &[String]) -> CheckResult {
-        let needed = paths.iter().find(|it| self.objects.tiers.is_needed(it));
+        let needed = paths.iter().find(|path| self.objects.tiers.is_needed(path));
         ensure(needed.is_none(), KEPT_OBJECTS, || format!("{needed:?}"))
     }
 
@@ -271,10 +279,10 @@ impl World {
         for replica in self.broker(id).running_cores()[core].state.replicas() {
             // A replica can be described in any phase.
             let (partition, tiers) = (replica.partition(), replica.describe().remote);
-            let start = tiers.map_or(replica.log().start(), |it| it.local_start);
+            let start = tiers.map_or(replica.log().start(), |tiers| tiers.local_start);
             let is_tiered = image
                 .topic(partition.topic)
-                .is_some_and(|it| it.settings.is_tiered());
+                .is_some_and(|topic| topic.settings.is_tiered());
             if is_tiered && !self.objects.tiers.untiered.contains(&partition.topic) {
                 let remote = image.remote_log(partition).unwrap_or_default();
                 ensure(start <= remote.end, BOTH_TIERS, || {
@@ -293,8 +301,8 @@ impl World {
         partition: PartitionId,
     ) -> bool {
         let own = self.broker(id).running_cores()[core].state.image();
-        let epochs =
-            [own, &self.consensus.image].map(|it| Some(it.partition(partition)?.leader_epoch));
+        let epochs = [own, &self.consensus.image]
+            .map(|image| Some(image.partition(partition)?.leader_epoch));
         self.objects.store.has_damaged_reads || epochs[0] != epochs[1]
     }
 
@@ -351,7 +359,7 @@ impl World {
         // A leader that has not learned yet that its topic is tiered deletes only local records.
         let remote = remote.filter(|_| !self.objects.tiers.untiered.contains(&id.topic));
         ensure(
-            start >= offset && remote.is_none_or(|it| it.start.get() >= offset),
+            start >= offset && remote.is_none_or(|remote| remote.start.get() >= offset),
             "DeleteRecords covers both tiers",
             || format!("{id} starts at {start} after a deletion below {offset}: {remote:?}"),
         )

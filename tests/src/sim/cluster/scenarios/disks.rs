@@ -249,7 +249,7 @@ fn journaled_tail_is_truncated(world: &mut World, _: u64) -> CheckResult {
     world.run_for_ms(2_000)?;
     world.isolate(old_leader);
     for _ in 0..200 {
-        if world.leader().is_none_or(|it| it == old_leader) {
+        if world.leader().is_none_or(|leader| leader == old_leader) {
             world.send_to(old_leader);
             world.run_for_ms(100)?;
         }

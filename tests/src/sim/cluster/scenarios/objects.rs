@@ -87,16 +87,16 @@ fn remote_log(world: &World) -> RemoteLog {
 
 fn await_remote_log(world: &mut World) -> CheckResult {
     let partition = world.first_partition();
-    world.run_until("the remote log exists", |it| {
-        it.consensus.image.remote_log(partition).is_some()
+    world.run_until("the remote log exists", |world| {
+        world.consensus.image.remote_log(partition).is_some()
     })
 }
 
 fn crash_during_upload(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(10)?;
     let leader = world.voters()?[0];
-    world.run_until("the first segment is uploaded", |it| {
-        remote_log(it).has_records()
+    world.run_until("the first segment is uploaded", |world| {
+        remote_log(world).has_records()
     })?;
     world.run_steps(variant)?;
     world.kill(leader);
@@ -139,8 +139,8 @@ fn unsafe_recovery_below_remote_end(world: &mut World, _: u64) -> CheckResult {
     world.isolate(survivor);
     world.publish_batches(12)?;
     let accept_loss_from = high_watermark(world, survivor);
-    world.run_until("the survivor lacks uploaded records", |it| {
-        remote_log(it).end > accept_loss_from
+    world.run_until("the survivor lacks uploaded records", |world| {
+        remote_log(world).end > accept_loss_from
     })?;
     world.fail_permanently(&voters[..2]);
     world.reconnect(survivor);
@@ -152,8 +152,8 @@ fn unsafe_recovery_below_remote_end(world: &mut World, _: u64) -> CheckResult {
         survivors: vec![survivor],
         accept_loss_from,
     };
-    world.submit_until(&[command], "the survivor leads", |it| {
-        it.leader() == Some(survivor)
+    world.submit_until(&[command], "the survivor leads", |world| {
+        world.leader() == Some(survivor)
     })?;
     let offset = world.publish_one()?;
     world.expect(

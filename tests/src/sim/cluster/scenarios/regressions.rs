@@ -190,7 +190,7 @@ fn wiped_broker_is_decommissioned(world: &mut World, variant: u64) -> CheckResul
             .consensus
             .image
             .partitions()
-            .flat_map(|(_, it)| &it.replicas);
+            .flat_map(|(_, partition)| &partition.replicas);
         variant == 0 || replicas.any(|replica| replica.marked_lost)
     })?;
     world.submit_until(
@@ -209,9 +209,9 @@ fn leader_with_empty_history(world: &mut World, _: u64) -> CheckResult {
         let replica = world.broker(id).replica(partition);
         replica.map_or(0, |(_, replica, _)| replica.log().history().count())
     };
-    world
-        .network
-        .hold(move |it| is_append(it) && it.to == empty || is_acknowledgement(it));
+    world.network.hold(move |envelope| {
+        is_append(envelope) && envelope.to == empty || is_acknowledgement(envelope)
+    });
     let command = AdminCommand::AddReplica { partition, to };
     world.submit_until(&[command], "the learner has an entry", |world| {
         entries(world, to) > 0
@@ -221,9 +221,9 @@ fn leader_with_empty_history(world: &mut World, _: u64) -> CheckResult {
     world.consensus.previous_leader = None;
     // The controller receives only the response of the voter that is not `silent`.
     for (silent, elected) in [(empty, first), (first, empty)] {
-        world.network.hold(move |it| match it.payload {
-            Payload::Report(..) => it.from == silent,
-            _ => is_append(it) || is_acknowledgement(it),
+        world.network.hold(move |envelope| match envelope.payload {
+            Payload::Report(..) => envelope.from == silent,
+            _ => is_append(envelope) || is_acknowledgement(envelope),
         });
         let before = entries(world, elected);
         world.kill(first);
@@ -347,7 +347,7 @@ fn disk_swap_before_initialization(world: &mut World, _: u64) -> CheckResult {
     world.stop_broker(swapped);
     world.run_for_ms(500)?;
     world.expect(
-        replica(world).is_some_and(|it| !it.initialized),
+        replica(world).is_some_and(|replica| !replica.initialized),
         "the first log is not in the metadata",
     )?;
     world.unmount(swapped);
@@ -355,9 +355,9 @@ fn disk_swap_before_initialization(world: &mut World, _: u64) -> CheckResult {
     world.restart_broker(swapped);
     world.publish_batches(3)?;
     world.run_until("the second log is in the metadata", |world| {
-        replica(world).is_some_and(|it| it.initialized)
+        replica(world).is_some_and(|replica| replica.initialized)
     })?;
-    let log_id = replica(world).map(|it| it.log_id);
+    let log_id = replica(world).map(|replica| replica.log_id);
     // Without appends, only the creator in the metadata reveals the swap.
     world
         .network
@@ -365,6 +365,6 @@ fn disk_swap_before_initialization(world: &mut World, _: u64) -> CheckResult {
     world.power_off(swapped);
     world.mount(swapped);
     world.run_until("the first log is marked lost", |world| {
-        replica(world).is_some_and(|it| it.marked_lost || Some(it.log_id) != log_id)
+        replica(world).is_some_and(|replica| replica.marked_lost || Some(replica.log_id) != log_id)
     })
 }

@@ -1,6 +1,6 @@
 //! Scenarios for rules in `docs/replication.md` that matter only after a specific sequence of rare
 //! events, which random runs miss. Each passes normally and fails when its rule is disabled
-//! ([`corelog_engine::partition::protocol::mutations`]).
+//! ([`corelog_engine::mutations`]).
 
 use corelog_engine::ids::BrokerId;
 use corelog_engine::log::LogPhase;

@@ -319,9 +319,10 @@ fn disk_wiped_during_election(world: &mut World, variant: u64) -> CheckResult {
         "the partition tolerates the loss of one replica",
     )?;
     world.power_off(lost);
-    match unmounts {
-        true => world.unmount(lost),
-        false => world.wipe_disks(lost),
+    if unmounts {
+        world.unmount(lost)
+    } else {
+        world.wipe_disks(lost)
     }
     world.publish_batches(2)?;
     if unmounts {
@@ -345,9 +346,10 @@ fn zone_loss_during_replica_move(world: &mut World, variant: u64) -> CheckResult
     let partition = world.first_partition();
     let (step, failure_case) = (variant / 3 * 4, variant % 3);
     let has_replica = |id| world.consensus.image.replica(partition, id).is_some();
-    let (from, to) = match has_replica(BrokerId(3)) {
-        true => (BrokerId(3), BrokerId(4)),
-        false => (BrokerId(4), BrokerId(3)),
+    let (from, to) = if has_replica(BrokerId(3)) {
+        (BrokerId(3), BrokerId(4))
+    } else {
+        (BrokerId(4), BrokerId(3))
     };
     world.move_controller(BrokerId(2))?;
     world.submit_command(AdminCommand::MoveReplica {
@@ -431,7 +433,8 @@ pub(super) fn small_retention() -> Plan {
 fn set_one_week_retention(world: &mut World) {
     let partition = world.first_partition();
     let topic = world.consensus.image.topic(partition.topic);
-    if let Some((expected, mut settings)) = topic.map(|it| (it.tag(), it.settings.clone())) {
+    if let Some((expected, mut settings)) = topic.map(|topic| (topic.tag(), topic.settings.clone()))
+    {
         settings.retention_bytes = None;
         settings.retention_ms = Some(7 * 24 * 3_600_000);
         world.commit(MetadataRecord::TopicChanged {

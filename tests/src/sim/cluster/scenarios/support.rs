@@ -104,7 +104,7 @@ fn interrupted_deletion_completes(world: &mut World, variant: u64) -> CheckResul
         world
             .brokers
             .iter()
-            .all(|it| !it.running_cores().is_empty())
+            .all(|broker| !broker.running_cores().is_empty())
     })
 }
 

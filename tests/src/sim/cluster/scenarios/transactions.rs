@@ -3,9 +3,9 @@
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId};
-use corelog_engine::metadata::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use corelog_engine::metadata::{Durability, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use corelog_engine::partition::protocol::PeerBody;
-use corelog_engine::request::{Durability, Request, Response};
+use corelog_engine::request::{Request, Response};
 
 use super::Scenario;
 use super::script::is_append;
@@ -135,7 +135,7 @@ fn coordinator(world: &World) -> PartitionId {
 
 fn is_append_to(partition: PartitionId, envelope: &Envelope) -> bool {
     is_append(envelope)
-        && matches!(&envelope.payload, Payload::Peer(_, it) if it.partition == partition)
+        && matches!(&envelope.payload, Payload::Peer(_, message) if message.partition == partition)
 }
 
 fn is_marker_to(partition: PartitionId, envelope: &Envelope) -> bool {
@@ -145,7 +145,7 @@ fn is_marker_to(partition: PartitionId, envelope: &Envelope) -> bool {
 /// The leader of a partition, and the two other brokers.
 fn roles(world: &World, partition: PartitionId) -> [BrokerId; 3] {
     let metadata = world.consensus.image.partition(partition);
-    let leader = metadata.map_or(BrokerId(1), |it| it.leader);
+    let leader = metadata.map_or(BrokerId(1), |metadata| metadata.leader);
     let follower = world.third_broker(leader, leader);
     [leader, follower, world.third_broker(leader, follower)]
 }
@@ -165,8 +165,9 @@ fn coordinator_fails_before_decision(world: &mut World, _: u64) -> CheckResult {
     let [leader, ..] = roles(world, log);
     world.await_commit_request()?;
     world.suspend_producers();
-    world.network.hold(move |it| {
-        it.from == leader && (is_append_to(log, it) || is_marker_to(partition, it))
+    world.network.hold(move |envelope| {
+        envelope.from == leader
+            && (is_append_to(log, envelope) || is_marker_to(partition, envelope))
     });
     world.run_for_ms(200)?;
     world.stop_broker(leader);
@@ -180,9 +181,13 @@ fn marker_truncated(world: &mut World, _: u64) -> CheckResult {
     let [leader, follower, _] = roles(world, partition);
     world.move_controller(follower)?;
     world.await_commit_request()?;
-    world.network.hold(move |it| is_append_to(partition, it));
+    world
+        .network
+        .hold(move |envelope| is_append_to(partition, envelope));
     world.run_for_ms(200)?;
-    world.network.hold(move |it| is_marker_to(partition, it));
+    world
+        .network
+        .hold(move |envelope| is_marker_to(partition, envelope));
     world.isolate(leader);
     world.run_for_ms(2_500)?;
     world.reconnect(leader);
@@ -196,16 +201,16 @@ fn crash_during_swap(world: &mut World, variant: u64) -> CheckResult {
             .files(partition)
             .into_iter()
             .flatten();
-        files.map(|it| *it.0).collect()
+        files.map(|file| *file.0).collect()
     };
-    world.run_until("a segment is rewritten", |it| {
-        file_names(it)
+    world.run_until("a segment is rewritten", |world| {
+        file_names(world)
             .iter()
-            .any(|it| matches!(it, LogFile::StagedSegment(_)))
+            .any(|file| matches!(file, LogFile::StagedSegment(_)))
     })?;
     for _ in 0..variant {
         let before = file_names(world);
-        world.run_until("the files change", |it| file_names(it) != before)?;
+        world.run_until("the files change", |world| file_names(world) != before)?;
     }
     world.power_off(id);
     Ok(())
@@ -221,8 +226,8 @@ fn deposed_coordinator(world: &mut World, _: u64) -> CheckResult {
     world.run_for_ms(2_000)?;
     world.isolate(leader);
     world.submit_command(AdminCommand::MoveLeader { partition, to })?;
-    world.run_until("another broker coordinates", |it| {
-        roles(it, partition)[0] != leader
+    world.run_until("another broker coordinates", |world| {
+        roles(world, partition)[0] != leader
     })?;
     world.restart_producers();
     world.run_for_ms(3_000)
@@ -248,11 +253,11 @@ fn repair_from_uncompacted_replica(world: &mut World, _: u64) -> CheckResult {
     });
     world.run_until("the leader has compacted", |world| {
         let replica = world.broker(leader).replica(partition);
-        replica.is_some_and(|it| it.1.log().durable_clean_offset() > Offset(30))
+        replica.is_some_and(|replica| replica.1.log().durable_clean_offset() > Offset(30))
     })?;
     world.run_until("the first segment is corrupt", |world| {
-        world.corrupt_replica(leader, partition, |it| {
-            *it == LogFile::Segment(Offset::ZERO)
+        world.corrupt_replica(leader, partition, |file| {
+            *file == LogFile::Segment(Offset::ZERO)
         })
     })?;
     if let Some(route) = world.route(partition) {

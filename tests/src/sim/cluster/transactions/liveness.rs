@@ -44,10 +44,14 @@ impl World {
         for (id, partition) in self.running_replicas() {
             self.check_stored_records(id, partition)?;
         }
-        let mut committed = self.transactions.all.iter().filter(|it| it.is_committed());
+        let mut committed = self
+            .transactions
+            .all
+            .iter()
+            .filter(|transaction| transaction.is_committed());
         committed.try_for_each(|transaction| {
             let mut batches = transaction.batches.iter();
-            let is_stored = batches.all(|it| self.ledger.sent(*it).offset.is_some());
+            let is_stored = batches.all(|batch| self.ledger.sent(*batch).offset.is_some());
             ensure(is_stored, DURABILITY, || format!("{transaction:?}"))
         })
     }
@@ -60,7 +64,10 @@ impl World {
             let has_committed = instance.committed_us > self.transactions.liveness_us;
             let is_finished = (has_committed || !instance.is_running())
                 && instance.is_idle()
-                && self.requests.values().all(|it| it.client != index);
+                && self
+                    .requests
+                    .values()
+                    .all(|request| request.client != index);
             ensure(is_finished, INVARIANT_LIVENESS, || {
                 format!("{instance:?} does not commit; {}", self.describe_state())
             })?;
@@ -75,18 +82,23 @@ impl World {
             let replicas = image
                 .partition(partition)
                 .into_iter()
-                .flat_map(|it| &it.replicas);
-            let replicas = replicas.filter(|it| !it.marked_lost && self.broker(it.broker).is_up());
-            replicas.map(move |it| (it.broker, partition))
+                .flat_map(|partition| &partition.replicas);
+            let replicas = replicas
+                .filter(|replica| !replica.marked_lost && self.broker(replica.broker).is_up());
+            replicas.map(move |replica| (replica.broker, partition))
         });
         all.collect()
     }
 
     fn check_decided(&self, id: BrokerId, partition: PartitionId) -> CheckResult {
-        let offsets = self.broker(id).replica(partition).map(|it| it.1.describe());
+        let offsets = self
+            .broker(id)
+            .replica(partition)
+            .map(|replica| replica.1.describe());
         let committed = self.invariants.committed_end(partition);
-        let is_stable = offsets.is_some_and(|it| {
-            it.stable_end() == it.log_end_offset && it.log_end_offset.get() >= committed
+        let is_stable = offsets.is_some_and(|offsets| {
+            offsets.stable_end() == offsets.log_end_offset
+                && offsets.log_end_offset.get() >= committed
         });
         ensure(is_stable, COMPLETION, || {
             format!(
@@ -99,7 +111,7 @@ impl World {
     /// Checks that all replicas compact the records that exist now, and still recognize retries after a restart.
     pub(in crate::sim::cluster) fn drain_compaction(&mut self) -> CheckResult {
         let mut partitions = self.user_partitions();
-        partitions.retain(|it| self.ledger.is_compacted(*it));
+        partitions.retain(|partition| self.ledger.is_compacted(*partition));
         if partitions.is_empty() {
             return Ok(());
         }
@@ -150,7 +162,7 @@ impl World {
         }
         partitions
             .into_iter()
-            .try_for_each(|it| self.retry_last_batches(it))
+            .try_for_each(|partition| self.retry_last_batches(partition))
     }
 
     /// Resends the last batch of each idempotent producer. The ledger checks the acknowledged offset.
@@ -158,19 +170,21 @@ impl World {
         let history = self
             .ledger
             .history(partition)
-            .filter(|it| !it.has_retention);
+            .filter(|history| !history.has_retention);
         let stored = history
             .into_iter()
-            .flat_map(|it| it.by_offset.values().copied());
-        let stored = stored.filter(|it| !self.transactions.by_batch.contains_key(it));
-        let last =
-            stored.filter_map(|it| Some((self.ledger.sent(it).batch.producer_sequence?.id, it)));
+            .flat_map(|history| history.by_offset.values().copied());
+        let stored = stored.filter(|batch| !self.transactions.by_batch.contains_key(batch));
+        let last = stored
+            .filter_map(|index| Some((self.ledger.sent(index).batch.producer_sequence?.id, index)));
         for batch in last.collect::<BTreeMap<_, _>>().into_values() {
             let since_us = self.now_us;
             loop {
                 if let Some(route) = self.route(partition) {
                     let id = self.publish(SCENARIO_CLIENT, partition, route, &[batch]);
-                    self.eventually("a request completes", |it| !it.requests.contains_key(&id))?;
+                    self.eventually("a request completes", |world| {
+                        !world.requests.contains_key(&id)
+                    })?;
                     match self.clients.outcomes.remove(&id) {
                         Some(Outcome::Completed(Ok(Response::Published(_)))) => break,
                         Some(Outcome::Completed(Err(error))) => {

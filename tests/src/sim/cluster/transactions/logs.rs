@@ -6,8 +6,9 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, ProducerId};
 use corelog_engine::log::LogPhase;
+use corelog_engine::metadata::Isolation;
 use corelog_engine::request::Fetched;
-use corelog_engine::transaction::{Isolation, Outcome};
+use corelog_engine::transaction::Outcome;
 
 use super::{
     ATOMICITY, COMMITTED_READS, COMPACTION_PROGRESS, DELETED_KEYS, DURABILITY, Evidence, FENCING,
@@ -76,18 +77,18 @@ pub(in crate::sim::cluster) fn is_compacted_copy(
     copy: &StoredBatch,
     originals: &[&StoredBatch],
 ) -> bool {
-    let end = originals.iter().try_fold(copy.base, |next, it| {
-        (it.base == next && it.epoch == copy.epoch).then_some(it.end)
+    let end = originals.iter().try_fold(copy.base, |next, original| {
+        (original.base == next && original.epoch == copy.epoch).then_some(original.end)
     });
     let Some((header, records)) = decode(copy).filter(|_| end == Some(copy.end)) else {
         return false;
     };
-    let identity = |it: &BatchHeader| {
-        let is_control = it.attributes.is_control();
+    let identity = |header: &BatchHeader| {
+        let is_control = header.attributes.is_control();
         (
-            it.producer_id,
-            it.producer_epoch,
-            it.base_sequence,
+            header.producer_id,
+            header.producer_epoch,
+            header.base_sequence,
             is_control,
         )
     };
@@ -96,7 +97,7 @@ pub(in crate::sim::cluster) fn is_compacted_copy(
         [original] => decode(original).is_some_and(|(original, all)| {
             identity(&header) == identity(&original)
                 && records.is_sorted_by(|a, b| a.offset < b.offset)
-                && records.iter().all(|it| all.contains(it))
+                && records.iter().all(|record| all.contains(record))
         }),
         _ => false,
     }
@@ -115,8 +116,8 @@ impl Log {
 
     /// The first record of an open transaction at or after `from`.
     pub fn first_undecided(&self, from: u64) -> Option<u64> {
-        let offsets = self.open.values().flat_map(|it| &it.1);
-        offsets.copied().filter(|it| *it >= from).min()
+        let offsets = self.open.values().flat_map(|transaction| &transaction.1);
+        offsets.copied().filter(|offset| *offset >= from).min()
     }
 
     fn is_latest(&self, record: &Record) -> bool {
@@ -131,8 +132,15 @@ impl Log {
         trace: &mut Trace,
         context: impl Fn() -> String,
     ) -> CheckResult {
-        for (record, state) in self.records.range(batch.base..batch.end).map(|it| it.1) {
-            if kept.iter().any(|it| it.offset == record.offset) {
+        for (record, state) in self
+            .records
+            .range(batch.base..batch.end)
+            .map(|entry| entry.1)
+        {
+            if kept
+                .iter()
+                .any(|candidate| candidate.offset == record.offset)
+            {
                 continue;
             }
             let situation = match state {
@@ -173,8 +181,14 @@ impl World {
             (counters.compaction.failures, "failed compaction"),
         ];
         let replicas = broker.running_cores()[core].state.replicas();
-        let replicas = replicas.filter(|it| !self.ledger.is_internal(it.partition()));
-        let replicas = replicas.map(|it| (it.partition(), it.log().phase(), it.describe()));
+        let replicas = replicas.filter(|replica| !self.ledger.is_internal(replica.partition()));
+        let replicas = replicas.map(|replica| {
+            (
+                replica.partition(),
+                replica.log().phase(),
+                replica.describe(),
+            )
+        });
         let replicas: Vec<_> = replicas.collect();
         for (count, situation) in situations {
             self.trace.cover_if(count > 0, situation);
@@ -189,9 +203,10 @@ impl World {
             let (end, stable) = (offsets.high_watermark.get(), offsets.stable_end().get());
             log.replicas.insert(id, (incarnation, end, stable));
             // A restarted, reopened or replaced log has a lower high watermark.
-            let previous = previous.filter(|it| it.0 == incarnation && it.1 <= end);
+            let previous =
+                previous.filter(|previous| previous.0 == incarnation && previous.1 <= end);
             ensure(
-                previous.is_none_or(|it| it.2 <= stable),
+                previous.is_none_or(|previous| previous.2 <= stable),
                 STABLE_OFFSET,
                 || format!("{partition} on broker {id}: {offsets:?} after {previous:?}"),
             )?;
@@ -211,16 +226,19 @@ impl World {
         loop {
             let log = self.transactions.logs.entry(partition).or_default();
             let batch = self.invariants.batch_at(partition, log.end);
-            let Some((batch, (header, records))) = batch.and_then(|it| Some((it, decode(it)?)))
+            let Some((batch, (header, records))) =
+                batch.and_then(|batch| Some((batch, decode(batch)?)))
             else {
                 return Ok(());
             };
             let (base, producer) = (batch.base, header.producer_id);
             log.end = batch.end;
-            let is_commit = records.first().is_some_and(|it| it.key.ends_with(&[0, 1]));
+            let is_commit = records
+                .first()
+                .is_some_and(|record| record.key.ends_with(&[0, 1]));
             let all = records
                 .into_iter()
-                .map(|it| (it.offset, (it, State::Undecided)));
+                .map(|record| (record.offset, (record, State::Undecided)));
             log.records.extend(all);
             let context = || format!("{partition} at {base}: {header:?}");
             if header.attributes.is_control() {
@@ -229,22 +247,25 @@ impl World {
                     self.trace.cover("marker without records");
                     continue;
                 };
-                let (state, outcome) = match is_commit {
-                    true => (State::Visible, Outcome::Commit),
-                    false => (State::Aborted(base), Outcome::Abort),
+                let (state, outcome) = if is_commit {
+                    (State::Visible, Outcome::Commit)
+                } else {
+                    (State::Aborted(base), Outcome::Abort)
                 };
-                offsets.into_iter().for_each(|it| log.set_state(it, state));
+                offsets
+                    .into_iter()
+                    .for_each(|offset| log.set_state(offset, state));
                 let evidence = Evidence::Marker(partition, base);
                 self.transactions.observe(index, outcome, evidence)?;
                 self.reach_on(partition, Feature::Transactions);
                 continue;
             }
             let history = self.ledger.history(partition);
-            let sent = history.and_then(|it| it.by_offset.get(&base));
+            let sent = history.and_then(|history| history.by_offset.get(&base));
             let Some((sent, index)) =
-                sent.and_then(|it| self.transactions.by_batch.get_key_value(it))
+                sent.and_then(|batch| self.transactions.by_batch.get_key_value(batch))
             else {
-                (base..log.end).for_each(|it| log.set_state(it, State::Visible));
+                (base..log.end).for_each(|offset| log.set_state(offset, State::Visible));
                 continue;
             };
             ensure(self.transactions.permitted.contains(sent), FENCING, context)?;
@@ -264,10 +285,10 @@ impl World {
         stable: u64,
     ) -> CheckResult {
         let log = self.transactions.logs.get(&partition);
-        let undecided = log.filter(|it| it.end >= self.invariants.committed_end(partition));
-        let undecided = undecided.and_then(|it| it.first_undecided(log_start));
+        let undecided = log.filter(|log| log.end >= self.invariants.committed_end(partition));
+        let undecided = undecided.and_then(|log| log.first_undecided(log_start));
         ensure(
-            undecided.is_none_or(|it| stable <= it),
+            undecided.is_none_or(|offset| stable <= offset),
             STABLE_PREFIX,
             || format!("{partition} is stable up to {stable}, and undecided at {undecided:?}"),
         )
@@ -295,11 +316,11 @@ impl World {
             .consensus
             .image
             .partition(partition)
-            .map(|it| it.leader);
+            .map(|partition| partition.leader);
         let remote = self
             .broker(broker)
             .replica(partition)
-            .and_then(|it| it.1.describe().remote);
+            .and_then(|replica| replica.1.describe().remote);
         let mut visibility = fetched.visibility();
         for batch in fetched
             .batches
@@ -317,7 +338,9 @@ impl World {
             };
             log.check_removals(&batch, &records, &mut self.trace, context)?;
             let is_visible = visibility.is_visible(&header, &batch.bytes);
-            let first = records.first().and_then(|it| log.records.get(&it.offset));
+            let first = records
+                .first()
+                .and_then(|record| log.records.get(&record.offset));
             let Some((_, state)) = first.filter(|_| isolation == Isolation::ReadCommitted) else {
                 continue;
             };
@@ -330,7 +353,7 @@ impl World {
                 self.trace.cover("hidden aborted batch");
                 self.trace
                     .cover_if(leader != Some(broker), "hidden aborted batch on a follower");
-                let is_remote = remote.is_some_and(|it| batch.base < it.local_start.get());
+                let is_remote = remote.is_some_and(|remote| batch.base < remote.local_start.get());
                 self.trace
                     .cover_if(is_remote, "hidden aborted batch in the remote tier");
             }
@@ -345,19 +368,23 @@ impl World {
         partition: PartitionId,
     ) -> Vec<(StoredBatch, BatchHeader, Vec<Record>)> {
         let log = self.transactions.logs.get(&partition);
-        let is_complete = log.is_some_and(|it| it.end >= self.invariants.committed_end(partition));
+        let is_complete =
+            log.is_some_and(|log| log.end >= self.invariants.committed_end(partition));
         let found = self.broker(id).replica(partition);
-        let found = found.filter(|it| is_complete && it.1.log().phase() == LogPhase::Ready);
+        let found =
+            found.filter(|replica| is_complete && replica.1.log().phase() == LogPhase::Ready);
         let Some((_, replica, disk)) = found else {
             return Vec::new();
         };
         let (start, end) = (replica.log().start(), replica.high_watermark());
         let end = end.min(replica.log().durable_end()).get();
         let batches = log_inspection::compacted_on_disk(replica, disk, start.get()).into_iter();
-        let batches = batches.take_while(|it| it.end <= end).map_while(|batch| {
-            let (header, records) = decode(&batch)?;
-            Some((batch, header, records))
-        });
+        let batches = batches
+            .take_while(|batch| batch.end <= end)
+            .map_while(|batch| {
+                let (header, records) = decode(&batch)?;
+                Some((batch, header, records))
+            });
         batches.collect()
     }
 
@@ -417,7 +444,7 @@ impl World {
         else {
             return Ok(());
         };
-        let end = batches.last().map_or(0, |it| it.0.end);
+        let end = batches.last().map_or(0, |batch| batch.0.end);
         let mut latest = BTreeMap::new();
         for (batch, header, records) in &batches {
             let context = || format!("batch {} of {partition} on broker {id}", batch.base);
@@ -428,7 +455,7 @@ impl World {
             // DeleteRecords can leave deleted records at the start of the first batch.
             let start = replica.log().start().get();
             for record in records.iter().filter(|record| record.offset >= start) {
-                match log.records.get(&record.offset).map(|it| it.1) {
+                match log.records.get(&record.offset).map(|entry| entry.1) {
                     Some(State::Visible) => {
                         ensure(!is_hidden, DURABILITY, context)?;
                         latest.insert(&record.key, record);
@@ -462,7 +489,7 @@ impl World {
         let start = replica.map_or(0, |(_, replica, _)| replica.log().start().get());
         let mut records = batches
             .iter()
-            .flat_map(|it| &it.2)
+            .flat_map(|batch| &batch.2)
             .filter(|record| (start..end).contains(&record.offset));
         let obsolete = records.find(|record| match log.records.get(&record.offset) {
             Some((_, State::Visible)) if log.latest[&record.key] < end => {
@@ -471,7 +498,8 @@ impl World {
             other => matches!(other, Some((_, State::Aborted(_)))),
         });
         ensure(obsolete.is_none(), COMPACTION_PROGRESS, || {
-            let record = obsolete.map(|it| (it.offset, &it.key, it.value.is_some()));
+            let record =
+                obsolete.map(|record| (record.offset, &record.key, record.value.is_some()));
             let state = self.describe_state();
             format!("{partition} on broker {id} has (offset, key, has value) {record:?}; {state}")
         })

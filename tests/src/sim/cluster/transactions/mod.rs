@@ -112,8 +112,8 @@ pub(super) struct Transactions {
 impl Transactions {
     /// Whether a coordinator has issued a newer epoch.
     fn is_fenced(&self, producer: Producer) -> bool {
-        let mut later = self.issued.range(producer..).map(|it| it.0);
-        later.any(|it| it.id == producer.id && it.epoch > producer.epoch)
+        let mut later = self.issued.range(producer..).map(|entry| entry.0);
+        later.any(|issued| issued.id == producer.id && issued.epoch > producer.epoch)
     }
 
     /// The transaction that a publish of this batch names.
@@ -154,7 +154,9 @@ impl Transactions {
     /// The offset of the id's latest transaction that is known to have committed one, or zero.
     fn committed_offset(&self, id: usize) -> u64 {
         let mut all = self.all.iter();
-        let latest = all.rposition(|it| it.id == id && it.has_offsets && it.is_committed());
+        let latest = all.rposition(|transaction| {
+            transaction.id == id && transaction.has_offsets && transaction.is_committed()
+        });
         latest.map_or(0, |index| index as u64 + 1)
     }
 }
@@ -383,8 +385,9 @@ impl World {
                 if let Some(index) = (offset as usize).checked_sub(1) {
                     self.trace.cover("committed offset");
                     let transaction = transactions.all.get(index);
-                    let is_requested =
-                        transaction.is_some_and(|it| it.id == request.id && it.offset_requests > 0);
+                    let is_requested = transaction.is_some_and(|transaction| {
+                        transaction.id == request.id && transaction.offset_requests > 0
+                    });
                     ensure(is_requested, FENCING, details)?;
                     transactions.observe(index, Outcome::Commit, Evidence::Offset)?;
                 }

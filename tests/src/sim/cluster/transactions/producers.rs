@@ -89,7 +89,9 @@ impl Instance {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.process.as_ref().is_none_or(|it| it.steps.is_empty())
+        self.process
+            .as_ref()
+            .is_none_or(|process| process.steps.is_empty())
     }
 }
 
@@ -179,7 +181,9 @@ impl World {
 
     fn running_instances(&self) -> Vec<usize> {
         let all = self.clients.all.iter().enumerate();
-        let running = all.filter(|(_, it)| matches!(it, Client::Instance(it) if it.is_running()));
+        let running = all.filter(
+            |(_, client)| matches!(client, Client::Instance(client) if client.is_running()),
+        );
         running.map(|(client, _)| client).collect()
     }
 
@@ -201,7 +205,7 @@ impl World {
     pub(in crate::sim::cluster) fn await_commit_request(&mut self) -> CheckResult {
         self.run_until("a producer commits", |world| {
             let mut purposes = world.requests.values().filter_map(PendingRequest::purpose);
-            purposes.any(|it| matches!(it, Purpose::End(.., Outcome::Commit)))
+            purposes.any(|purpose| matches!(purpose, Purpose::End(.., Outcome::Commit)))
         })
     }
 
@@ -209,7 +213,7 @@ impl World {
     pub(in crate::sim::cluster) fn run_instance(&mut self, client: usize) -> CheckResult {
         let now_us = self.now_us;
         let process = self.instance(client).process.as_ref();
-        if process.is_none_or(|it| now_us < it.sleeps_until_us) {
+        if process.is_none_or(|process| now_us < process.sleeps_until_us) {
             return Ok(());
         }
         if !self.in_liveness_phase
@@ -240,7 +244,9 @@ impl World {
     }
 
     fn requests_of(&self, client: usize) -> impl Iterator<Item = &PendingRequest> {
-        self.requests.values().filter(move |it| it.client == client)
+        self.requests
+            .values()
+            .filter(move |request| request.client == client)
     }
 
     /// Plans the next transaction, or the new epoch that it needs.
@@ -303,9 +309,10 @@ impl World {
         }
         let aborts =
             !self.in_liveness_phase && self.rng.one_in(self.plan.transactions.abort_one_in);
-        operations.push(Operation::End(match aborts {
-            true => Outcome::Abort,
-            false => Outcome::Commit,
+        operations.push(Operation::End(if aborts {
+            Outcome::Abort
+        } else {
+            Outcome::Commit
         }));
         self.transactions.all.push(Transaction {
             id,
@@ -341,10 +348,10 @@ impl World {
             Client::Member(member) if member.group == group => Some(member),
             _ => None,
         });
-        let fences: Vec<&MemberFence> = members.flat_map(|it| it.fences()).collect();
+        let fences: Vec<&MemberFence> = members.flat_map(|member| member.fences()).collect();
         let index = self.rng.below(fences.len() as u64) as usize;
         let fence = fences.get(index).filter(|_| !self.in_liveness_phase);
-        fence.map(|it| (*it).clone())
+        fence.map(|fence| (*fence).clone())
     }
 
     /// Sends the first step, and the writes that may be in flight with it.
@@ -430,7 +437,7 @@ impl World {
             transaction: index,
             ..
         } = *self.running(client);
-        let is_fenced = identity.is_some_and(|it| self.transactions.is_fenced(it));
+        let is_fenced = identity.is_some_and(|producer| self.transactions.is_fenced(producer));
         let count = u32::from(!is_fenced);
         let (request, purpose) = match operation {
             Operation::Init => {
@@ -463,7 +470,7 @@ impl World {
             }
             Operation::Offsets(fence) => {
                 self.transactions.all[index].offset_requests += count;
-                let generation = fence.as_ref().map(|it| it.generation.0);
+                let generation = fence.as_ref().map(|fence| fence.generation.0);
                 let request = self.to_group(id, self.offset_commit(index, fence.clone()));
                 (request, Purpose::Offsets(index, generation))
             }
@@ -473,7 +480,7 @@ impl World {
                 }
                 let is_adding = self
                     .requests_of(client)
-                    .any(|it| it.purpose() == Some(Purpose::Add));
+                    .any(|request| request.purpose() == Some(Purpose::Add));
                 self.running(client).needs_new_epoch |= is_adding;
                 let purpose = Purpose::End(number, index, *outcome);
                 (self.end_request(index, *outcome), purpose)
@@ -484,7 +491,7 @@ impl World {
             purpose,
             is_fenced,
         };
-        Ok(request.and_then(|it| self.send_transaction_request(client, it, expected)))
+        Ok(request.and_then(|request| self.send_transaction_request(client, request, expected)))
     }
 
     fn offset_commit(&self, index: usize, fence: Option<MemberFence>) -> GroupAction {
@@ -515,10 +522,10 @@ impl World {
     ) -> CheckResult {
         let (client, now_us) = (pending.client, self.now_us);
         let instance = self.instance(client);
-        let mut steps = instance.process.iter().flat_map(|it| &it.steps);
+        let mut steps = instance.process.iter().flat_map(|process| &process.steps);
         let (id, index) = (
             instance.id,
-            steps.position(|it| it.in_flight == Some(request)),
+            steps.position(|step| step.in_flight == Some(request)),
         );
         let result = match outcome {
             requests::Outcome::Completed(result) => result,
@@ -535,7 +542,7 @@ impl World {
             return self.on_step_failed(request, pending, index, rejection);
         }
         let process = self.running(client);
-        let operation = process.steps.remove(index).map(|it| it.operation);
+        let operation = process.steps.remove(index).map(|step| step.operation);
         if let Ok(Response::Transaction(TransactionResponse::Producer(producer))) = result
             && process.identity.replace(producer) != Some(producer)
         {
@@ -550,9 +557,10 @@ impl World {
             _ => {}
         }
         // The remaining steps wait for the next action at times, so that faults can precede them.
-        match self.rng.one_in(3) || now_us < self.running(client).sleeps_until_us {
-            true => Ok(()),
-            false => self.send_steps(client),
+        if self.rng.one_in(3) || now_us < self.running(client).sleeps_until_us {
+            Ok(())
+        } else {
+            self.send_steps(client)
         }
     }
 
@@ -587,7 +595,7 @@ impl World {
     ) -> CheckResult {
         let client = pending.client;
         let identity = self.running(client).identity;
-        let is_fenced = identity.is_some_and(|it| self.transactions.is_fenced(it));
+        let is_fenced = identity.is_some_and(|producer| self.transactions.is_fenced(producer));
         let is_stubborn = is_fenced && !self.in_liveness_phase && !self.rng.one_in(4);
         let aborts = self.rng.one_in(2);
         let process = self.running(client);
@@ -645,19 +653,24 @@ impl World {
             transaction,
             ..
         } = *self.running(client);
-        let mut pending = self.requests.iter().filter(|it| *it.0 != failed);
-        let is_initializing = pending.any(|(_, it)| {
-            matches!(&it.kind, RequestKind::Transaction(request)
+        let mut pending = self.requests.iter().filter(|request| *request.0 != failed);
+        let is_initializing = pending.any(|(_, other)| {
+            matches!(&other.kind, RequestKind::Transaction(request)
                 if request.id == id && matches!(request.purpose, Purpose::Init(_)))
         });
         // The margin covers clock drift.
         let timeout_us = u64::from(self.plan.transactions.timeout_ms) * 700;
         let transaction = self.transactions.all.get(transaction);
-        let is_overdue = transaction.is_some_and(|it| self.now_us > it.started_us + timeout_us);
-        let faults = self.plan.event_faults.iter().map(|it| &it.0);
+        let is_overdue = transaction
+            .is_some_and(|transaction| self.now_us > transaction.started_us + timeout_us);
+        let faults = self
+            .plan
+            .event_faults
+            .iter()
+            .map(|event_fault| &event_fault.0);
         let has_clock_steps = faults
             .chain(&self.plan.faults)
-            .any(|it| *it == Fault::ClockStep);
+            .any(|fault| *fault == Fault::ClockStep);
         let is_contested = is_initializing || self.transactions.contested_us[id] >= initialized_us;
         is_contested || is_overdue || has_clock_steps
     }

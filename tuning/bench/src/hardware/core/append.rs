@@ -1,13 +1,13 @@
 //! Measures the CPU cost of appends, using only the engine's log and the broker's disk code.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
-use corelog_engine::disk::{DiskRequest, OperationId};
-use corelog_engine::effect::{Effect, Effects};
+use corelog_engine::disk::DiskRequest;
 use corelog_engine::ids::{LeaderEpoch, LogId, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::log::{DiskQueue, Log, LogError, LogProgress, LogSettings, OperationIds};
+use corelog_engine::log::{
+    DiskQueue, IssuedRequest, Log, LogError, LogProgress, LogSettings, RequestList,
+};
 use corelog_runtime::clock;
 use corelog_shard::disk::Disk;
 use corelog_tuning::core_cost::CpuUsage;
@@ -48,7 +48,7 @@ pub(super) async fn append(sample: &Sample, directory: &Path) -> io::Result<CpuU
         }
         let started_ns = clock::process_cpu_ns();
         for batches in verified {
-            log.call(|log, queue| log.append(batches, EPOCH, clock::now(), queue));
+            log.call(|log, queue| log.append(batches.into_buffer(), EPOCH, clock::now(), queue));
         }
         log.flush().await?;
         cost.cpu_ns += clock::process_cpu_ns() - started_ns;
@@ -64,25 +64,18 @@ pub(super) async fn append(sample: &Sample, directory: &Path) -> io::Result<CpuU
 struct LogOnDisk {
     log: Log,
     disk: Disk,
-    operations: OperationIds,
-    pending: VecDeque<(OperationId, DiskRequest)>,
+    queue: RequestList,
 }
 
 impl LogOnDisk {
     async fn open(directory: &Path) -> io::Result<Self> {
-        let mut operations = OperationIds::new();
-        let mut effects = Effects::new();
-        let mut queue = DiskQueue {
-            operations: &mut operations,
-            effects: &mut effects,
-        };
+        let mut queue = RequestList::default();
         let settings = LogSettings::default();
         let log = Log::open(PARTITION, LogId([1; 16]), false, settings, &mut queue);
         let mut log = Self {
             log,
             disk: Disk::new(directory, FILES_OPEN),
-            operations,
-            pending: requests(effects).collect(),
+            queue,
         };
         log.flush().await?;
         log.call(|log, queue| log.begin_epoch(EPOCH, queue));
@@ -91,23 +84,19 @@ impl LogOnDisk {
     }
 
     /// Calls the log and queues its disk requests.
-    fn call<T>(&mut self, call: impl FnOnce(&mut Log, &mut DiskQueue<'_>) -> T) -> T {
-        let mut effects = Effects::new();
-        let mut queue = DiskQueue {
-            operations: &mut self.operations,
-            effects: &mut effects,
-        };
-        let result = call(&mut self.log, &mut queue);
-        self.pending.extend(requests(effects));
-        result
+    fn call<T>(&mut self, call: impl FnOnce(&mut Log, &mut dyn DiskQueue) -> T) -> T {
+        call(&mut self.log, &mut self.queue)
     }
 
     /// Executes the log's disk requests until all appends are durable.
     async fn flush(&mut self) -> io::Result<()> {
         let mut progress = Vec::new();
-        while let Some((operation, request)) = self.pending.pop_front() {
+        while !self.queue.requests.is_empty() {
+            let IssuedRequest {
+                operation, request, ..
+            } = self.queue.requests.remove(0);
             let result = self.disk.perform(request).await;
-            self.operations.finish(operation);
+            self.queue.operations.finish(operation);
             self.call(|log, queue| {
                 let now = clock::now();
                 log.on_disk(operation, result, now, &mut |_, _| {}, queue, &mut progress);
@@ -120,15 +109,6 @@ impl LogOnDisk {
         }
         Ok(())
     }
-}
-
-fn requests(effects: Effects) -> impl Iterator<Item = (OperationId, DiskRequest)> {
-    effects.into_iter().filter_map(|effect| match effect {
-        Effect::Disk {
-            operation, request, ..
-        } => Some((operation, request)),
-        _ => None,
-    })
 }
 
 fn log_error(error: &LogError) -> io::Error {

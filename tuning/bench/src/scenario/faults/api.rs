@@ -95,9 +95,10 @@ impl Reply {
 
     /// The problem type, or an empty string.
     pub fn error_type(&self) -> &str {
-        match self.is_success() {
-            true => "",
-            false => text(&self.json["type"]),
+        if self.is_success() {
+            ""
+        } else {
+            text(&self.json["type"])
         }
     }
 
@@ -107,12 +108,13 @@ impl Reply {
 
     /// Fails unless the response is an error of this type.
     pub fn require_error(&self, error_type: &str) -> Result<(), Error> {
-        match self.error_type() == error_type {
-            true => Ok(()),
-            false => Err(Error::new(format!(
+        if self.error_type() == error_type {
+            Ok(())
+        } else {
+            Err(Error::new(format!(
                 "expected the error {error_type}, but got status {}: {:.300}",
                 self.status, self.body
-            ))),
+            )))
         }
     }
 }
@@ -222,7 +224,7 @@ impl Api {
         let mut anonymous = self.clone();
         anonymous.access.authorization = None;
         let path = url.find("/v1/").map_or(url, |start| &url[start..]);
-        let body = payload.map(|it| ("application/octet-stream", it.as_bytes().to_vec()));
+        let body = payload.map(|payload| ("application/octet-stream", payload.as_bytes().to_vec()));
         let method = if body.is_some() { "PUT" } else { "GET" };
         anonymous.send_bytes(method, path, body).await
     }

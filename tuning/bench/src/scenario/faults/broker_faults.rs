@@ -63,7 +63,7 @@ impl Round<'_> {
         let mut sums = Partitions::default();
         for partition in items(&reply.json["partition_states"]) {
             let mut replicas = items(&partition["replicas"]).iter();
-            let leader = replicas.find(|it| it["role"] == "leader")?;
+            let leader = replicas.find(|replica| replica["role"] == "leader")?;
             sums.leaders.push(number(&leader["broker"]) as u32);
             sums.epochs += partition["leader_epoch"].as_u64()?;
             sums.high_watermarks += partition["high_watermark"].as_u64()?;
@@ -85,7 +85,7 @@ impl Round<'_> {
 
     /// Waits until other brokers lead the partitions and acknowledge publishes.
     async fn wait_for_failover(&self) -> Result<String, Error> {
-        let has_moved = |it: &Partitions| !it.leaders.contains(&self.victim);
+        let has_moved = |partitions: &Partitions| !partitions.leaders.contains(&self.victim);
         let partitions = self.wait_for_partitions("new leaders", self.observer, has_moved);
         let (leaders, before) = (partitions.await?.leaders, self.acknowledged());
         self.wait_for_progress().await?;
@@ -103,9 +103,12 @@ impl Round<'_> {
         // On a slow machine, an election may have replaced the leader since the setup.
         Box::pin(self.wait_until_victim_leads()).await?;
         self.cluster.scrape(&BROKERS).await?;
-        let is_committed = |it: &Partitions| {
-            let is_leader = it.leaders.iter().all(|leader| *leader == self.victim);
-            is_leader && it.high_watermarks == it.end_offsets
+        let is_committed = |partitions: &Partitions| {
+            let is_leader = partitions
+                .leaders
+                .iter()
+                .all(|leader| *leader == self.victim);
+            is_leader && partitions.high_watermarks == partitions.end_offsets
         };
         let before = self.wait_for_partitions("an idle leader", self.victim, is_committed);
         let before = before.await?;
@@ -116,9 +119,12 @@ impl Round<'_> {
 
     /// Waits until the leader has appended records that it cannot commit. Returns their number.
     async fn wait_for_uncommitted(&self) -> Result<u64, Error> {
-        let is_ahead = |it: &Partitions| it.end_offsets > it.high_watermarks;
+        let is_ahead =
+            |partitions: &Partitions| partitions.end_offsets > partitions.high_watermarks;
         let state = self.wait_for_partitions("an uncommitted append", self.victim, is_ahead);
-        state.await.map(|it| it.end_offsets - it.high_watermarks)
+        state
+            .await
+            .map(|partitions| partitions.end_offsets - partitions.high_watermarks)
     }
 
     async fn crash(&self) -> Result<String, Error> {
@@ -186,7 +192,8 @@ impl Round<'_> {
         let before = self
             .hold_when_idle(Hold::ResponsesFrom(self.victim))
             .await?;
-        let has_advanced = |it: &Partitions| it.high_watermarks > before.high_watermarks;
+        let has_advanced =
+            |partitions: &Partitions| partitions.high_watermarks > before.high_watermarks;
         let state = self.wait_for_partitions("a commit", self.victim, has_advanced);
         let records = state.await?.high_watermarks - before.high_watermarks;
         let failover = self.crash_with_duplicates().await?;
@@ -229,7 +236,10 @@ impl Round<'_> {
             });
         resumed?;
         let topics = response?.responses;
-        let outcome = topics.iter().flat_map(|it| &it.partition_responses).next();
+        let outcome = topics
+            .iter()
+            .flat_map(|topic| &topic.partition_responses)
+            .next();
         let outcome = outcome.ok_or_else(|| Error::new("the Produce response has no partition"))?;
         let code = outcome.error_code;
         self.observations.borrow_mut().stale_requests += 1;
@@ -280,7 +290,7 @@ impl Round<'_> {
         let before = self.wait_for_partitions("leaders", self.observer, |_| true);
         let before = before.await?;
         self.move_leaders(victim).await?;
-        let has_changed = |it: &Partitions| it.epochs > before.epochs;
+        let has_changed = |partitions: &Partitions| partitions.epochs > before.epochs;
         let subject = "the full broker to lead";
         self.wait_for_partitions(subject, self.observer, has_changed)
             .await?;

@@ -117,7 +117,9 @@ impl Observations {
         let (log, group) = (self.log, self.group);
         let describe = |counts: &[(u64, &str)]| -> Vec<String> {
             let counts = counts.iter().filter(|(count, _)| *count > 0);
-            counts.map(|(count, it)| format!("{it}: {count}")).collect()
+            counts
+                .map(|(count, description)| format!("{description}: {count}"))
+                .collect()
         };
         let mut durable = describe(&[
             (log.unread + self.lost, "acknowledged records lost"),
@@ -144,11 +146,17 @@ impl Observations {
         if self.stale_requests == 0 {
             fenced.push("no stale commit was attempted".to_owned());
         }
-        let unattributed = self.attributions.iter().filter(|it| !it.holds());
-        let unattributed = unattributed.map(|it| {
-            let Attribution { event, seen, .. } = it;
-            match &it.metric {
-                Some(metric) => format!("{event}: {seen} seen, but {metric} has {}", it.counted),
+        let unattributed = self
+            .attributions
+            .iter()
+            .filter(|attribution| !attribution.holds());
+        let unattributed = unattributed.map(|attribution| {
+            let Attribution { event, seen, .. } = attribution;
+            match &attribution.metric {
+                Some(metric) => format!(
+                    "{event}: {seen} seen, but {metric} has {}",
+                    attribution.counted
+                ),
                 None => format!("{event}: {seen} seen, and no metric accounts for it"),
             }
         });
@@ -225,7 +233,8 @@ impl JobLedger {
     /// The jobs that the group may still deliver for the first time or without a result.
     pub fn pending(&self) -> u64 {
         let keys = self.keys.values();
-        keys.map(|it| it.published.saturating_sub(it.applied)).sum()
+        keys.map(|key| key.published.saturating_sub(key.applied))
+            .sum()
     }
 
     /// The jobs without a result.
@@ -295,31 +304,76 @@ mod tests {
         };
         change(&mut observations);
         let verdicts = observations.judge().into_iter();
-        let failed = verdicts.filter(|it| !it.violations.is_empty());
-        failed.map(|it| it.assertion).collect()
+        let failed = verdicts.filter(|verdict| !verdict.violations.is_empty());
+        failed.map(|verdict| verdict.assertion).collect()
     }
 
     #[test]
     fn each_assertion_can_fail() {
         assert!(failed(|_| {}).is_empty());
-        assert_eq!(failed(|it| it.acknowledged = 0), ["durable"]);
-        assert_eq!(failed(|it| it.log.unread = 1), ["durable"]);
-        assert_eq!(failed(|it| it.log.corrupt = 1), ["durable"]);
-        assert_eq!(failed(|it| it.lost = 1), ["durable"]);
-        assert_eq!(failed(|it| it.unmirrored = 1), ["durable"]);
-        assert_eq!(failed(|it| it.group.unread = 1), ["complete"]);
-        assert_eq!(failed(|it| it.skipped = 1), ["complete"]);
-        assert_eq!(failed(|it| it.log.out_of_order = 1), ["ordered"]);
-        assert_eq!(failed(|it| it.log.duplicates = 1), ["ordered"]);
-        assert_eq!(failed(|it| it.group.out_of_order = 1), ["ordered"]);
-        assert_eq!(failed(|it| it.overtaking = 1), ["ordered"]);
-        assert_eq!(failed(|it| it.stale_requests = 0), ["fenced"]);
-        assert_eq!(failed(|it| it.stale_accepted = 1), ["fenced"]);
-        assert_eq!(failed(|it| it.offsets_moved = 1), ["fenced"]);
-        assert_eq!(failed(|it| it.attributions[0].counted = 2), ["attributed"]);
-        assert_eq!(failed(|it| it.attributions[0].counted = 4), ["attributed"]);
         assert_eq!(
-            failed(|it| it.attributions[0].metric = None),
+            failed(|observations| observations.acknowledged = 0),
+            ["durable"]
+        );
+        assert_eq!(
+            failed(|observations| observations.log.unread = 1),
+            ["durable"]
+        );
+        assert_eq!(
+            failed(|observations| observations.log.corrupt = 1),
+            ["durable"]
+        );
+        assert_eq!(failed(|observations| observations.lost = 1), ["durable"]);
+        assert_eq!(
+            failed(|observations| observations.unmirrored = 1),
+            ["durable"]
+        );
+        assert_eq!(
+            failed(|observations| observations.group.unread = 1),
+            ["complete"]
+        );
+        assert_eq!(
+            failed(|observations| observations.skipped = 1),
+            ["complete"]
+        );
+        assert_eq!(
+            failed(|observations| observations.log.out_of_order = 1),
+            ["ordered"]
+        );
+        assert_eq!(
+            failed(|observations| observations.log.duplicates = 1),
+            ["ordered"]
+        );
+        assert_eq!(
+            failed(|observations| observations.group.out_of_order = 1),
+            ["ordered"]
+        );
+        assert_eq!(
+            failed(|observations| observations.overtaking = 1),
+            ["ordered"]
+        );
+        assert_eq!(
+            failed(|observations| observations.stale_requests = 0),
+            ["fenced"]
+        );
+        assert_eq!(
+            failed(|observations| observations.stale_accepted = 1),
+            ["fenced"]
+        );
+        assert_eq!(
+            failed(|observations| observations.offsets_moved = 1),
+            ["fenced"]
+        );
+        assert_eq!(
+            failed(|observations| observations.attributions[0].counted = 2),
+            ["attributed"]
+        );
+        assert_eq!(
+            failed(|observations| observations.attributions[0].counted = 4),
+            ["attributed"]
+        );
+        assert_eq!(
+            failed(|observations| observations.attributions[0].metric = None),
             ["attributed"]
         );
     }

@@ -32,7 +32,10 @@ type Positions = BTreeSet<(i32, i64)>;
 /// Consumes to the end of the topic, and adds the records to `positions`.
 async fn consume(consumer: &mut Consumer, positions: &mut Positions) -> Result<(), ClientError> {
     while let Some(batch) = consumer.next(100).await? {
-        let offsets = batch.records.iter().map(|it| it.offset(&batch.header));
+        let offsets = batch
+            .records
+            .iter()
+            .map(|record| record.offset(&batch.header));
         positions.extend(offsets.map(|offset| (batch.partition, offset)));
     }
     Ok(())
@@ -49,10 +52,10 @@ impl Round<'_> {
         wait_for("the brokers to report the hot key", async || {
             let topic = self.api.get(&path).await?;
             let partitions = items(&topic["partition_states"]).iter();
-            let mut keys = partitions.flat_map(|it| items(&it["hot_keys"]));
-            let hot = keys.find(|it| it["percent"].as_f64() > Some(50.0));
-            Ok(hot.map(|it| {
-                let percent = &it["percent"];
+            let mut keys = partitions.flat_map(|partition| items(&partition["hot_keys"]));
+            let hot = keys.find(|key| key["percent"].as_f64() > Some(50.0));
+            Ok(hot.map(|key| {
+                let percent = &key["percent"];
                 format!("the leader reported a key with {percent}% of its partition's load")
             }))
         })
@@ -252,8 +255,9 @@ impl Round<'_> {
         let path = format!("/v1/topics/{topic}/partitions/0/messages/{offset}");
         let message = api.get(&path).await?;
         let mut headers = items(&message["headers"]).iter();
-        let header = headers.find(|it| it["name"] == "corelog.object");
-        let file = header.and_then(|it| self.cluster.find_object(object_name(&it["value"])));
+        let header = headers.find(|header| header["name"] == "corelog.object");
+        let file =
+            header.and_then(|header| self.cluster.find_object(object_name(&header["value"])));
         let file = file.ok_or_else(|| Error::new(format!("no object was stored for {message}")))?;
         let hidden = self.cluster.directory.join("hidden-object");
         let io_error = |error: std::io::Error| Error::io("failed to move an object", &error);

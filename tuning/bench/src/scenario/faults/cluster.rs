@@ -155,7 +155,7 @@ impl Cluster {
     pub async fn controller(&self) -> Result<u32, Error> {
         wait_for("a controller", async || {
             let id = number(&self.operator(1).get("/v1/cluster").await?["controller_id"]);
-            Ok(BROKERS.into_iter().find(|it| u64::from(*it) == id))
+            Ok(BROKERS.into_iter().find(|broker| u64::from(*broker) == id))
         })
         .await
     }
@@ -174,7 +174,7 @@ impl Cluster {
                     .send("GET", "/metrics", &Value::Null)
                     .await;
                 // A broker omits the counters of a core that is starting or slow.
-                Ok(Some(reply.body).filter(|it| it.contains("corelog_core_ready{")))
+                Ok(Some(reply.body).filter(|body| body.contains("corelog_core_ready{")))
             });
             let text = text.await?;
             self.metrics.borrow_mut().record(self.broker(id).pid, &text);
@@ -266,8 +266,10 @@ impl Cluster {
                     .await;
                 let (status, brokers) = (&reply.json, items(&reply.json["brokers"]));
                 let in_state = |state: &'static str| {
-                    let matching = brokers.iter().filter(move |it| it["state"] == state);
-                    matching.map(|it| number(&it["id"]))
+                    let matching = brokers
+                        .iter()
+                        .filter(move |broker| broker["state"] == state);
+                    matching.map(|broker| number(&broker["id"]))
                 };
                 cordoned = in_state("cordoned").collect();
                 if in_state("up").count() + cordoned.len() != BROKERS.len()
@@ -287,14 +289,14 @@ impl Cluster {
     pub fn find_object(&self, name: &str) -> Option<PathBuf> {
         let mut entries = walk(self.directory.join("objects")).into_iter();
         entries
-            .find(|it| it.file_name() == name)
-            .map(|it| it.path())
+            .find(|entry| entry.file_name() == name)
+            .map(|entry| entry.path())
     }
 
     /// The disk space of the whole run, in MB (10^6 bytes).
     pub fn disk_mb(&self) -> u64 {
         let entries = walk(self.directory.clone()).into_iter();
-        let blocks = entries.filter_map(|it| Some(it.metadata().ok()?.blocks()));
+        let blocks = entries.filter_map(|entry| Some(entry.metadata().ok()?.blocks()));
         blocks.sum::<u64>() * 512 / 1_000_000
     }
 

@@ -131,7 +131,7 @@ impl Jobs {
             let reply = self.api.retry("POST", &path, &body).await?;
             let mut retries = items(&reply.json["results"])
                 .iter()
-                .map(|it| &it["error"]["retry"]);
+                .map(|result| &result["error"]["retry"]);
             let is_final = retries.all(|retry| retry.is_null() || retry == "never");
             Ok(is_final.then_some(reply))
         });
@@ -172,8 +172,8 @@ impl Jobs {
         wait_for("the paused key", async || {
             let paused = self.api.get(&path).await?;
             let mut paused = items(&paused["paused"]).iter();
-            let poison = paused.find(|it| it["message_key"] == "poison");
-            Ok(poison.map(|it| number(&it["waiting"])))
+            let poison = paused.find(|key| key["message_key"] == "poison");
+            Ok(poison.map(|key| number(&key["waiting"])))
         })
         .await
     }
@@ -325,6 +325,6 @@ impl FencedGroup {
 pub async fn committed_offset(api: &Api, group: &str) -> Result<Option<u64>, Error> {
     let group = api.get(&format!("/v1/groups/{group}")).await?;
     let mut partitions = items(&group["partitions"]).iter();
-    let first = partitions.find(|it| it["partition"] == 0);
-    Ok(first.and_then(|it| it["committed_offset"].as_u64()))
+    let first = partitions.find(|partition| partition["partition"] == 0);
+    Ok(first.and_then(|partition| partition["committed_offset"].as_u64()))
 }

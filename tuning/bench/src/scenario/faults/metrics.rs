@@ -52,7 +52,10 @@ impl Metrics {
     /// The increase of a counter in all processes. A killed process counts until its last scrape.
     pub fn increase(&self, selector: &str) -> u64 {
         let increases = self.latest.iter().map(|(pid, scrape)| {
-            let before = self.baseline.get(pid).map_or(0, |it| it.sum(selector));
+            let before = self
+                .baseline
+                .get(pid)
+                .map_or(0, |baseline| baseline.sum(selector));
             scrape.sum(selector).saturating_sub(before)
         });
         increases.sum()
@@ -60,24 +63,30 @@ impl Metrics {
 
     /// The latest value in one process.
     pub fn value(&self, pid: u32, selector: &str) -> u64 {
-        self.latest.get(&pid).map_or(0, |it| it.sum(selector))
+        self.latest
+            .get(&pid)
+            .map_or(0, |scrape| scrape.sum(selector))
     }
 
     /// The highest value in any process, for a counter that moves with a group's coordinator.
     pub fn maximum(&self, selector: &str) -> u64 {
-        let values = self.latest.values().map(|it| it.sum(selector));
+        let values = self.latest.values().map(|scrape| scrape.sum(selector));
         values.max().unwrap_or(0)
     }
 
     /// The values that a label of a metric has in any process.
     pub fn label_values(&self, name: &str, label: &str) -> BTreeSet<String> {
         let prefix = format!("{label}=");
-        let series = self.latest.values().flat_map(|it| it.0.keys());
-        let labels = series.map(|it| split(it)).filter(|it| it.0 == name);
+        let series = self.latest.values().flat_map(|scrape| scrape.0.keys());
+        let labels = series
+            .map(|series| split(series))
+            .filter(|series| series.0 == name);
         let values = labels
-            .flat_map(|it| it.1)
-            .filter_map(|it| it.strip_prefix(&prefix));
-        values.map(|it| it.trim_matches('"').to_owned()).collect()
+            .flat_map(|series| series.1)
+            .filter_map(|label| label.strip_prefix(&prefix));
+        values
+            .map(|value| value.trim_matches('"').to_owned())
+            .collect()
     }
 }
 

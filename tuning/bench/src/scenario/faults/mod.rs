@@ -103,8 +103,12 @@ impl RowResult {
     pub fn violations(&self) -> Vec<String> {
         let errors = self.error.iter().map(|error| ("not exercised", error));
         let verdicts = self.verdicts.iter();
-        let violations =
-            verdicts.flat_map(|it| it.violations.iter().map(|text| (it.assertion, text)));
+        let violations = verdicts.flat_map(|verdict| {
+            verdict
+                .violations
+                .iter()
+                .map(|text| (verdict.assertion, text))
+        });
         let all = errors.chain(violations);
         all.map(|(kind, text)| format!("{}: {kind}: {text}", self.row))
             .collect()
@@ -112,9 +116,10 @@ impl RowResult {
 
     fn summary(&self) -> String {
         let violations = self.violations();
-        match violations.is_empty() {
-            true => format!("{}: passed in {:.1} s", self.row, self.seconds),
-            false => violations.join("\n"),
+        if violations.is_empty() {
+            format!("{}: passed in {:.1} s", self.row, self.seconds)
+        } else {
+            violations.join("\n")
         }
     }
 }
@@ -167,7 +172,7 @@ pub fn run(options: &FaultOptions<'_>, stop: &StopRequest) -> Result<FaultReport
     })?;
     let soak = soak.map(Soak::finish);
     let mut violations: Vec<_> = rows.iter().flat_map(RowResult::violations).collect();
-    violations.extend(soak.iter().flat_map(|it| it.violations.clone()));
+    violations.extend(soak.iter().flat_map(|soak| soak.violations.clone()));
     if let Err(Error::Failed(message) | Error::Usage(message)) = outcome {
         violations.push(format!("the run ended early: {message}"));
     }

@@ -105,7 +105,10 @@ impl Proxy {
         let (sender, mut rules) = watch::channel(Rules {
             hold: None,
             owners: BTreeMap::new(),
-            processes: brokers.iter().map(|it| (it.id, it.pid)).collect(),
+            processes: brokers
+                .iter()
+                .map(|broker| (broker.id, broker.pid))
+                .collect(),
         });
         let runtime = builder.enable_all().build().map_err(io_error)?;
         let serve = move || {
@@ -201,7 +204,9 @@ impl Connection {
         if source.is_none() {
             let processes = self.processes.clone();
             let owners = spawn_blocking(move || owners(&processes)).await;
-            source = owners.ok().and_then(|it| it.get(&self.ports).copied());
+            source = owners
+                .ok()
+                .and_then(|owners| owners.get(&self.ports).copied());
         }
         self.source.set(source);
         source.is_some()
@@ -221,13 +226,15 @@ impl Connection {
             if !self.identify(&rules).await {
                 return;
             }
-            let (from, to) = match is_inbound {
-                true => (self.source.get(), Some(self.broker)),
-                false => (Some(self.broker), self.source.get()),
+            let (from, to) = if is_inbound {
+                (self.source.get(), Some(self.broker))
+            } else {
+                (Some(self.broker), self.source.get())
             };
             let listener = self.listener;
             let flow = Flow { listener, from, to };
-            let released = rules.wait_for(|it| !it.hold.is_some_and(|hold| hold.applies_to(flow)));
+            let released =
+                rules.wait_for(|rules| !rules.hold.is_some_and(|hold| hold.applies_to(flow)));
             let are_ends_alive = released.await.is_ok_and(|rules| {
                 let mut ends = [from, to].into_iter().flatten();
                 ends.all(|id| rules.processes.get(&id) == self.processes.get(&id))

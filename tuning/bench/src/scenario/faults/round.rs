@@ -339,7 +339,9 @@ impl Round<'_> {
     async fn is_victim_leading(&self, client: &mut Client) -> bool {
         for topic in [&self.topic, &self.jobs.topic] {
             let partitions = self.describe(topic, self.victim).await;
-            if partitions.is_none_or(|it| it.leaders != [self.victim; PARTITIONS as usize]) {
+            if partitions
+                .is_none_or(|partitions| partitions.leaders != [self.victim; PARTITIONS as usize])
+            {
                 return false;
             }
         }
@@ -349,7 +351,7 @@ impl Round<'_> {
                 ..FindCoordinatorRequest::default()
             };
             let found = client.call(&request).await;
-            if !found.is_ok_and(|it| it.node_id == self.victim.cast_signed()) {
+            if !found.is_ok_and(|coordinator| coordinator.node_id == self.victim.cast_signed()) {
                 return false;
             }
         }
@@ -418,7 +420,10 @@ impl Round<'_> {
         let (metrics, load) = (self.cluster.metrics(), self.load.borrow());
         let mut all = self.events.borrow().clone();
         for event in &mut all {
-            event.counted = event.metric.as_ref().map_or(0, |it| metrics.increase(it));
+            event.counted = event
+                .metric
+                .as_ref()
+                .map_or(0, |metric| metrics.increase(metric));
         }
         let mut add = |event: &str, seen, metric: Option<&str>, counted, rule| {
             all.push(Attribution {
@@ -454,7 +459,7 @@ impl Round<'_> {
             );
         }
         let mut codes = metrics.label_values("corelog_produce_errors_total", "code");
-        codes.extend(load.produce_errors.keys().map(|it| (*it).to_owned()));
+        codes.extend(load.produce_errors.keys().map(|code| (*code).to_owned()));
         let at_most = |unseen_max| {
             self.features
                 .map_or(Rule::AtMost { unseen_max }, |_| Rule::Client)
@@ -522,7 +527,7 @@ impl Round<'_> {
                 add(event, seen, Some(&selector("")), counted, rule);
             }
         }
-        all.retain(|it| it.seen > 0 || !it.holds());
+        all.retain(|attribution| attribution.seen > 0 || !attribution.holds());
         all
     }
 

@@ -185,8 +185,11 @@ impl Soak {
         for topic in [BALANCES, ARCHIVE, CANARY] {
             let expected = contents(&source, topic).await?;
             let subject = format!("the mirror of {topic} to equal its source");
-            let is_equal =
-                async || Ok(contents(target, topic).await.is_ok_and(|it| it == expected));
+            let is_equal = async || {
+                Ok(contents(target, topic)
+                    .await
+                    .is_ok_and(|copy| copy == expected))
+            };
             match wait_until(&subject, is_equal).await {
                 Ok(()) => result.mirrored_records += expected.len() as u64,
                 Err(Error::Failed(message) | Error::Usage(message)) => {
@@ -198,7 +201,7 @@ impl Soak {
         wait_until("the mirror of the canary's committed offset", async || {
             Ok(committed_offset(target, CANARY)
                 .await
-                .is_ok_and(|it| it == expected))
+                .is_ok_and(|offset| offset == expected))
         })
         .await
     }
@@ -501,9 +504,9 @@ async fn contents(api: &Api, topic: &str) -> Result<BTreeMap<String, Vec<Value>>
         "offset"
     };
     let messages = read_committed(api, topic).await?.into_iter();
-    let records = messages.map(|it| {
-        let key = format!("{} {}", it["partition"], it[identity]);
-        (key, fields.map(|field| it[field].clone()).into())
+    let records = messages.map(|message| {
+        let key = format!("{} {}", message["partition"], message[identity]);
+        (key, fields.map(|field| message[field].clone()).into())
     });
     let mut contents = BTreeMap::new();
     contents.extend(records);
@@ -523,7 +526,9 @@ async fn read_committed(api: &Api, topic: &str) -> Result<Vec<Value>, Error> {
         messages.extend_from_slice(items(&response["messages"]));
         let before = offsets.clone();
         let next = items(&response["next_offsets"]).iter();
-        offsets.extend(next.map(|it| (number(&it["partition"]), number(&it["offset"]))));
+        offsets.extend(
+            next.map(|position| (number(&position["partition"]), number(&position["offset"]))),
+        );
         if offsets == before {
             return Ok(messages);
         }
@@ -554,7 +559,9 @@ mod tests {
             soak.elapsed = Duration::from_secs(60 * minutes);
             soak.samples
                 .fill((vec![100.0; rounds], vec![100.0; rounds]));
-            soak.samples[process].1 = (0..rounds).map(|it| 100.0 + 5.0 * it as f64).collect();
+            soak.samples[process].1 = (0..rounds)
+                .map(|round| 100.0 + 5.0 * round as f64)
+                .collect();
             soak.result
                 .features
                 .insert(FEATURE_COUNTERS[0], transactions);

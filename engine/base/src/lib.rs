@@ -1,0 +1,21 @@
+//! The vocabulary of all layers of the engine: ids, time, limits, errors, encoding, disk requests and fair queues.
+#![no_std]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+pub mod admission;
+pub mod corruption;
+pub mod disk;
+pub mod encoding;
+pub mod fairness;
+pub mod ids;
+pub mod limits;
+pub mod mutations;
+pub mod pacer;
+pub mod partition_map;
+pub mod partitioner;
+pub mod rejection;
+pub mod tenant;
+pub mod time;

@@ -1,0 +1,592 @@
+//! Stages the batches of an active segment and schedules their block writes.
+//! A batch is *staged* while it is held in memory, from its append until it is durable.
+//!
+//! Adjacent batches share blocks, so unwritten data is tracked as byte ranges. A write covers whole
+//! blocks of the first range whose first block is not being written. A batch that starts in such a
+//! busy block waits for that write, which provides group commit. If enough data follows the busy
+//! block, that data is written immediately, and the shared block is rewritten once it is free.
+//!
+//! Invariants:
+//! 1. In-flight writes share no block with each other or with an in-flight extension.
+//! 2. `durable_position` is a batch boundary below which all data is durable. Only truncation
+//!    lowers it.
+//! 3. `unwritten` and the `new_data` ranges of in-flight writes are disjoint, and together cover
+//!    all bytes below `end` that are not yet on disk.
+//! 4. Rewriting a block preserves its existing data and appends to it.
+//! 5. An extension starts after all staged data.
+//! 6. Preallocated space is released only past the last block of data, with no write in flight.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+use corelog_base::disk::{DiskRequest, LogFile, Preallocation};
+use corelog_base::ids::{Offset, Position};
+use corelog_base::limits::{BLOCK_BYTES, EXTEND_BYTES_MIN};
+use corelog_batch::BatchHeader;
+
+use super::batch_check::{add_batch_crc, record_count};
+use super::cursor::Cursor;
+use super::io::LogIo;
+use super::task::Task;
+use super::{DiskQueue, LogSettings};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// The largest write that the journal may take over.
+const JOURNALED_BYTES_MAX: u64 = 256 << 10;
+
+fn block_start(position: u64) -> u64 {
+    position - position % BLOCK
+}
+
+fn block_end(position: u64) -> u64 {
+    position.next_multiple_of(BLOCK)
+}
+
+/// The purpose of an appender's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AppendTask {
+    /// Create the segment file.
+    Create,
+    /// Read the partially filled last block.
+    ReadPartialBlock,
+    /// Write batches at this position, which identifies the write (invariant 1).
+    Write(u64),
+    /// Preallocate space.
+    Extend,
+    /// Truncate the file to this length, to release preallocated space.
+    Release(u64),
+}
+
+/// A batch that is not durable yet.
+#[derive(Clone, Debug)]
+pub(super) struct StagedBatch {
+    pub bytes: Bytes,
+    pub start: Cursor,
+    pub end_offset: Offset,
+}
+
+impl StagedBatch {
+    fn end(&self) -> u64 {
+        self.start.position + self.bytes.len() as u64
+    }
+}
+
+#[derive(Debug)]
+struct InFlightWrite {
+    blocks: Range<u64>,
+    new_data: Range<u64>,
+}
+
+/// The bytes from the preceding block boundary to the durable position, which the next write must
+/// include.
+#[derive(Debug)]
+enum PartialBlock {
+    Cached(Bytes),
+    OnDisk,
+    Reading,
+}
+
+impl PartialBlock {
+    fn before(position: u64) -> Self {
+        if position.is_multiple_of(BLOCK) {
+            Self::Cached(Bytes::new())
+        } else {
+            Self::OnDisk
+        }
+    }
+}
+
+/// The write state of one active segment.
+#[derive(Debug)]
+pub(super) struct SegmentAppender {
+    /// Base offset of the segment.
+    base: Offset,
+    /// Whether the segment file durably exists.
+    created: bool,
+    /// CRC-32C of the segment up to `end`, if known.
+    crc: Option<u32>,
+    /// Append time of the segment's first batch, in milliseconds.
+    first_append_ms: Option<u64>,
+    partial_block: PartialBlock,
+    durable_position: u64,
+    durable_offset: Offset,
+    end: u64,
+    end_offset: Offset,
+    staged: VecDeque<StagedBatch>,
+    unwritten: VecDeque<Range<u64>>,
+    in_flight: Vec<InFlightWrite>,
+    issued_to: u64,
+    extended_to: u64,
+    /// Upper bound of the preallocated range. Includes failed extensions, which may have allocated a part.
+    allocated_to: u64,
+    is_releasing: bool,
+    extending: Option<Range<u64>>,
+    /// Moving average of recent write sizes. The last write alone is misleading, because a large
+    /// batch often starts or ends with a single-block write.
+    mean_write_bytes: usize,
+    /// Whether the journal was in use at the last write. The segment is then written in larger pieces, which need no zeros.
+    is_journaled: bool,
+}
+
+impl SegmentAppender {
+    /// Creates the appender for a segment that is durable up to `end`, in a file of `file_bytes`.
+    pub fn new(
+        end: Cursor,
+        file_bytes: u64,
+        crc: Option<u32>,
+        first_append_ms: Option<u64>,
+    ) -> Self {
+        let (base, end_offset, end) = (end.base, end.offset, end.position);
+        Self {
+            base,
+            created: true,
+            crc: if end == 0 { Some(0) } else { crc },
+            first_append_ms,
+            partial_block: PartialBlock::before(end),
+            durable_position: end,
+            durable_offset: end_offset,
+            end,
+            end_offset,
+            staged: VecDeque::new(),
+            unwritten: VecDeque::new(),
+            in_flight: Vec::new(),
+            issued_to: block_end(end),
+            extended_to: block_start(file_bytes),
+            allocated_to: file_bytes,
+            is_releasing: false,
+            extending: None,
+            mean_write_bytes: 0,
+            is_journaled: false,
+        }
+    }
+
+    /// Creates the appender for a segment whose file does not exist yet.
+    pub fn without_file(base: Offset) -> Self {
+        Self {
+            created: false,
+            ..Self::new(Cursor::start_of(base), 0, None, None)
+        }
+    }
+
+    pub fn base(&self) -> Offset {
+        self.base
+    }
+
+    pub fn is_created(&self) -> bool {
+        self.created
+    }
+
+    pub fn crc(&self) -> Option<u32> {
+        self.crc
+    }
+
+    pub fn first_append_ms(&self) -> Option<u64> {
+        self.first_append_ms
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.end == 0
+    }
+
+    /// The end of the last batch, durable or not.
+    pub fn end(&self) -> Cursor {
+        Cursor::new(self.base, self.end_offset, self.end)
+    }
+
+    /// The location below which everything is durable.
+    pub fn durable_end(&self) -> Cursor {
+        Cursor::new(self.base, self.durable_offset, self.durable_position)
+    }
+
+    /// Whether the file exists and the appender is idle.
+    pub fn is_flushed(&self) -> bool {
+        self.created && self.is_idle()
+    }
+
+    /// Bytes that are not durable.
+    pub fn staged_bytes(&self) -> u64 {
+        self.end - self.durable_position
+    }
+
+    /// Whether all batches are durable and no write, extension or release is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.is_settled() && self.extending.is_none() && !self.is_releasing
+    }
+
+    /// Whether all batches are durable and no data write is in flight.
+    pub fn is_settled(&self) -> bool {
+        self.staged.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// The staged batches.
+    pub fn staged(&self) -> &VecDeque<StagedBatch> {
+        &self.staged
+    }
+
+    /// Stages a batch at the end. [`SegmentAppender::flush`] writes it.
+    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, time_ms: u64) {
+        let start = self.end();
+        self.crc = self.crc.map(|crc| add_batch_crc(crc, &bytes, header.crc));
+        self.first_append_ms.get_or_insert(time_ms);
+        self.end += bytes.len() as u64;
+        self.end_offset = start.offset.plus(record_count(header));
+        assert!(
+            self.end_offset > start.offset,
+            "staged batch does not advance the end offset"
+        );
+        self.staged.push_back(StagedBatch {
+            bytes,
+            start,
+            end_offset: self.end_offset,
+        });
+        match self.unwritten.back_mut() {
+            Some(last) if last.end == start.position => last.end = self.end,
+            _ => self.unwritten.push_back(start.position..self.end),
+        }
+    }
+
+    /// Issues every request that is possible now. At most `preallocation_bytes` are allocated past
+    /// the last block of data.
+    pub fn flush(
+        &mut self,
+        settings: &LogSettings,
+        preallocation_bytes: u64,
+        io: &mut LogIo,
+        queue: &mut dyn DiskQueue,
+    ) {
+        if !self.created {
+            return self.create_file(io, queue);
+        }
+        let file = LogFile::Segment(self.base);
+        if !self.staged.is_empty() && matches!(self.partial_block, PartialBlock::OnDisk) {
+            self.partial_block = PartialBlock::Reading;
+            let start = block_start(self.durable_position);
+            let length = (self.durable_position - start) as usize;
+            let task = Task::Append(AppendTask::ReadPartialBlock);
+            io.read(queue, task, file, start, length);
+        }
+        if self.is_releasing {
+            return;
+        }
+        while let Some(range) = self.start_write(settings) {
+            let task = Task::Append(AppendTask::Write(range.start));
+            io.write(queue, task, file, range.start, self.parts(range.clone()));
+            // A later flush by the journal must not run out of space, so the range must be allocated.
+            if matches!(&self.in_flight[..], [only] if only.new_data.start == self.durable_position)
+                && self.mean_write_bytes < settings.extend_below_bytes
+                && range.end <= self.extended_to.min(range.start + JOURNALED_BYTES_MAX)
+            {
+                queue.operations().mark_small_append(self.durable_position);
+            }
+        }
+        if let Some((range, mode)) = self.plan_extension(settings, preallocation_bytes) {
+            assert!(range.start >= self.end, "invariant 5: extension over data");
+            let request = DiskRequest::Extend {
+                file: io.file(file),
+                from: Position(range.start),
+                to: Position(range.end),
+                mode,
+            };
+            io.submit(queue, Task::Append(AppendTask::Extend), request);
+            self.allocated_to = self.allocated_to.max(range.end);
+            self.extending = Some(range);
+        }
+    }
+
+    /// Creates the segment file, unless that is already in progress.
+    pub fn create_file(&self, io: &mut LogIo, queue: &mut dyn DiskQueue) {
+        let task = Task::Append(AppendTask::Create);
+        if !io.is_running(task) {
+            io.create(queue, task, LogFile::Segment(self.base), EXTEND_BYTES_MIN);
+        }
+    }
+
+    pub fn on_created(&mut self) {
+        assert!(!self.created, "segment {} was created twice", self.base);
+        self.created = true;
+        self.extended_to = self.extended_to.max(EXTEND_BYTES_MIN);
+        self.allocated_to = self.allocated_to.max(EXTEND_BYTES_MIN);
+    }
+
+    /// Caches the partial block. Returns false if the read was short.
+    pub fn on_partial_block_read(&mut self, bytes: &Bytes) -> bool {
+        let length = (self.durable_position - block_start(self.durable_position)) as usize;
+        if bytes.len() < length {
+            return false;
+        }
+        self.partial_block = PartialBlock::Cached(Bytes::copy_from_slice(&bytes[..length]));
+        true
+    }
+
+    /// Frees the partial block and the queues if the appender is idle. The block is reread on
+    /// demand.
+    pub fn release_buffers(&mut self) {
+        if self.is_idle()
+            && !self.durable_position.is_multiple_of(BLOCK)
+            && !matches!(self.partial_block, PartialBlock::Reading)
+        {
+            self.partial_block = PartialBlock::OnDisk;
+            self.staged = VecDeque::new();
+            self.unwritten = VecDeque::new();
+            self.in_flight = Vec::new();
+        }
+    }
+
+    /// Marks the next write as in flight, if one is possible, and returns its byte range.
+    fn start_write(&mut self, settings: &LogSettings) -> Option<Range<u64>> {
+        if !matches!(self.partial_block, PartialBlock::Cached(_))
+            || self.in_flight.len() >= settings.writes_in_flight_max.max(1)
+        {
+            return None;
+        }
+        let (index, new_data) = (0..self.unwritten.len()).find_map(|index| {
+            Some((index, self.writable(self.unwritten.get(index)?, settings)?))
+        })?;
+        let range = self.unwritten.remove(index)?;
+        // Insert the later range first, so that `index` remains valid.
+        if new_data.end < range.end {
+            self.unwritten.insert(index, new_data.end..range.end);
+        }
+        if range.start < new_data.start {
+            self.unwritten.insert(index, range.start..new_data.start);
+        }
+        let write = block_start(new_data.start)..new_data.end;
+        let blocks = write.start..block_end(write.end);
+        let is_disjoint = self.in_flight.iter().all(|pending| {
+            blocks.end <= pending.blocks.start || pending.blocks.end <= blocks.start
+        });
+        assert!(is_disjoint, "invariant 1: concurrent writes to one block");
+        self.issued_to = self.issued_to.max(blocks.end);
+        let bytes = (write.end - write.start) as usize;
+        self.mean_write_bytes = match self.mean_write_bytes {
+            0 => bytes,
+            mean => (mean - mean / 8 + bytes / 8).max(1),
+        };
+        self.in_flight.push(InFlightWrite { blocks, new_data });
+        Some(write)
+    }
+
+    /// The part of an unwritten range that may be written now.
+    fn writable(&self, range: &Range<u64>, settings: &LogSettings) -> Option<Range<u64>> {
+        let start = if self.is_block_free(range.start) {
+            range.start
+        } else {
+            let next_block = block_end(range.start);
+            let end_min = next_block.saturating_add(settings.parallel_bytes_min.max(1) as u64);
+            if range.end < end_min || !self.is_block_free(next_block) {
+                return None;
+            }
+            next_block
+        };
+        let first_block = block_start(start);
+        let write_bytes_max = (settings.write_bytes_max.max(BLOCK_BYTES) as u64 / BLOCK) * BLOCK;
+        let mut end = range.end.min(first_block + write_bytes_max);
+        if let Some(extension) = &self.extending
+            && first_block < extension.end
+            && block_end(end) > extension.start
+        {
+            end = extension.start;
+        }
+        (end > start).then_some(start..end)
+    }
+
+    fn is_block_free(&self, position: u64) -> bool {
+        self.in_flight
+            .iter()
+            .all(|pending| !pending.blocks.contains(&position))
+    }
+
+    /// Completes the write at `position`. Returns the durable end offset if it has advanced.
+    ///
+    /// Writes complete in any order. A batch is durable only once all earlier bytes are, because
+    /// recovery stops at the first hole that a power loss leaves.
+    pub fn on_written(&mut self, position: u64, is_journaled: bool) -> Option<Offset> {
+        self.is_journaled = is_journaled;
+        let mut writes = self.in_flight.iter();
+        let index = writes.position(|write| write.blocks.start == position);
+        self.in_flight.remove(index.expect("no write in flight"));
+        let written_to = self
+            .in_flight
+            .iter()
+            .map(|pending| pending.new_data.start)
+            .chain(self.unwritten.front().map(|range| range.start))
+            .min()
+            .unwrap_or(self.end);
+        let durable_batches = self
+            .staged
+            .iter()
+            .take_while(|batch| batch.end() <= written_to)
+            .count();
+        let last = &self.staged[durable_batches.checked_sub(1)?];
+        let (durable_position, durable_offset) = (last.end(), last.end_offset);
+        // Copy, so that a few bytes do not keep a large batch buffer alive.
+        let mut partial_block =
+            BytesMut::with_capacity((durable_position - block_start(durable_position)) as usize);
+        for part in self.parts(block_start(durable_position)..durable_position) {
+            partial_block.extend_from_slice(&part);
+        }
+        self.partial_block = PartialBlock::Cached(partial_block.freeze());
+        self.staged.drain(..durable_batches);
+        self.durable_position = durable_position;
+        self.durable_offset = durable_offset;
+        Some(durable_offset)
+    }
+
+    /// Returns the buffers for `range`, which must not start before the partial block.
+    fn parts(&self, range: Range<u64>) -> Vec<Bytes> {
+        let mut parts = Vec::new();
+        let partial_start = block_start(self.durable_position);
+        assert!(
+            partial_start <= range.start,
+            "range starts before the partial block"
+        );
+        if range.start < self.durable_position
+            && let PartialBlock::Cached(partial_block) = &self.partial_block
+        {
+            let end = range.end.min(self.durable_position);
+            parts.push(
+                partial_block
+                    .slice((range.start - partial_start) as usize..(end - partial_start) as usize),
+            );
+        }
+        let first = self
+            .staged
+            .partition_point(|batch| batch.end() <= range.start);
+        for batch in self.staged.range(first..) {
+            if batch.start.position >= range.end {
+                break;
+            }
+            let from = range.start.max(batch.start.position) - batch.start.position;
+            let to = range.end.min(batch.end()) - batch.start.position;
+            parts.push(batch.bytes.slice(from as usize..to as usize));
+        }
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        assert_eq!(
+            bytes as u64,
+            range.end - range.start,
+            "range is not fully buffered"
+        );
+        parts
+    }
+
+    /// Bytes allocated past the last block of data, including an extension in flight.
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.allocated_to.saturating_sub(block_end(self.end))
+    }
+
+    /// The kind of preallocation that suits recent writes, with its smallest and largest step.
+    fn extension_steps(&self, settings: &LogSettings) -> (Preallocation, (u64, u64)) {
+        let (step_min, step_max) = settings.extend_bytes;
+        if self.mean_write_bytes >= settings.extend_below_bytes {
+            (Preallocation::Reserved, settings.reserve_bytes)
+        } else if self.is_journaled {
+            (
+                Preallocation::Reserved,
+                (step_min.max(step_max / 8), step_max),
+            )
+        } else {
+            (Preallocation::ZeroFilled, settings.extend_bytes)
+        }
+    }
+
+    /// The most bytes that the appender would preallocate: it extends when half a step is left.
+    pub fn useful_preallocation(&self, settings: &LogSettings) -> u64 {
+        let (_, (_, step)) = self.extension_steps(settings);
+        step + step / 2
+    }
+
+    /// Truncates the file so that `keep_bytes` remain preallocated. Writes wait for the completion.
+    pub fn release(&mut self, keep_bytes: u64, io: &mut LogIo, queue: &mut dyn DiskQueue) {
+        assert!(self.is_idle(), "invariant 6: release during a write");
+        self.is_releasing = true;
+        let length = block_end(self.end) + block_start(keep_bytes);
+        let task = Task::Append(AppendTask::Release(length));
+        io.truncate(queue, task, self.base, length);
+    }
+
+    /// The file has been truncated to `length_bytes`.
+    pub fn on_released(&mut self, length_bytes: u64) {
+        assert!(self.is_releasing, "no release in flight");
+        self.is_releasing = false;
+        self.allocated_to = length_bytes;
+        self.extended_to = self.extended_to.min(length_bytes);
+    }
+
+    /// The range to preallocate now, if any. It ends at most `limit_bytes` past the last block of data.
+    fn plan_extension(
+        &self,
+        settings: &LogSettings,
+        limit_bytes: u64,
+    ) -> Option<(Range<u64>, Preallocation)> {
+        if self.extending.is_some() || self.mean_write_bytes == 0 {
+            return None;
+        }
+        let (space, (step_min, step_max)) = self.extension_steps(settings);
+        // An extension for every write or two costs more than letting the writes grow the file.
+        if limit_bytes / 4 < self.mean_write_bytes as u64 {
+            return None;
+        }
+        let limit_bytes = block_start(limit_bytes);
+        let from = self
+            .extended_to
+            .max(self.issued_to)
+            .max(block_end(self.end));
+        let step = block_end(from.clamp(step_min.max(BLOCK), step_max.max(BLOCK))).min(limit_bytes);
+        let to = (from + step)
+            .min(block_end(settings.segment_bytes_max))
+            .min(block_end(self.end).saturating_add(limit_bytes));
+        let headroom = from - block_end(self.end);
+        // A write that overlaps an extension must wait for it. Reserving is faster than writing, so
+        // starting further ahead keeps large writes from blocking.
+        let from = match space {
+            Preallocation::Reserved if headroom == 0 => block_end(from + step / 4),
+            _ => from,
+        };
+        (headroom < step / 2 && from < to).then_some((from..to, space))
+    }
+
+    /// Completes the in-flight extension.
+    pub fn on_extended(&mut self, succeeded: bool) {
+        let range = self.extending.take().expect("no extension in flight");
+        if succeeded {
+            self.extended_to = range.end;
+        } else {
+            // Suppresses retries until the next write.
+            self.mean_write_bytes = 0;
+        }
+    }
+
+    /// Discards all data from the batch boundary `end`, which may be below the durable position. No
+    /// write may be in flight.
+    pub fn truncate(&mut self, end: Cursor) {
+        assert_eq!(end.base, self.base, "truncation of another segment");
+        let (end_offset, end) = (end.offset, end.position);
+        assert!(
+            self.in_flight.is_empty(),
+            "truncation with a write in flight"
+        );
+        if end == 0 {
+            self.crc = Some(0);
+            self.first_append_ms = None;
+        } else if end != self.end {
+            self.crc = None;
+        }
+        self.staged.retain(|batch| batch.end() <= end);
+        self.unwritten.retain_mut(|range| {
+            range.end = range.end.min(end);
+            range.start < range.end
+        });
+        if end < self.durable_position {
+            self.durable_position = end;
+            self.durable_offset = end_offset;
+            self.partial_block = PartialBlock::before(end);
+        }
+        self.end = end;
+        self.end_offset = end_offset;
+        self.issued_to = block_end(end);
+        self.extended_to = block_start(end);
+        self.allocated_to = end;
+    }
+}

@@ -1,0 +1,24 @@
+//! Positions in the history of leader epochs.
+
+use corelog_base::ids::{LeaderEpoch, Offset};
+
+/// An entry of the epoch history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EpochStart {
+    /// The epoch.
+    pub epoch: LeaderEpoch,
+    /// The log end offset when the epoch started.
+    pub first_offset: Offset,
+}
+
+/// Identifies the record that precedes a log or an append.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Preceding {
+    /// The offset after that record.
+    pub offset: Offset,
+    /// The epoch of that record, or `None` if there is no such record or its epoch entry was evicted.
+    pub epoch: Option<LeaderEpoch>,
+}
+
+/// The log start offset and the epoch of the record before it.
+pub type LogStart = Preceding;

@@ -1,0 +1,139 @@
+//! Ids of disk operations and their mapping to partitions.
+
+use alloc::vec::Vec;
+
+use corelog_base::disk::{DiskRequest, OperationId};
+use corelog_base::ids::PartitionId;
+use hashbrown::HashMap;
+
+/// Allocates operation ids and tracks the partition of each in-flight operation.
+///
+/// Each core has one instance, which never reuses an id.
+#[derive(Debug)]
+pub struct OperationIds {
+    last: u64,
+    /// The partition of each operation, and its [`OperationIds::small_append`].
+    in_flight: HashMap<OperationId, (PartitionId, Option<u64>), ahash::RandomState>,
+}
+
+impl Default for OperationIds {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl OperationIds {
+    /// Creates an empty allocator. Fixed hash seeds are safe because clients do not control the
+    /// keys.
+    pub fn new() -> Self {
+        Self {
+            last: 0,
+            in_flight: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
+        }
+    }
+
+    /// A new id for a request of this partition.
+    pub fn issue(&mut self, partition: PartitionId) -> OperationId {
+        self.last += 1;
+        let operation = OperationId(self.last);
+        self.in_flight.insert(operation, (partition, None));
+        operation
+    }
+
+    /// Stops tracking `operation` and returns its partition, or `None` if it is not in flight.
+    pub fn finish(&mut self, operation: OperationId) -> Option<PartitionId> {
+        Some(self.in_flight.remove(&operation)?.0)
+    }
+
+    /// Marks the latest operation as an append that the journal may take over. Its new bytes start at `position`.
+    pub(super) fn mark_small_append(&mut self, position: u64) {
+        let latest = self.in_flight.get_mut(&OperationId(self.last));
+        latest.expect("no operation in flight").1 = Some(position);
+    }
+
+    /// The position that [`OperationIds::mark_small_append`] has recorded.
+    pub(super) fn small_append(&self, operation: OperationId) -> Option<u64> {
+        self.in_flight.get(&operation)?.1
+    }
+
+    /// The number of operations in flight.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+}
+
+/// A disk request of a log or of the journal.
+#[derive(Debug)]
+pub struct IssuedRequest {
+    /// The id to return with the result.
+    pub operation: OperationId,
+    /// The operation.
+    pub request: DiskRequest,
+    /// Whether this is background work, which is paced and has lower priority.
+    pub background: bool,
+}
+
+/// The sink for disk requests. Its owner performs them after the current step, in order.
+pub trait DiskQueue {
+    /// The allocator of operation ids.
+    fn operations(&mut self) -> &mut OperationIds;
+
+    /// Adds a request that already has its id.
+    fn emit(&mut self, issued: IssuedRequest);
+
+    /// Visits the requests from index `first` on, and removes those for which `is_taken` returns true.
+    fn take_from(
+        &mut self,
+        first: usize,
+        is_taken: &mut dyn FnMut(&OperationIds, &mut IssuedRequest) -> bool,
+    );
+}
+
+impl dyn DiskQueue + '_ {
+    /// Emits `request` and returns its id.
+    pub fn push(
+        &mut self,
+        partition: PartitionId,
+        request: DiskRequest,
+        background: bool,
+    ) -> OperationId {
+        request.assert_aligned();
+        let operation = self.operations().issue(partition);
+        self.emit(IssuedRequest {
+            operation,
+            request,
+            background,
+        });
+        operation
+    }
+}
+
+/// A [`DiskQueue`] for logs that are used without a core.
+#[derive(Debug, Default)]
+pub struct RequestList {
+    /// The allocator of operation ids.
+    pub operations: OperationIds,
+    /// The requests that have yet to be performed.
+    pub requests: Vec<IssuedRequest>,
+}
+
+impl DiskQueue for RequestList {
+    fn operations(&mut self) -> &mut OperationIds {
+        &mut self.operations
+    }
+
+    fn emit(&mut self, issued: IssuedRequest) {
+        self.requests.push(issued);
+    }
+
+    fn take_from(
+        &mut self,
+        first: usize,
+        is_taken: &mut dyn FnMut(&OperationIds, &mut IssuedRequest) -> bool,
+    ) {
+        let taken = self
+            .requests
+            .extract_if(first.., |issued| is_taken(&self.operations, issued));
+        taken.for_each(drop);
+    }
+}

@@ -1,0 +1,119 @@
+//! Retention and the log start offset. Whole segments are deleted, oldest first.
+//!
+//! Retention uses the broker's append time, which never decreases, and ignores producer timestamps.
+//! The new log start is durable before files are removed. A segment is kept while a read, lookup or
+//! scan uses it, and until the checkpoint has passed it.
+
+use corelog_base::disk::LogFile;
+use corelog_base::ids::Offset;
+use corelog_base::limits::RetentionLimits;
+use corelog_base::time::Now;
+
+use super::DiskQueue;
+use super::appender::SegmentAppender;
+use super::io::{LogIo, Reply};
+use super::progress::LogResult;
+use super::seal::{SEAL_FILE_BYTES, Seal};
+use super::store::Store;
+use super::task::Task;
+
+/// Advances the log start past expired and excess segments, at most to `high_watermark`.
+pub(super) fn apply(
+    high_watermark: Offset,
+    is_pinned: impl Fn(Offset) -> bool,
+    now: Now,
+    store: &mut Store,
+    queue: &mut dyn DiskQueue,
+) {
+    let limits = RetentionLimits {
+        ms: store.settings.retention_ms,
+        bytes: store.settings.retention_bytes,
+    };
+    let start = find_start(limits, high_watermark, is_pinned, now, store, queue);
+    if start > store.state.latest().start {
+        store.state.advance_start(start, &mut store.status);
+    }
+    let segments = &store.segments;
+    let is_active_expired = segments.appenders().len() == 1
+        && !segments.appenders().any(SegmentAppender::is_empty)
+        && limits.is_expired(segments.last_append_ms(), now.wall.0);
+    if is_active_expired {
+        store.roll();
+    }
+}
+
+/// The offset after the expired and excess segments below `high_watermark`, or zero if there are none.
+pub(super) fn find_start(
+    limits: RetentionLimits,
+    high_watermark: Offset,
+    is_pinned: impl Fn(Offset) -> bool,
+    now: Now,
+    store: &mut Store,
+    queue: &mut dyn DiskQueue,
+) -> Offset {
+    let segments = &store.segments;
+    let is_expired = |append_ms| limits.is_expired(append_ms, now.wall.0);
+    let mut excess = limits
+        .bytes
+        .map_or(0, |limit| segments.bytes().saturating_sub(limit));
+    let mut start = Offset::ZERO;
+    for (segment, next) in segments.iter().zip(segments.iter().skip(1)) {
+        let base = segment.base();
+        if next.base() > high_watermark || !segments.is_closed(base) || is_pinned(base) {
+            break;
+        }
+        let append_ms = segment.last_append_ms();
+        if segment.bytes() > excess && !append_ms.is_some_and(is_expired) {
+            if limits.ms.is_some() && append_ms.is_none() {
+                read_seal(base, &mut store.io, queue);
+            }
+            break;
+        }
+        excess = excess.saturating_sub(segment.bytes());
+        start = next.base();
+    }
+    start
+}
+
+/// Starts to read the seal of the segment at `base`, which has the time of its last append.
+pub(super) fn read_seal(base: Offset, io: &mut LogIo, queue: &mut dyn DiskQueue) {
+    if !io.is_running(Task::ReadSeal(base)) {
+        io.read(
+            queue,
+            Task::ReadSeal(base),
+            LogFile::Seal(base),
+            0,
+            SEAL_FILE_BYTES,
+        );
+    }
+}
+
+/// Handles the read of a seal. If the seal is lost, the latest possible append time is assumed.
+pub(super) fn on_seal_read(base: Offset, result: LogResult<Reply>, now: Now, store: &mut Store) {
+    let file = result.ok().map(Reply::into_chunk);
+    let latest_ms = store.segments.last_append_ms().max(now.wall.0);
+    // This read does not pin its segment, which may have been removed or rewritten.
+    if let Some(segment) = store.segments.get_mut(base)
+        && segment.last_append_ms().is_none()
+    {
+        segment.on_seal_read(file.and_then(|file| Seal::decode(&file.bytes)), latest_ms);
+    }
+}
+
+/// Queues the oldest segment for removal if it is entirely below the durable log start, and returns
+/// its base offset.
+pub(super) fn expire_first(
+    is_pinned: impl Fn(Offset) -> bool,
+    store: &mut Store,
+) -> Option<Offset> {
+    let (base, durable) = (store.segments.first_base()?, store.state.durable());
+    let is_obsolete = store.segments.iter().nth(1)?.base() <= durable.start.offset
+        && base < durable.checkpoint_segment
+        && store.segments.is_closed(base)
+        && !is_pinned(base)
+        && store.state.allows_changes();
+    if is_obsolete {
+        store.obsolete.extend(store.segments.remove_first());
+    }
+    is_obsolete.then_some(base)
+}

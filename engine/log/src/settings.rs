@@ -1,0 +1,61 @@
+//! Per-log settings, derived from the topic and broker configuration.
+
+use corelog_base::limits::{
+    CHECKPOINT_INTERVAL_BYTES, EXTEND_BYTES_MAX, EXTEND_BYTES_MIN, RESERVE_BYTES,
+    SEGMENT_BYTES_DEFAULT, WRITE_BYTES_MAX,
+};
+
+/// Settings of one log. All can be changed at runtime with [`super::Log::set_settings`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogSettings {
+    /// A segment rolls before it would grow past this (topic setting `segment.bytes`).
+    pub segment_bytes_max: u64,
+    /// A segment rolls when its first batch is this old by append time (`segment.ms`).
+    pub segment_ms: u64,
+    /// A segment rolls up to this much earlier (`segment.jitter.ms`).
+    pub segment_jitter_ms: u64,
+    /// Closed segments are deleted when their last append is this old (`retention.ms`). `None`
+    /// means no limit.
+    pub retention_ms: Option<u64>,
+    /// Closed segments are deleted while the log is larger than this (`retention.bytes`). `None`
+    /// means no limit.
+    pub retention_bytes: Option<u64>,
+    /// Whether `cleanup.policy` includes `compact`.
+    pub compacts: bool,
+    /// A checkpoint is due after this many appended bytes.
+    pub checkpoint_bytes: u64,
+    /// Maximum number of concurrent durable writes per log. At least one.
+    pub writes_in_flight_max: usize,
+    /// Maximum size of one durable write.
+    pub write_bytes_max: usize,
+    /// Minimum bytes beyond a block that is being written to start a concurrent write. Smaller
+    /// amounts wait and are coalesced (group commit).
+    pub parallel_bytes_min: usize,
+    /// Preallocation writes zeros while the mean write size is below this. For larger writes it
+    /// only reserves extents, because the zeros would cost as much as the data.
+    pub extend_below_bytes: usize,
+    /// Minimum and maximum preallocation step when writing zeros.
+    pub extend_bytes: (u64, u64),
+    /// Minimum and maximum preallocation step when reserving extents.
+    pub reserve_bytes: (u64, u64),
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        Self {
+            segment_bytes_max: SEGMENT_BYTES_DEFAULT,
+            segment_ms: 7 * 24 * 3_600_000,
+            segment_jitter_ms: 0,
+            retention_ms: Some(7 * 24 * 3_600_000),
+            retention_bytes: None,
+            compacts: false,
+            checkpoint_bytes: CHECKPOINT_INTERVAL_BYTES,
+            writes_in_flight_max: 4,
+            write_bytes_max: WRITE_BYTES_MAX,
+            parallel_bytes_min: 256 << 10,
+            extend_below_bytes: 64 << 10,
+            extend_bytes: (EXTEND_BYTES_MIN, EXTEND_BYTES_MAX),
+            reserve_bytes: RESERVE_BYTES,
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The remote tier of a partition, as recorded in the metadata. The manifest in the object store lists its segments.
+//!
+//! Invariants:
+//! 1. Only the leader of the current epoch changes a remote log.
+//! 2. `start` never decreases and is at most `end`. A manifest exists exactly if they differ.
+//! 3. `version` increases whenever the manifest changes, so of two changes planned on one version at most one applies.
+
+use alloc::boxed::Box;
+
+use corelog_base::ids::{LeaderEpoch, Offset, PartitionId, TopicId};
+use corelog_base::mutations::{Rule, holds};
+use minicbor::{Decode, Encode};
+
+use super::slots::SlotMap;
+use super::{Applied, ApplyError, Image, Leadership, TopicRestored};
+
+/// The offsets of a partition that are in object storage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RemoteLog {
+    /// The log start offset of both tiers.
+    #[n(0)]
+    pub start: Offset,
+    /// The offset up to which the copy is verified. Replicas may delete the local records below it.
+    #[n(1)]
+    pub end: Offset,
+    /// The leader epoch of the record before `end`.
+    #[n(2)]
+    pub end_epoch: Option<LeaderEpoch>,
+    /// The version of the manifest.
+    #[n(3)]
+    pub version: u64,
+    /// The current manifest.
+    #[n(4)]
+    pub manifest: Option<ManifestSummary>,
+    /// Whether `cluster recover` may have lost later changes. The leader then adopts the newest manifest in the store.
+    #[n(5)]
+    pub is_stale: bool,
+}
+
+/// The name of a manifest, and the values with which retention is decided without reading it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ManifestSummary {
+    /// The leader epoch in which the manifest was written.
+    #[n(0)]
+    pub epoch: LeaderEpoch,
+    /// The random id of the attempt that wrote it.
+    #[n(1)]
+    pub attempt: u64,
+    /// The log start offset at that time.
+    #[n(2)]
+    pub start: Offset,
+    /// The size of all segments, in bytes.
+    #[n(3)]
+    pub bytes: u64,
+    /// The size of the oldest segment, in bytes.
+    #[n(4)]
+    pub first_bytes: u64,
+    /// The time of the last append to the oldest segment, in milliseconds.
+    #[n(5)]
+    pub first_append_ms: u64,
+    /// An upper bound of the record timestamps, in milliseconds.
+    #[n(6)]
+    pub max_timestamp_ms: i64,
+}
+
+/// A change to a [`RemoteLog`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum RemoteChange {
+    /// Deletes the records below this offset, and creates the remote log if necessary. The epoch is that of the
+    /// preceding record, and is needed only if no remote record remains.
+    #[n(0)]
+    Start(#[n(0)] Offset, #[n(1)] Option<LeaderEpoch>),
+    /// Replaces the remote log if it has this version. A later log start offset is kept.
+    #[n(1)]
+    Replace(#[n(0)] u64, #[n(1)] RemoteLog),
+}
+
+impl RemoteLog {
+    /// The size of the remote segments, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.manifest.map_or(0, |manifest| manifest.bytes)
+    }
+
+    /// Whether the store has, or may have, records of the partition.
+    pub fn has_records(&self) -> bool {
+        self.manifest.is_some() || self.is_stale
+    }
+
+    /// Raises the log start offset. `epoch` is that of the record before it. The manifest is dropped if no record remains.
+    pub fn advance_start(&mut self, start: Offset, epoch: Option<LeaderEpoch>) {
+        self.start = self.start.max(start);
+        if self.start > self.end {
+            (self.end, self.end_epoch) = (self.start, epoch);
+        } else if self.start < self.end || self.manifest.is_none() {
+            return;
+        }
+        self.manifest = None;
+        self.version = self.version.saturating_add(1);
+    }
+
+    fn changed(mut self, change: RemoteChange) -> Option<Self> {
+        match change {
+            RemoteChange::Start(..) if self.is_stale => return None,
+            RemoteChange::Start(start, epoch) => self.advance_start(start, epoch),
+            RemoteChange::Replace(version, mut next) => {
+                let is_valid = version == self.version
+                    && (next.version > version || (self.is_stale && next.version == version))
+                    && next.start <= next.end
+                    && next.manifest.is_some() == (next.start < next.end);
+                if !is_valid {
+                    return None;
+                }
+                next.advance_start(self.start, self.end_epoch);
+                self = next;
+            }
+        }
+        Some(self)
+    }
+}
+
+impl Image {
+    /// The deleted topics that may still have objects in the remote tier.
+    pub fn deleted_remote_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.deleted_remote_topics.iter().copied()
+    }
+
+    /// The remote tier of a partition, if it has ever had one.
+    pub fn remote_log(&self, id: PartitionId) -> Option<RemoteLog> {
+        self.partition(id)?.remote.as_deref().copied()
+    }
+
+    /// The first epoch needs no election, as in any new partition: the local logs are empty.
+    pub(super) fn restore_topic(
+        &mut self,
+        restored: &TopicRestored,
+    ) -> Result<Applied, ApplyError> {
+        let (id, count) = (restored.topic.topic, restored.logs.len());
+        if self.deleted_remote_topics.contains(&id) {
+            return Err(ApplyError::TopicIdTaken(id));
+        }
+        let slot_map = restored.slot_map.as_ref();
+        let fits_topic = |map: &SlotMap| {
+            map.is_valid(count as u32) && map.partitioner() == restored.topic.partitioner
+        };
+        if count != restored.topic.partitions.len() || !slot_map.is_none_or(fits_topic) {
+            return Err(ApplyError::InvalidPartitionCount(id, count));
+        }
+        let applied = self.create_topic(&restored.topic)?;
+        if let Some((topic, map)) = self.topics.get_mut(&id).zip(slot_map) {
+            topic.slot_map = Some(Box::new(map.clone()));
+        }
+        let partitions = self
+            .topics
+            .get_mut(&id)
+            .into_iter()
+            .flat_map(|topic| &mut topic.partitions);
+        for (partition, log) in partitions.zip(&restored.logs) {
+            (partition.leader_epoch, partition.established_epoch) =
+                (restored.epoch, restored.epoch);
+            partition.remote = Some(Box::new(*log));
+        }
+        Ok(applied)
+    }
+
+    /// Makes the uploads to a topic's empty remote logs obsolete when its tiering is disabled. Its replicas then delete
+    /// records on their own, and a late manifest would restore them or leave a gap before the local log.
+    pub(super) fn cancel_first_uploads(&mut self, id: TopicId) {
+        let partitions = self
+            .topics
+            .get_mut(&id)
+            .into_iter()
+            .flat_map(|topic| &mut topic.partitions);
+        let logs = partitions.filter_map(|partition| partition.remote.as_deref_mut());
+        for log in logs.filter(|log| !log.has_records()) {
+            log.version = log.version.saturating_add(1);
+        }
+    }
+
+    /// An obsolete change has no effect. The leader repeats its proposals, so that is not an error.
+    pub(super) fn change_remote_log(
+        &mut self,
+        id: PartitionId,
+        epoch: LeaderEpoch,
+        change: RemoteChange,
+    ) -> Result<Applied, ApplyError> {
+        let current = self.remote_log(id);
+        let partition = self.partition_mut(id);
+        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
+        let is_leader = partition.leader_epoch == epoch
+            && matches!(partition.leadership, Leadership::Held { .. });
+        match current.unwrap_or_default().changed(change) {
+            Some(next) if Some(next) != current && (is_leader || !holds(Rule::ManifestFenced)) => {
+                partition.remote = Some(Box::new(next));
+                Ok(Applied::RemoteLog(id))
+            }
+            _ => Ok(Applied::Nothing),
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Group settings, which can be set before the group exists.
+//!
+//! Settings that exist in Kafka (KIP-848, KIP-932) have its names and defaults, and wider ranges.
+//! Values are validated when a record is applied, so changing a range requires a new feature level.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::limits::{LEASE_MS, SESSION_TIMEOUT_MS};
+use corelog_base::rejection::DetailedRejection;
+use minicbor::{Decode, Decoder, Encode, decode};
+
+use super::catalog::{int, settings};
+use super::{Domain, Setting, SettingDescription, invalid};
+use crate::{GroupType, OffsetQuery};
+
+const SESSION_TIMEOUT: Domain = int(
+    *SESSION_TIMEOUT_MS.start() as i64,
+    *SESSION_TIMEOUT_MS.end() as i64,
+    45_000,
+);
+const HEARTBEAT_INTERVAL: Domain = int(50, 600_000, 5_000);
+
+settings! {
+    /// A group setting.
+    GroupSetting:
+    ConsumerHeartbeatIntervalMs, "consumer.heartbeat.interval.ms", HEARTBEAT_INTERVAL,
+        "Milliseconds between the heartbeats of a member that uses the consumer protocol.";
+    ConsumerSessionTimeoutMs, "consumer.session.timeout.ms", SESSION_TIMEOUT,
+        "Milliseconds without a heartbeat after which a member that uses the consumer protocol is removed.";
+    DeadLettersPerMinuteMax, "corelog.dead_letter.max.per.minute", Setting::DeadLettersPerMinuteMax.domain(),
+        "If set, overrides the topic's limit on dead letters per partition and minute.";
+    DeadLetterTopic, "corelog.dead_letter.topic", Domain::TopicName,
+        "An existing topic for the group's dead letters. By default, the broker creates TOPIC.GROUP.dlq.";
+    LeaseMaxMs, "corelog.lease.max.ms", Setting::LeaseMaxMs.domain(),
+        "If set, overrides the topic's maximum total duration of a lease.";
+    RetryBackoffMaxMs, "corelog.retry.backoff.max.ms", Setting::RetryBackoffMaxMs.domain(),
+        "If set, overrides the topic's longest backoff.";
+    RetryBackoffMs, "corelog.retry.backoff.ms", Setting::RetryBackoffMs.domain(),
+        "If set, overrides the topic's first backoff.";
+    RetryDeadlineMs, "corelog.retry.deadline.ms", Setting::RetryDeadlineMs.domain(),
+        "If set, overrides the topic's retry deadline.";
+    RetryMaxAttempts, "corelog.retry.max.attempts", Setting::RetryMaxAttempts.domain(),
+        "If set, overrides the topic's maximum number of deliveries.";
+    AutoOffsetReset, "share.auto.offset.reset", Domain::StartPosition,
+        "Where a share group starts to read a topic: latest, earliest, or a time in the past such as by_duration:PT1H.";
+    DeliveryCountLimit, "share.delivery.count.limit", Setting::RetryMaxAttempts.domain(),
+        "Kafka's name for corelog.retry.max.attempts, which takes precedence if the group sets both.";
+    ShareHeartbeatIntervalMs, "share.heartbeat.interval.ms", HEARTBEAT_INTERVAL,
+        "Milliseconds between the heartbeats of a share consumer.";
+    IsolationLevel, "share.isolation.level", Domain::Choice(&["read_uncommitted", "read_committed"]),
+        "With read_committed, a share group waits for open transactions and skips aborted ones.";
+    RecordLockDurationMs, "share.record.lock.duration.ms", int(*LEASE_MS.start() as i64, *LEASE_MS.end() as i64, 30_000),
+        "The lease duration in milliseconds for clients that do not choose one.";
+    ShareSessionTimeoutMs, "share.session.timeout.ms", SESSION_TIMEOUT,
+        "Milliseconds without a heartbeat after which a share consumer is removed.";
+}
+
+/// The explicitly set settings of a group, as normalized values by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode)]
+#[cbor(transparent)]
+pub struct GroupConfig(BTreeMap<String, String>);
+
+impl<C> Decode<'_, C> for GroupConfig {
+    fn decode(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
+        let mut config = Self::default();
+        for entry in decoder.map_iter::<&str, &str>()? {
+            let (name, value) = entry?;
+            config
+                .set(name, Some(value))
+                .map_err(decode::Error::message)?;
+        }
+        Ok(config)
+    }
+}
+
+impl GroupConfig {
+    pub(crate) const EMPTY: &'static Self = &Self(BTreeMap::new());
+
+    /// The explicitly set values by name.
+    pub fn values(&self) -> &BTreeMap<String, String> {
+        &self.0
+    }
+
+    /// The value of a setting, if it is set.
+    pub fn value(&self, setting: GroupSetting) -> Option<&str> {
+        self.0.get(setting.name()).map(String::as_str)
+    }
+
+    /// The value of an integer setting, if it is set.
+    pub fn explicit(&self, setting: GroupSetting) -> Option<i64> {
+        self.value(setting)?.parse().ok()
+    }
+
+    /// The value or the default of an integer setting.
+    ///
+    /// # Panics
+    /// If `setting` is not an integer.
+    pub fn integer(&self, setting: GroupSetting) -> i64 {
+        let Domain::Integer { default, .. } = setting.domain() else {
+            unreachable!("{} is not an integer", setting.name());
+        };
+        self.explicit(setting).unwrap_or(default)
+    }
+
+    /// The lease duration for clients that do not choose one.
+    pub fn lease_ms(&self) -> u32 {
+        self.integer(GroupSetting::RecordLockDurationMs) as u32
+    }
+
+    /// The configured dead-letter topic.
+    pub fn dead_letter_topic(&self) -> Option<&str> {
+        self.value(GroupSetting::DeadLetterTopic)
+            .filter(|name| !name.is_empty())
+    }
+
+    /// The configured start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
+    pub fn start(&self, now_ms: u64) -> Option<OffsetQuery> {
+        start_position(self.value(GroupSetting::AutoOffsetReset)?, now_ms)
+    }
+
+    /// The configured session timeout of the members of a group of this type.
+    pub fn session_timeout_ms(&self, group_type: GroupType) -> Option<u32> {
+        let setting = match group_type {
+            GroupType::Share => GroupSetting::ShareSessionTimeoutMs,
+            GroupType::Classic | GroupType::Consumer => GroupSetting::ConsumerSessionTimeoutMs,
+        };
+        self.explicit(setting)?.try_into().ok()
+    }
+
+    /// The configured heartbeat interval of the members of a group of this type.
+    pub fn heartbeat_interval_ms(&self, group_type: GroupType) -> Option<u32> {
+        let setting = match group_type {
+            GroupType::Share => GroupSetting::ShareHeartbeatIntervalMs,
+            GroupType::Classic | GroupType::Consumer => GroupSetting::ConsumerHeartbeatIntervalMs,
+        };
+        self.explicit(setting)?.try_into().ok()
+    }
+
+    /// Describes all settings, sorted by name.
+    pub fn describe(&self) -> Vec<SettingDescription> {
+        let describe = |&setting: &GroupSetting| SettingDescription {
+            name: setting.name(),
+            value: self
+                .value(setting)
+                .map_or_else(|| setting.domain().default_value(), String::from),
+            is_default: self.value(setting).is_none(),
+            read_only: false,
+            kind: setting.kind(),
+            documentation: setting.documentation(),
+        };
+        GroupSetting::ALL.iter().map(describe).collect()
+    }
+
+    /// Returns these settings with `values` applied. `None` restores the default.
+    pub(crate) fn with_values(
+        &self,
+        values: &[(String, Option<String>)],
+    ) -> Result<Self, DetailedRejection> {
+        let mut config = self.clone();
+        for (index, (name, value)) in values.iter().enumerate() {
+            if values.iter().take(index).any(|(other, _)| other == name) {
+                return Err(invalid(name, "is given twice"));
+            }
+            config.set(name, value.as_deref())?;
+        }
+        for (heartbeat, session) in [
+            (
+                GroupSetting::ConsumerHeartbeatIntervalMs,
+                GroupSetting::ConsumerSessionTimeoutMs,
+            ),
+            (
+                GroupSetting::ShareHeartbeatIntervalMs,
+                GroupSetting::ShareSessionTimeoutMs,
+            ),
+        ] {
+            let (heartbeat_ms, session_ms) = (config.integer(heartbeat), config.integer(session));
+            if heartbeat_ms >= session_ms {
+                let conflict = format!(
+                    "({heartbeat_ms}) must be less than {} ({session_ms})",
+                    session.name()
+                );
+                return Err(invalid(heartbeat.name(), &conflict));
+            }
+        }
+        Ok(config)
+    }
+
+    fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), DetailedRejection> {
+        let Some(domain) = GroupSetting::named(name).map(GroupSetting::domain) else {
+            let names =
+                Vec::from_iter(GroupSetting::ALL.iter().map(|setting| setting.name())).join(", ");
+            return Err(invalid(
+                name,
+                &format!("is not a group setting; the settings are {names}"),
+            ));
+        };
+        let Some(value) = value else {
+            self.0.remove(name);
+            return Ok(());
+        };
+        let normalized = domain.normalize(value).ok_or_else(|| {
+            invalid(
+                name,
+                &format!("is \"{value:.100}\" but must be {}", domain.requirement()),
+            )
+        })?;
+        self.0.insert(name.into(), normalized);
+        Ok(())
+    }
+}
+
+/// Parses a value of `share.auto.offset.reset` (KIP-1106).
+pub(super) fn start_position(value: &str, now_ms: u64) -> Option<OffsetQuery> {
+    match value {
+        "latest" => Some(OffsetQuery::Latest),
+        "earliest" => Some(OffsetQuery::Earliest),
+        _ if value.len() > 64 => None,
+        _ => {
+            let age_ms = duration_ms(&value.strip_prefix("by_duration:")?.to_ascii_uppercase())?;
+            Some(OffsetQuery::AtOrAfterMs(now_ms.saturating_sub(age_ms)))
+        }
+    }
+}
+
+/// Parses an ISO 8601 duration of the form `PnDTnHnMn.nS`.
+fn duration_ms(text: &str) -> Option<u64> {
+    let text = text
+        .strip_prefix('P')
+        .filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
+    let (date, time) = text.split_once('T').unwrap_or((text, ""));
+    let sum = |mut rest: &str, units: &[(char, f64)]| {
+        let mut total = 0.0_f64;
+        for &(unit, unit_ms) in units {
+            if let Some((number, tail)) = rest.split_once(unit) {
+                let is_decimal = number
+                    .bytes()
+                    .all(|byte| byte.is_ascii_digit() || byte == b'.');
+                total += number.parse::<f64>().ok().filter(|_| is_decimal)? * unit_ms;
+                rest = tail;
+            }
+        }
+        rest.is_empty().then_some(total)
+    };
+    let time_ms = sum(time, &[('H', 3_600_000.0), ('M', 60_000.0), ('S', 1_000.0)])?;
+    Some((sum(date, &[('D', 86_400_000.0)])? + time_ms) as u64)
+}

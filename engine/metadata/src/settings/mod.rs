@@ -1,0 +1,662 @@
+//! Topic settings: validation, storage and descriptions.
+//!
+//! Settings that exist in Kafka have the same names. The others start with `corelog.`.
+
+mod catalog;
+mod group;
+mod values;
+
+pub use values::{Durability, GroupType, Isolation, OffsetQuery};
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use corelog_batch::{Codec, Compression};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
+
+use self::catalog::list_items;
+pub use self::catalog::{Domain, Setting};
+pub use self::group::{GroupConfig, GroupSetting};
+use corelog_base::ids::TopicId;
+use corelog_base::limits::{
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RetentionLimits, SEGMENT_BYTES_DEFAULT,
+    SETTING_VALUE_BYTES_MAX,
+};
+use corelog_base::rejection::{DetailedRejection, Rejection};
+
+use super::FeatureLevel;
+use super::placement::KeyPlacement;
+use crate::share::Contract;
+
+/// The minimum of `segment.bytes`.
+pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+/// The maximum of `segment.bytes`. Positions in a Kafka index are 32 bits wide.
+pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
+/// The default of `retention.ms` and `segment.ms`: seven days.
+pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// Segments of retry logs are small, because truncation frees only whole segments.
+const RETRY_SEGMENT_BYTES: u64 = 8 << 20;
+
+/// The kind of mapping from keys to partitions. Fixed when the topic is created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Partitioner {
+    /// The hash of a Kafka client, modulo the partition count. It is murmur2 unless the topic has a [`KeyPlacement`].
+    #[default]
+    #[n(0)]
+    Murmur2,
+    /// A hash of tenant, topic and key. It selects a slot, and the topic's slot table maps that to a partition.
+    #[n(1)]
+    Routed,
+}
+
+impl Partitioner {
+    /// The name in topic configuration.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "murmur2",
+            Self::Routed => "routed",
+        }
+    }
+}
+
+/// The source of a batch's timestamps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum TimestampType {
+    /// Set by the producer.
+    #[default]
+    #[n(0)]
+    CreateTime,
+    /// Set by the broker on append.
+    #[n(1)]
+    LogAppendTime,
+}
+
+impl TimestampType {
+    /// The name in topic configuration.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::CreateTime => "CreateTime",
+            Self::LogAppendTime => "LogAppendTime",
+        }
+    }
+}
+
+/// Whether per-key ordering must survive a change of the partition count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum KeyOrder {
+    /// Adding partitions is allowed, and moves keys.
+    #[default]
+    #[n(0)]
+    Relaxed,
+    /// Partitions are added with a cutover ([`super::slots`]).
+    #[n(1)]
+    Strict,
+}
+
+impl KeyOrder {
+    /// The name in topic configuration.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Relaxed => "relaxed",
+            Self::Strict => "strict",
+        }
+    }
+}
+
+/// A topic's settings. The fields are always stored, so a later change of their defaults affects no existing topic.
+/// All other settings are stored only when they are set explicitly.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct TopicSettings {
+    /// The age in milliseconds at which closed segments are deleted, or `None` for no limit.
+    #[n(0)]
+    pub retention_ms: Option<u64>,
+    /// The partition size in bytes above which the oldest segments are deleted, or `None` for no
+    /// limit.
+    #[n(1)]
+    pub retention_bytes: Option<u64>,
+    /// A segment rolls at this size, in bytes.
+    #[n(2)]
+    pub segment_bytes: u64,
+    /// A segment rolls at this age, in milliseconds.
+    #[n(3)]
+    pub segment_ms: u64,
+    /// Largest batch, in bytes.
+    #[n(4)]
+    pub max_message_bytes: u32,
+    /// The source of timestamps.
+    #[n(5)]
+    pub timestamp_type: TimestampType,
+    /// Where a record must be stored before it is acknowledged.
+    #[n(6)]
+    pub durability: Durability,
+    /// Whether partitions may be added.
+    #[n(7)]
+    pub key_order: KeyOrder,
+    /// The explicitly set settings.
+    #[n(8)]
+    pub explicit: ExplicitSettings,
+    /// The value of `corelog.partitioner`, with the candidates that remain.
+    #[n(9)]
+    pub placement: Option<KeyPlacement>,
+}
+
+/// Appends items to a list setting, or removes items from it (KIP-339).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListEdit {
+    /// The configuration key.
+    pub name: String,
+    /// Comma-separated items.
+    pub items: String,
+    /// Whether the items are appended rather than removed.
+    pub appends: bool,
+}
+
+/// The explicitly set settings of a topic; the others have their defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ExplicitSettings {
+    /// See [`flag_of`].
+    #[n(0)]
+    flags: u16,
+    /// Normalized values of the settings that have no field in [`TopicSettings`].
+    #[cbor(n(1), decode_with = "decode_values")]
+    values: BTreeMap<Setting, String>,
+}
+
+/// The bit that marks `setting` as explicit; 0 for a setting that only its stored value marks.
+fn flag_of(setting: Setting) -> u16 {
+    if setting <= Setting::SegmentMs {
+        1 << setting as u16
+    } else {
+        0
+    }
+}
+
+impl ExplicitSettings {
+    /// Whether `setting` was set explicitly.
+    pub fn contains(&self, setting: Setting) -> bool {
+        self.flags & flag_of(setting) != 0 || self.values.contains_key(&setting)
+    }
+
+    /// The total length of the values that are stored as text, in bytes. The source of a mirror does not count, so that
+    /// a topic at its limit can still be mirrored and frozen.
+    pub fn value_bytes(&self) -> usize {
+        let values = self.values.iter();
+        let counted = values.filter(|(setting, _)| **setting != Setting::MirrorSource);
+        counted.map(|(_, value)| value.len()).sum()
+    }
+
+    fn value(&self, setting: Setting) -> Option<&str> {
+        self.values.get(&setting).map(String::as_str)
+    }
+
+    fn remove(&mut self, setting: Setting) {
+        self.flags &= !flag_of(setting);
+        self.values.remove(&setting);
+    }
+}
+
+/// A setting is stored by name.
+impl<C> Encode<C> for Setting {
+    fn encode<W: encode::Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        encoder.str(self.name())?.ok()
+    }
+}
+
+/// Decodes settings by name and validates their values.
+fn decode_values<C>(
+    decoder: &mut Decoder<'_>,
+    _: &mut C,
+) -> Result<BTreeMap<Setting, String>, decode::Error> {
+    let validate = |(name, value): (&str, &str)| {
+        let setting = Setting::named(name).ok_or_else(|| unknown_setting(name))?;
+        let normalized = setting.domain().normalize(value);
+        normalized
+            .map(|value| (setting, value))
+            .ok_or_else(|| invalid_value(setting, value))
+    };
+    decoder
+        .map_iter::<&str, &str>()?
+        .map(|entry| validate(entry?).map_err(decode::Error::message))
+        .collect()
+}
+
+impl Default for TopicSettings {
+    fn default() -> Self {
+        Self {
+            retention_ms: Some(RETENTION_MS_DEFAULT),
+            retention_bytes: None,
+            segment_bytes: SEGMENT_BYTES_DEFAULT,
+            segment_ms: RETENTION_MS_DEFAULT,
+            max_message_bytes: BATCH_BYTES_DEFAULT as u32,
+            timestamp_type: TimestampType::CreateTime,
+            durability: Durability::OneDisk,
+            key_order: KeyOrder::Relaxed,
+            explicit: ExplicitSettings::default(),
+            placement: None,
+        }
+    }
+}
+
+/// The type of a setting's value, by Kafka's numbering (DescribeConfigs).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingKind {
+    /// true or false.
+    Boolean,
+    /// Text.
+    String,
+    /// 32 bits, signed.
+    Int,
+    /// 64 bits, signed.
+    Long,
+    /// A floating-point number.
+    Double,
+    /// A comma-separated list.
+    List,
+}
+
+impl SettingKind {
+    /// The number on the wire.
+    pub const fn code(self) -> i8 {
+        match self {
+            Self::Boolean => 1,
+            Self::String => 2,
+            Self::Int => 3,
+            Self::Long => 5,
+            Self::Double => 6,
+            Self::List => 7,
+        }
+    }
+}
+
+/// One setting as described to administrators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingDescription {
+    /// The configuration key.
+    pub name: &'static str,
+    /// The effective value.
+    pub value: String,
+    /// Whether the value is the default rather than set explicitly.
+    pub is_default: bool,
+    /// Whether the setting cannot be altered.
+    pub read_only: bool,
+    /// The value's type.
+    pub kind: SettingKind,
+    /// A description of the setting.
+    pub documentation: &'static str,
+}
+
+impl TopicSettings {
+    /// Returns these settings with `configs` applied, and the partitioner if `configs` specifies
+    /// one.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidConfig`], naming the key, for an unknown or duplicate key or a missing
+    /// or invalid value.
+    pub fn with_configs(
+        &self,
+        configs: &[(String, Option<String>)],
+    ) -> Result<(Self, Option<Partitioner>), DetailedRejection> {
+        let mut settings = self.clone();
+        let mut partitioner = None;
+        let mut seen = BTreeSet::new();
+        for (key, value) in configs {
+            let Some(setting) = Setting::named(key) else {
+                return Err(unknown_setting(key));
+            };
+            if !seen.insert(setting) {
+                return Err(invalid(key, "is given twice"));
+            }
+            let Some(value) = value.as_deref() else {
+                return Err(invalid(key, "has no value"));
+            };
+            settings.set(setting, value)?;
+            if setting == Setting::Partitioner {
+                let is_routed = value.trim() == Partitioner::Routed.name();
+                partitioner = Some(if is_routed {
+                    Partitioner::Routed
+                } else {
+                    Partitioner::Murmur2
+                });
+            }
+        }
+        let (min, max) = (Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs);
+        let (min_ms, max_ms) = (settings.integer(min), settings.integer(max));
+        if min_ms > max_ms {
+            let conflict = format!("({min_ms}) exceeds {} ({max_ms})", max.name());
+            return Err(invalid(min.name(), &conflict));
+        }
+        if settings.key_order == KeyOrder::Strict && !settings.contract().is_ordered() {
+            let conflict = format!(
+                "is {}, which reorders keys, but corelog.key_order is strict; use pause-key or pause-partition",
+                settings.contract().name()
+            );
+            return Err(invalid(Setting::OnFailure.name(), &conflict));
+        }
+        if settings.is_compacted() && settings.is_tiered() {
+            let conflict = "cannot include compact while remote.storage.enable is true, because \
+                remote segments are not compacted; disable one of them";
+            return Err(invalid(Setting::CleanupPolicy.name(), conflict));
+        }
+        settings.check_local_retention()?;
+        Ok((settings, partitioner))
+    }
+
+    /// Applies Kafka's rules for the local retention of a tiered topic.
+    fn check_local_retention(&self) -> Result<(), DetailedRejection> {
+        let limits = [
+            (
+                Setting::LocalRetentionMs,
+                Setting::RetentionMs,
+                self.retention_ms,
+            ),
+            (
+                Setting::LocalRetentionBytes,
+                Setting::RetentionBytes,
+                self.retention_bytes,
+            ),
+        ];
+        for (setting, total_setting, total) in limits.into_iter().filter(|_| self.is_tiered()) {
+            let (local, name) = (self.local_limit(setting, total), total_setting.name());
+            let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
+                "must not exceed"
+            } else if local != total && self.flag(Setting::RemoteCopyDisable) {
+                "must be -2 while remote.log.copy.disable is true, or equal"
+            } else {
+                continue;
+            };
+            let reason = format!(
+                "({}) {problem} {name} ({})",
+                format_limit(local),
+                format_limit(total)
+            );
+            return Err(invalid(setting.name(), &reason));
+        }
+        Ok(())
+    }
+
+    /// The value of a local retention setting, for which -2 means `total`.
+    fn local_limit(&self, setting: Setting, total: Option<u64>) -> Option<u64> {
+        match self.integer(setting) {
+            -2 => total,
+            limit => u64::try_from(limit).ok(),
+        }
+    }
+
+    /// The value of a boolean setting.
+    pub fn flag(&self, setting: Setting) -> bool {
+        self.explicit.value(setting) == Some("true")
+    }
+
+    /// Whether `remote.storage.enable` is set.
+    pub fn is_tiered(&self) -> bool {
+        self.flag(Setting::RemoteStorage)
+    }
+
+    /// The topic of another cluster that this one mirrors. [`TopicId::ZERO`] makes a topic read-only without a source.
+    pub fn mirror_source(&self) -> Option<TopicId> {
+        corelog_batch::payload::parse_hex(self.explicit.value(Setting::MirrorSource)?).map(TopicId)
+    }
+
+    /// The retention limits of both tiers together.
+    pub fn retention(&self) -> RetentionLimits {
+        RetentionLimits {
+            ms: self.retention_ms.filter(|_| self.applies_retention()),
+            bytes: self.retention_bytes.filter(|_| self.applies_retention()),
+        }
+    }
+
+    /// The retention limits of the local log.
+    pub fn local_retention(&self) -> RetentionLimits {
+        let total = self.retention();
+        if self.is_tiered() {
+            RetentionLimits {
+                ms: self.local_limit(Setting::LocalRetentionMs, total.ms),
+                bytes: self.local_limit(Setting::LocalRetentionBytes, total.bytes),
+            }
+        } else {
+            total
+        }
+    }
+
+    /// The effective value of `corelog.on_failure`.
+    pub fn contract(&self) -> Contract {
+        let name = self.explicit.value(Setting::OnFailure);
+        let explicit = Contract::ALL
+            .into_iter()
+            .find(|contract| name == Some(contract.name()));
+        explicit.unwrap_or(match self.key_order {
+            KeyOrder::Relaxed => Contract::DeadLetter,
+            KeyOrder::Strict => Contract::PauseKey,
+        })
+    }
+
+    /// The settings of this topic's retry topics. They are derived when a record is applied, so
+    /// changing them requires a new feature level.
+    pub(super) fn for_retry_topic(&self) -> Self {
+        let mut values = self.explicit.values.clone();
+        values.retain(|setting, _| *setting == Setting::MinInsyncReplicas);
+        Self {
+            retention_ms: None,
+            segment_bytes: RETRY_SEGMENT_BYTES,
+            max_message_bytes: BATCH_BYTES_MAX as u32,
+            durability: self.durability,
+            explicit: ExplicitSettings { flags: 0, values },
+            ..Self::default()
+        }
+    }
+
+    /// Restores `setting` to its value in `defaults` and marks it as not explicit.
+    pub fn reset(&mut self, setting: Setting, defaults: &Self) -> Result<(), DetailedRejection> {
+        if setting == Setting::Partitioner && self.placement.is_some() {
+            self.set(setting, "auto")?;
+        } else {
+            self.set(setting, &defaults.value(setting, Partitioner::default()))?;
+        }
+        self.explicit.remove(setting);
+        Ok(())
+    }
+
+    fn set(&mut self, setting: Setting, value: &str) -> Result<(), DetailedRejection> {
+        let normalized = setting.domain().normalize(value);
+        let value = normalized.ok_or_else(|| invalid_value(setting, value))?;
+        // `None` for a negative number, which means "no limit".
+        let number = value.parse::<u64>().ok();
+        match (setting, value.as_str()) {
+            (Setting::Durability, "one-disk") => self.durability = Durability::OneDisk,
+            (Setting::Durability, _) => self.durability = Durability::TwoZones,
+            (Setting::KeyOrder, "relaxed") => self.key_order = KeyOrder::Relaxed,
+            (Setting::KeyOrder, _) => self.key_order = KeyOrder::Strict,
+            (Setting::TimestampType, "CreateTime") => {
+                self.timestamp_type = TimestampType::CreateTime
+            }
+            (Setting::TimestampType, _) => self.timestamp_type = TimestampType::LogAppendTime,
+            (Setting::Partitioner, name) => {
+                self.placement = KeyPlacement::configured(self.placement, name)
+            }
+            (Setting::MaxMessageBytes, _) => self.max_message_bytes = number.unwrap_or(0) as u32,
+            (Setting::RetentionBytes, _) => self.retention_bytes = number,
+            (Setting::RetentionMs, _) => self.retention_ms = number,
+            (Setting::SegmentBytes, _) => self.segment_bytes = number.unwrap_or(0),
+            (Setting::SegmentMs, _) => self.segment_ms = number.unwrap_or(0),
+            _ => drop(self.explicit.values.insert(setting, value)),
+        }
+        self.explicit.flags |= flag_of(setting);
+        Ok(())
+    }
+
+    /// Describes all settings, including `partitioner`, sorted by name.
+    pub fn describe(&self, partitioner: Partitioner) -> Vec<SettingDescription> {
+        let describe = |&setting: &Setting| SettingDescription {
+            name: setting.name(),
+            value: self.value(setting, partitioner),
+            is_default: !self.explicit.contains(setting),
+            read_only: setting == Setting::Partitioner && partitioner == Partitioner::Routed,
+            kind: setting.kind(),
+            documentation: setting.documentation(),
+        };
+        let mut described: Vec<_> = Setting::ALL.iter().map(describe).collect();
+        described.sort_unstable_by_key(|setting| setting.name);
+        described
+    }
+
+    fn value(&self, setting: Setting, partitioner: Partitioner) -> String {
+        match setting {
+            Setting::Durability => self.durability.name().to_string(),
+            Setting::KeyOrder => self.key_order.name().to_string(),
+            Setting::OnFailure => self.contract().name().to_string(),
+            Setting::Partitioner => self
+                .placement
+                .map_or(partitioner.name(), KeyPlacement::name)
+                .to_string(),
+            Setting::MaxMessageBytes => self.max_message_bytes.to_string(),
+            Setting::TimestampType => self.timestamp_type.name().to_string(),
+            Setting::RetentionBytes => format_limit(self.retention_bytes),
+            Setting::RetentionMs => format_limit(self.retention_ms),
+            Setting::SegmentBytes => self.segment_bytes.to_string(),
+            Setting::SegmentMs => self.segment_ms.to_string(),
+            _ => self
+                .explicit
+                .value(setting)
+                .map_or_else(|| setting.domain().default_value(), String::from),
+        }
+    }
+
+    /// The value of an integer setting that has no field.
+    ///
+    /// # Panics
+    /// If `setting` is not such a setting.
+    pub fn integer(&self, setting: Setting) -> i64 {
+        let (Domain::Integer { default, .. }, 0) = (setting.domain(), flag_of(setting)) else {
+            unreachable!("{} is not an integer without a field", setting.name());
+        };
+        let explicit = self.explicit.value(setting);
+        explicit
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(default)
+    }
+
+    /// Whether `cleanup.policy` enables retention.
+    fn applies_retention(&self) -> bool {
+        self.has_policy("delete")
+    }
+
+    /// Whether `cleanup.policy` includes `compact`.
+    pub fn is_compacted(&self) -> bool {
+        self.has_policy("compact")
+    }
+
+    /// Whether DeleteRecords is allowed. As in Kafka, it is not if the only policy is `compact`.
+    pub fn allows_record_deletion(&self) -> bool {
+        self.applies_retention() || !self.is_compacted()
+    }
+
+    fn has_policy(&self, policy: &str) -> bool {
+        let policies = self.explicit.value(Setting::CleanupPolicy);
+        list_items(policies.unwrap_or("delete")).any(|listed| listed == policy)
+    }
+
+    /// The age in milliseconds at which a segment rolls, which `max.compaction.lag.ms` can lower.
+    pub fn roll_ms(&self) -> u64 {
+        let lag_ms = self
+            .is_compacted()
+            .then(|| self.integer(Setting::MaxCompactionLagMs) as u64);
+        self.segment_ms.min(lag_ms.unwrap_or(u64::MAX))
+    }
+
+    /// The value of `min.cleanable.dirty.ratio`, from 0 to 1.
+    pub fn min_dirty_ratio(&self) -> f64 {
+        let explicit = self.explicit.value(Setting::MinCleanableDirtyRatio);
+        explicit.and_then(|ratio| ratio.parse().ok()).unwrap_or(0.5)
+    }
+
+    /// The compression of stored batches; `None` keeps the producer's.
+    pub fn compression(&self) -> Option<Compression> {
+        let (codec, level) = match self.explicit.value(Setting::CompressionType)? {
+            "uncompressed" => (Codec::None, None),
+            "gzip" => (Codec::Gzip, Some(Setting::GzipLevel)),
+            "snappy" => (Codec::Snappy, None),
+            "lz4" => (Codec::Lz4, None),
+            "zstd" => (Codec::Zstd, Some(Setting::ZstdLevel)),
+            _ => return None,
+        };
+        let level = level.map(|level| self.integer(level) as i32);
+        Some(Compression { codec, level })
+    }
+
+    /// The value that a list setting has after `edit`.
+    pub fn edited_list(&self, edit: &ListEdit) -> Result<String, DetailedRejection> {
+        let key = &edit.name;
+        let setting = Setting::named(key).ok_or_else(|| unknown_setting(key))?;
+        if setting.kind() != SettingKind::List {
+            return Err(invalid(key, "is not a list: it can only be set or deleted"));
+        }
+        if edit.items.len() > SETTING_VALUE_BYTES_MAX {
+            return Err(invalid_value(setting, &edit.items));
+        }
+        let current = self.value(setting, Partitioner::default());
+        let (added, removed) = if edit.appends {
+            (edit.items.as_str(), "")
+        } else {
+            ("", edit.items.as_str())
+        };
+        let mut excluded: BTreeSet<&str> = list_items(removed).collect();
+        let items = list_items(&current).chain(list_items(added));
+        let items: Vec<&str> = items.filter(|item| excluded.insert(item)).collect();
+        Ok(items.join(","))
+    }
+
+    /// The lowest feature level at which every broker understands these settings and their values.
+    pub fn min_feature_level(&self) -> FeatureLevel {
+        let levels = self
+            .explicit
+            .values
+            .keys()
+            .map(|setting| setting.min_feature_level());
+        let tiered = self.is_tiered().then_some(FeatureLevel::OBJECTS);
+        let compacted = self.is_compacted().then_some(FeatureLevel::TRANSACTIONS);
+        let placed = self.placement.map(|_| FeatureLevel::KEY_ORDER);
+        let levels = levels.chain(tiered).chain(compacted).chain(placed);
+        levels.max().unwrap_or(FeatureLevel::INITIAL)
+    }
+}
+
+/// The error for an unknown key, with suggestions.
+pub fn unknown_setting(key: &str) -> DetailedRejection {
+    let names = Setting::ALL.iter().map(|setting| setting.name());
+    let similar: Vec<&str> = names.filter(|name| name.get(..3) == key.get(..3)).collect();
+    let reason = if similar.is_empty() {
+        "is not a topic setting; `corelog topic describe` lists them".into()
+    } else {
+        format!(
+            "is not a topic setting; did you mean {}?",
+            similar.join(" or ")
+        )
+    };
+    invalid(key, &reason)
+}
+
+/// Truncates the key, which is client input and may be as long as a frame.
+fn invalid(key: &str, reason: &str) -> DetailedRejection {
+    let key: String = key.chars().take(100).collect();
+    DetailedRejection::new(Rejection::InvalidConfig, format!("{key} {reason}"))
+}
+
+/// Truncates the value, which is client input and may be as long as a frame.
+fn invalid_value(setting: Setting, value: &str) -> DetailedRejection {
+    let value: String = value.chars().take(100).collect();
+    let requirement = setting.domain().requirement();
+    invalid(
+        setting.name(),
+        &format!("is \"{value}\" but must be {requirement}"),
+    )
+}
+
+fn format_limit(value: Option<u64>) -> String {
+    value.map_or_else(|| "-1".to_string(), |number| number.to_string())
+}

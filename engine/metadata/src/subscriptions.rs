@@ -1,0 +1,492 @@
+//! Subscriptions and group settings in the image.
+//!
+//! A subscription is stored in its retry topic. A record that changes or deletes a source topic
+//! also changes or deletes its retry topics.
+//!
+//! Invariants:
+//! 1. A retry topic's source exists and is not internal. Both have the same tenant, partition count,
+//!    durability and `min.insync.replicas`.
+//! 2. A group has at most one subscription to a topic, and none to its configured dead-letter topic.
+//! 3. The order that a topic's contract guarantees does not change while it has subscriptions.
+//! 4. The number of subscriptions and of configured groups is limited for each tenant.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::ids::{LogId, PartitionId, TenantId, TopicId};
+use corelog_base::rejection::{DetailedRejection, Rejection};
+use siphasher::sip128::SipHasher24;
+
+use super::topic_name::{dead_letter_names, retry_topic_name};
+use super::{
+    Applied, ApplyError, FeatureLevel, GroupConfig, GroupConfigChange, GroupSetting, Image,
+    PartitionAssignment, STRING_BYTES_MAX, Setting, SubscriptionCreated, Topic, TopicSettings,
+    TopicTag,
+};
+use crate::Isolation;
+use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
+use crate::tenant::Quota;
+
+/// Maximum subscriptions to one topic.
+pub const TOPIC_SUBSCRIPTIONS_MAX: usize = 256;
+
+/// Maximum subscriptions of one tenant.
+pub const TENANT_SUBSCRIPTIONS_MAX: usize = 4_000;
+
+/// Maximum groups with settings in one tenant.
+pub const TENANT_GROUP_CONFIGS_MAX: usize = 4_000;
+
+/// A tenant may have this many retry logs for each partition of its quota.
+const RETRY_LOGS_PER_QUOTA_PARTITION: u64 = 8;
+
+/// A tenant's retry topics by group and source.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SubscriptionIndex(BTreeMap<String, BTreeMap<TopicId, TopicId>>);
+
+impl SubscriptionIndex {
+    pub(super) fn insert(&mut self, subscription: &Subscription, retry_topic: TopicId) {
+        let sources = self.0.entry(subscription.group.clone()).or_default();
+        sources.insert(subscription.source, retry_topic);
+    }
+
+    pub(super) fn remove(&mut self, subscription: &Subscription) {
+        if let Some(sources) = self.0.get_mut(&subscription.group) {
+            sources.remove(&subscription.source);
+            if sources.is_empty() {
+                self.0.remove(&subscription.group);
+            }
+        }
+    }
+
+    fn ids(&self) -> impl Iterator<Item = &TopicId> {
+        self.0.values().flat_map(BTreeMap::values)
+    }
+}
+
+impl Image {
+    /// The subscription that owns a retry topic, or `None` for any other topic.
+    pub fn subscription(&self, retry_topic: TopicId) -> Option<&Subscription> {
+        self.topic(retry_topic)?.subscription.as_deref()
+    }
+
+    /// The retry topic of a group's subscription to `source`.
+    pub fn retry_topic(&self, group: &str, source: TopicId) -> Option<&Topic> {
+        let index = self.subscription_index(&self.topic(source)?.tenant)?;
+        self.topic(*index.0.get(group)?.get(&source)?)
+    }
+
+    /// The retry topics of a group, ordered by the id of their source.
+    pub fn retry_topics_of<'a>(
+        &'a self,
+        tenant: &str,
+        group: &str,
+    ) -> impl Iterator<Item = &'a Topic> + use<'a> {
+        let sources = self
+            .subscription_index(tenant)
+            .and_then(|index| index.0.get(group));
+        sources
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .filter_map(|id| self.topic(*id))
+    }
+
+    /// The retry topics of all subscriptions to `source`, ordered by group.
+    pub fn retry_topics_on(&self, source: TopicId) -> impl Iterator<Item = &Topic> {
+        let index = self
+            .topic(source)
+            .and_then(|topic| self.subscription_index(&topic.tenant));
+        let groups = index.into_iter().flat_map(|index| index.0.values());
+        groups.filter_map(move |sources| self.topic(*sources.get(&source)?))
+    }
+
+    /// The retry logs of the share groups that read `source`.
+    pub fn share_logs_of(&self, source: PartitionId) -> impl Iterator<Item = PartitionId> {
+        let reads_source = |topic: &&Topic| {
+            let subscription = topic.subscription.as_ref();
+            subscription.is_some_and(|subscription| subscription.kind == SubscriptionKind::Share)
+        };
+        let topics = self.retry_topics_on(source.topic).filter(reads_source);
+        topics.map(move |topic| PartitionId {
+            topic: topic.id,
+            ..source
+        })
+    }
+
+    /// The retry topics of a tenant, ordered by group.
+    pub fn retry_topics_in(&self, tenant: &str) -> impl Iterator<Item = &Topic> {
+        let index = self.subscription_index(tenant);
+        index
+            .into_iter()
+            .flat_map(SubscriptionIndex::ids)
+            .filter_map(|id| self.topic(*id))
+    }
+
+    /// All retry topics, ordered by tenant and group.
+    pub fn retry_topics(&self) -> impl Iterator<Item = &Topic> {
+        let ids = self
+            .tenants
+            .values()
+            .flat_map(|tenant| tenant.subscriptions.ids());
+        ids.filter_map(|id| self.topic(*id))
+    }
+
+    fn subscription_index(&self, tenant: &str) -> Option<&SubscriptionIndex> {
+        self.tenants.get(tenant).map(|names| &names.subscriptions)
+    }
+
+    /// A group's settings, which are empty if none were set.
+    pub fn group_config(&self, tenant: TenantId, group: &str) -> &GroupConfig {
+        let config = self
+            .group_configs
+            .get(&tenant)
+            .and_then(|configs| configs.get(group));
+        config.unwrap_or(GroupConfig::EMPTY)
+    }
+
+    /// The groups of a tenant that have settings, ordered by name.
+    pub fn configured_groups(&self, tenant: TenantId) -> impl Iterator<Item = &String> {
+        self.group_configs
+            .get(&tenant)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+    }
+
+    /// The effective settings of the subscription that owns a retry topic.
+    pub fn retry_policy(&self, retry_topic: TopicId) -> Option<RetryPolicy> {
+        let subscription = self.subscription(retry_topic)?;
+        let source = self.topic(subscription.source)?;
+        let tenant = self.registry.tenant_named(&source.tenant)?;
+        let config = self.group_config(tenant.id, &subscription.group);
+        // `None` for a negative number, which means "no limit".
+        let value = |overrides: &[GroupSetting], setting| {
+            let explicit = overrides
+                .iter()
+                .find_map(|group_setting| config.explicit(*group_setting));
+            u64::try_from(explicit.unwrap_or_else(|| source.settings.integer(setting))).ok()
+        };
+        let attempts = [
+            GroupSetting::RetryMaxAttempts,
+            GroupSetting::DeliveryCountLimit,
+        ];
+        let rate = value(
+            &[GroupSetting::DeadLettersPerMinuteMax],
+            Setting::DeadLettersPerMinuteMax,
+        );
+        let reads_committed = config.value(GroupSetting::IsolationLevel) == Some("read_committed")
+            && self.feature_level() >= FeatureLevel::TRANSACTIONS;
+        Some(RetryPolicy {
+            contract: source.settings.contract(),
+            attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
+            backoff_ms: value(&[GroupSetting::RetryBackoffMs], Setting::RetryBackoffMs)?,
+            backoff_max_ms: value(
+                &[GroupSetting::RetryBackoffMaxMs],
+                Setting::RetryBackoffMaxMs,
+            )?,
+            deadline_ms: value(&[GroupSetting::RetryDeadlineMs], Setting::RetryDeadlineMs),
+            lease_ms: config.lease_ms(),
+            lease_total_ms_max: value(&[GroupSetting::LeaseMaxMs], Setting::LeaseMaxMs)?,
+            dead_letters_per_minute_max: rate.map(|rate| rate as u32),
+            dead_letter_topic: match config.dead_letter_topic() {
+                Some(name) => name.into(),
+                None => self.default_dead_letter_topic(source, &subscription.group),
+            },
+            creates_dead_letter_topic: config.dead_letter_topic().is_none(),
+            isolation: if reads_committed {
+                Isolation::ReadCommitted
+            } else {
+                Isolation::ReadUncommitted
+            },
+        })
+    }
+
+    /// An existing topic is preferred, so the name does not change when a colliding topic is deleted.
+    fn default_dead_letter_topic(&self, source: &Topic, group: &str) -> String {
+        let (plain, hashed) = dead_letter_names(&source.name, group);
+        let exists = |name: &str| self.topic_named(&source.tenant, name).is_some();
+        let collides = |name: &str| self.colliding_topic(&source.tenant, name).is_some();
+        let usable = plain.filter(|plain| exists(plain) || !(exists(&hashed) || collides(plain)));
+        usable.unwrap_or(hashed)
+    }
+
+    /// Checks that `group` can add a subscription to `source`.
+    pub fn check_subscription(&self, group: &str, source: &Topic) -> Result<(), DetailedRejection> {
+        check_group_id(group)?;
+        if source.internal {
+            let detail = format!("cannot subscribe to internal topic {}", source.name);
+            return Err(DetailedRejection::new(Rejection::InvalidTopic, detail));
+        }
+        let tenant = self.resolve_tenant(&source.tenant, None)?;
+        if self.group_config(tenant, group).dead_letter_topic() == Some(source.name.as_str()) {
+            return Err(dead_letter_loop(group, source));
+        }
+        let count = self.retry_topics_on(source.id).count();
+        check_count(
+            "subscriptions to the topic",
+            count + 1,
+            TOPIC_SUBSCRIPTIONS_MAX,
+        )?;
+        let count = self.retry_topics_in(&source.tenant).count();
+        check_count(
+            "subscriptions in the tenant",
+            count + 1,
+            TENANT_SUBSCRIPTIONS_MAX,
+        )?;
+        self.check_retry_logs(&source.tenant, source.partitions.len())
+    }
+
+    fn check_retry_logs(&self, tenant: &str, added: usize) -> Result<(), DetailedRejection> {
+        let quotas = self
+            .registry
+            .tenant_named(tenant)
+            .map(|tenant| &tenant.quotas);
+        let Some(quota) = quotas
+            .and_then(|quotas| quotas.get(&Quota::Partitions))
+            .filter(|_| added > 0)
+        else {
+            return Ok(());
+        };
+        let used: usize = self
+            .retry_topics_in(tenant)
+            .map(|topic| topic.partitions.len())
+            .sum();
+        let max = quota.saturating_mul(RETRY_LOGS_PER_QUOTA_PARTITION);
+        check_count(
+            "retry logs under the tenant's partitions quota",
+            used + added,
+            max as usize,
+        )
+    }
+
+    /// Checks that the subscriptions to `source` permit new settings and `added` more partitions.
+    pub fn check_source_change(
+        &self,
+        source: &Topic,
+        settings: &TopicSettings,
+        added: usize,
+    ) -> Result<(), DetailedRejection> {
+        let (old, new) = (source.settings.contract(), settings.contract());
+        let count = self.retry_topics_on(source.id).count();
+        if count > 0 && old != new && (old.is_ordered() || new.is_ordered()) {
+            let detail = format!(
+                "cannot change corelog.on_failure of topic {} from {} to {} while {count} group(s) have \
+                 delivery state for it; let them finish, delete them with `corelog group delete`, and retry",
+                source.name,
+                old.name(),
+                new.name()
+            );
+            return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+        }
+        if settings.is_compacted() && !source.settings.is_compacted() {
+            let mut subscriptions =
+                self.retry_topics_in(&source.tenant)
+                    .filter_map(|retry_topic| {
+                        let policy = self.retry_policy(retry_topic.id)?;
+                        (retry_topic.subscription.as_deref())
+                            .filter(|_| policy.dead_letter_topic == source.name)
+                    });
+            if let Some(subscription) = subscriptions.next() {
+                return Err(compacted_dead_letters(&subscription.group, source));
+            }
+        }
+        self.check_retry_logs(&source.tenant, count * added)
+    }
+
+    /// Whether `topic` and its source satisfy invariant 1, and its name is the one that invariant 2 relies on.
+    pub(super) fn is_valid_retry_topic(&self, topic: &Topic, subscription: &Subscription) -> bool {
+        self.topic(subscription.source).is_some_and(|source| {
+            topic.internal
+                && !source.internal
+                && topic.tenant == source.tenant
+                && topic.partitions.len() == source.partitions.len()
+                && topic.name == retry_topic_name(&source.name, &subscription.group)
+        })
+    }
+
+    pub(super) fn create_subscription(
+        &mut self,
+        created: &SubscriptionCreated,
+    ) -> Result<Applied, ApplyError> {
+        let (id, subscription) = (created.retry_topic, &created.subscription);
+        let source = self.topic_with_tag(subscription.source, Some(created.source_tag))?;
+        self.check_subscription(&subscription.group, source)
+            .map_err(ApplyError::Delivery)?;
+        let name = retry_topic_name(&source.name, &subscription.group);
+        if self.topic_named(&source.tenant, &name).is_some() {
+            return Err(ApplyError::TopicNameTaken(name));
+        }
+        if self.topic(id).is_some() {
+            return Err(ApplyError::TopicIdTaken(id));
+        }
+        if created.partitions.len() != source.partitions.len() {
+            return Err(ApplyError::InvalidPartitionCount(
+                id,
+                created.partitions.len(),
+            ));
+        }
+        self.check_assignments(id, &created.partitions, 0)?;
+        let topic = Topic {
+            id,
+            tenant: source.tenant.clone(),
+            name,
+            partitioner: source.partitioner,
+            slots: source.slots,
+            internal: true,
+            settings: source.settings.for_retry_topic(),
+            partitions: self.new_partitions(&created.partitions),
+            subscription: Some(Box::new(subscription.clone())),
+            slot_map: None,
+            revision: None,
+        };
+        Ok(self.insert_topic(topic, &created.partitions))
+    }
+
+    /// Repeats the change of a source topic on its retry topics.
+    pub(super) fn change_retry_topics(
+        &mut self,
+        source: TopicId,
+        settings: &TopicSettings,
+        added: &[PartitionAssignment],
+    ) -> Vec<Applied> {
+        let settings = settings.for_retry_topic();
+        let ids = Vec::from_iter(self.retry_topics_on(source).map(|topic| topic.id));
+        let change = |id: TopicId| {
+            let mut added = added.to_vec();
+            for replica in added
+                .iter_mut()
+                .flat_map(|partition| &mut partition.replicas)
+            {
+                let derived = SipHasher24::new_with_key(&id.0).hash(&replica.log_id.0);
+                replica.log_id = LogId(derived.as_bytes());
+            }
+            self.update_topic(id, &settings, &added)
+        };
+        ids.into_iter().map(change).collect()
+    }
+
+    /// Deletes a topic, provided that `retry_topics` lists all of its retry topics.
+    pub(super) fn delete_with_retry_topics(
+        &mut self,
+        id: TopicId,
+        expected: Option<TopicTag>,
+        retry_topics: &[TopicId],
+    ) -> Result<Applied, ApplyError> {
+        self.topic_with_tag(id, expected)?;
+        if !self
+            .retry_topics_on(id)
+            .map(|topic| &topic.id)
+            .eq(retry_topics)
+        {
+            let detail = format!("the subscriptions to topic {id} were changed concurrently");
+            return Err(ApplyError::Delivery(DetailedRejection::new(
+                Rejection::TopicChanged,
+                detail,
+            )));
+        }
+        let deleted = retry_topics
+            .iter()
+            .copied()
+            .chain([id])
+            .map(|id| self.delete_topic(id));
+        deleted.collect::<Result<_, _>>().map(Applied::from_parts)
+    }
+
+    /// The settings that a group has after `change`.
+    pub fn changed_group_config(
+        &self,
+        change: &GroupConfigChange,
+    ) -> Result<GroupConfig, DetailedRejection> {
+        check_group_id(&change.group)?;
+        let tenant = self
+            .registry
+            .tenant(change.tenant)
+            .ok_or(Rejection::UnknownTenant)?;
+        let current = self.group_config(tenant.id, &change.group);
+        let base = if change.replaces {
+            GroupConfig::EMPTY
+        } else {
+            current
+        };
+        let config = base.with_values(&change.values)?;
+        if let Some(topic) = config
+            .dead_letter_topic()
+            .and_then(|name| self.topic_named(&tenant.name, name))
+            && self.retry_topic(&change.group, topic.id).is_some()
+        {
+            return Err(dead_letter_loop(&change.group, topic));
+        }
+        if let Some(topic) = config
+            .dead_letter_topic()
+            .and_then(|name| self.topic_named(&tenant.name, name))
+            && topic.settings.is_compacted()
+        {
+            return Err(compacted_dead_letters(&change.group, topic));
+        }
+        if current.values().is_empty() && !config.values().is_empty() {
+            let count = self.group_configs.get(&tenant.id).map_or(0, BTreeMap::len);
+            check_count(
+                "groups with settings in the tenant",
+                count + 1,
+                TENANT_GROUP_CONFIGS_MAX,
+            )?;
+        }
+        Ok(config)
+    }
+
+    pub(super) fn change_group_config(
+        &mut self,
+        change: &GroupConfigChange,
+    ) -> Result<Applied, ApplyError> {
+        let config = self
+            .changed_group_config(change)
+            .map_err(ApplyError::Delivery)?;
+        let groups = self.group_configs.entry(change.tenant).or_default();
+        if config.values().is_empty() {
+            groups.remove(&change.group)
+        } else {
+            groups.insert(change.group.clone(), config)
+        };
+        if groups.is_empty() {
+            self.group_configs.remove(&change.tenant);
+        }
+        Ok(Applied::GroupConfig)
+    }
+}
+
+fn check_group_id(group: &str) -> Result<(), Rejection> {
+    match group.len() {
+        1..=STRING_BYTES_MAX => Ok(()),
+        _ => Err(Rejection::InvalidGroupId),
+    }
+}
+
+fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedRejection> {
+    if count <= max {
+        return Ok(());
+    }
+    let detail =
+        format!("there would be {count} {items}, and the limit is {max}; delete unused groups");
+    Err(DetailedRejection::new(
+        Rejection::MetadataLimitReached,
+        detail,
+    ))
+}
+
+fn dead_letter_loop(group: &str, topic: &Topic) -> DetailedRejection {
+    let detail = format!(
+        "group {group} cannot both consume topic {} and use it as corelog.dead_letter.topic; choose another topic",
+        topic.name
+    );
+    DetailedRejection::new(Rejection::InvalidConfig, detail)
+}
+
+fn compacted_dead_letters(group: &str, topic: &Topic) -> DetailedRejection {
+    let detail = format!(
+        "topic {} cannot both be compacted and store the dead letters of group {group}, because compaction would \
+         remove some of them; choose another corelog.dead_letter.topic or cleanup.policy",
+        topic.name
+    );
+    DetailedRejection::new(Rejection::InvalidConfig, detail)
+}

@@ -1,0 +1,135 @@
+//! Users, their credentials, and the identity of a client.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use corelog_base::encoding::bounded;
+use corelog_base::ids::{CredentialVersion, TenantId};
+use corelog_base::tenant::Role;
+use minicbor::{Decode, Encode};
+
+use super::DEFAULT_TENANT;
+
+/// The hash of a SCRAM credential. The discriminants are those of KIP-554.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum ScramMechanism {
+    /// SCRAM-SHA-256.
+    #[n(1)]
+    Sha256 = 1,
+    /// SCRAM-SHA-512.
+    #[n(2)]
+    Sha512 = 2,
+}
+
+impl ScramMechanism {
+    /// The name of the SASL mechanism.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Sha256 => "SCRAM-SHA-256",
+            Self::Sha512 => "SCRAM-SHA-512",
+        }
+    }
+}
+
+/// A salted and hashed password (RFC 5802, section 3). It also verifies plain passwords.
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ScramCredential {
+    /// The hash function.
+    #[n(0)]
+    pub mechanism: ScramMechanism,
+    /// The PBKDF2 iteration count.
+    #[n(1)]
+    pub iterations: u32,
+    /// The random salt.
+    #[cbor(n(2), with = "minicbor::bytes")]
+    pub salt: Vec<u8>,
+    /// `H(ClientKey)`.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub stored_key: Vec<u8>,
+    /// `HMAC(SaltedPassword, "Server Key")`.
+    #[cbor(n(4), with = "minicbor::bytes")]
+    pub server_key: Vec<u8>,
+}
+
+impl fmt::Debug for ScramCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ScramCredential({:?}, redacted)", self.mechanism)
+    }
+}
+
+/// The key from which the SCRAM salts of unknown users are derived. It is random, because any client can
+/// obtain those salts and could test guesses of a password or secret that determined them.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct DecoyKey(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 16]);
+
+impl fmt::Debug for DecoyKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DecoyKey(redacted)")
+    }
+}
+
+/// A user. User names are unique in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct User {
+    /// The user's tenant.
+    #[n(0)]
+    pub tenant: TenantId,
+    /// The user's role.
+    #[n(1)]
+    pub role: Role,
+    /// The version of the credentials.
+    #[n(2)]
+    pub version: CredentialVersion,
+    /// At most one per mechanism. Empty if the user has only tokens or certificates.
+    #[cbor(n(3), decode_with = "bounded::<2, _, _>")]
+    pub credentials: Vec<ScramCredential>,
+}
+
+/// A user without its secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserDescription {
+    /// The user's name.
+    pub name: String,
+    /// The tenant's name.
+    pub tenant: String,
+    /// The user's role.
+    pub role: Role,
+    /// The mechanism and iteration count of each credential.
+    pub credentials: Vec<(ScramMechanism, u32)>,
+}
+
+/// The identity on whose behalf a request is made.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Principal {
+    /// The tenant's name. It is derived from the credential, never from a request.
+    #[n(0)]
+    pub tenant: String,
+    /// The tenant's id.
+    #[n(1)]
+    pub tenant_id: TenantId,
+    /// The user's name.
+    #[n(2)]
+    pub name: String,
+    /// The user's credential version at authentication, or `None` for an anonymous client.
+    #[n(3)]
+    pub version: Option<CredentialVersion>,
+    /// The client's IP address in canonical form, for ACLs and the audit log.
+    #[n(4)]
+    pub host: String,
+}
+
+impl Principal {
+    /// The principal of a client that connects without credentials.
+    pub fn anonymous() -> Self {
+        Self {
+            tenant: String::from(DEFAULT_TENANT),
+            tenant_id: TenantId::ZERO,
+            name: String::from("anonymous"),
+            version: None,
+            host: String::new(),
+        }
+    }
+}

@@ -1,0 +1,530 @@
+//! Subscriptions, group settings, redrives and default dead-letter topics.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::tenants::{SHOP, create_tenant, set_quota};
+use super::{apply_all, config, create, image_with_broker, request, sequential_ids, start};
+use crate::catalog::Catalog;
+use crate::controller::*;
+use crate::disk::DiskLevel;
+use crate::ids::{Offset, TopicId};
+use crate::metadata::subscriptions::{TENANT_GROUP_CONFIGS_MAX, TOPIC_SUBSCRIPTIONS_MAX};
+use crate::metadata::*;
+use crate::rejection::{DetailedRejection, Rejection};
+use crate::share::{
+    Contract, DeadLetterFilter, ErrorClass, REDRIVES_MAX, Redrive, RedriveId, RedriveState,
+    SubscriptionKind,
+};
+use crate::tenant::{Quota, RegistryChange};
+
+type Plan = Result<Vec<MetadataRecord>, DetailedRejection>;
+
+/// The tenant `shop` on one broker.
+struct Shop {
+    image: Image,
+    ids: Box<dyn FnMut() -> [u8; 16]>,
+}
+
+impl Shop {
+    /// Also returns the topic `orders`, which has three partitions.
+    fn new() -> (Self, TopicId) {
+        let mut shop = Self {
+            image: image_with_broker(2),
+            ids: Box::new(sequential_ids()),
+        };
+        shop.image.apply(&create_tenant("shop").into()).unwrap();
+        let orders = shop.topic("orders", 3);
+        (shop, orders)
+    }
+
+    fn topic(&mut self, name: &str, partitions: i32) -> TopicId {
+        let request = TopicRequest {
+            tenant: "shop".into(),
+            ..request(name, partitions)
+        };
+        create(&mut self.image, &request, &mut self.ids);
+        self.image.topic_named("shop", name).unwrap().id
+    }
+
+    fn commit(&mut self, plan: Plan) -> Result<(), Rejection> {
+        apply_all(&mut self.image, &plan.map_err(|error| error.rejection)?);
+        Ok(())
+    }
+
+    fn plan_subscription(&mut self, group: &str, source: TopicId) -> Plan {
+        let request = SubscriptionRequest {
+            group: group.into(),
+            source,
+            kind: SubscriptionKind::Share,
+            start_offsets: Vec::new(),
+        };
+        subscribe(
+            &self.image,
+            &request,
+            &TopicDefaults::default(),
+            DiskLevel::Normal,
+            &mut self.ids,
+        )
+    }
+
+    fn subscribe(&mut self, group: &str, source: TopicId) -> Result<TopicId, Rejection> {
+        let plan = self.plan_subscription(group, source);
+        self.commit(plan)?;
+        Ok(self.image.retry_topic(group, source).unwrap().id)
+    }
+
+    fn plan_change(&mut self, topic: TopicId, settings: &str, partitions: Option<u32>) -> Plan {
+        let change = TopicChange {
+            topic,
+            settings: values(settings),
+            partitions,
+            ..TopicChange::default()
+        };
+        change_topic(
+            &self.image,
+            &change,
+            &TopicDefaults::default(),
+            DiskLevel::Normal,
+            &mut self.ids,
+        )
+        .map(|plan| plan.records)
+    }
+
+    fn change(
+        &mut self,
+        topic: TopicId,
+        settings: &str,
+        partitions: Option<u32>,
+    ) -> Result<(), Rejection> {
+        let plan = self.plan_change(topic, settings, partitions);
+        self.commit(plan)
+    }
+
+    fn configure(&mut self, group: &str, settings: &str) -> Result<(), Rejection> {
+        let change = GroupConfigChange {
+            tenant: SHOP,
+            group: group.into(),
+            replaces: false,
+            values: values(settings),
+        };
+        self.commit(change_group_config(&self.image, change))
+    }
+
+    fn dead_letter_topic(&mut self, group: &str, source: TopicId) -> Topic {
+        let retry = self.subscribe(group, source).unwrap();
+        let plan =
+            create_dead_letter_topic(&self.image, retry, &TopicDefaults::default(), &mut self.ids);
+        self.commit(plan).unwrap();
+        let name = self.image.retry_policy(retry).unwrap().dead_letter_topic;
+        self.image.topic_named("shop", &name).unwrap().clone()
+    }
+
+    /// Decoding rebuilds all indexes and counts.
+    fn assert_consistent(&self) {
+        assert_eq!(
+            Image::decode_snapshot(&self.image.encode_snapshot()).unwrap(),
+            self.image
+        );
+    }
+}
+
+/// Parses `name=value` pairs. A name alone resets its setting.
+fn values(settings: &str) -> Vec<(String, Option<String>)> {
+    let parse = |setting: &str| {
+        setting
+            .split_once('=')
+            .map_or((setting.into(), None), |(name, value)| config(name, value))
+    };
+    settings.split_whitespace().map(parse).collect()
+}
+
+pub(super) fn redrive(id: u64, rate_per_s: u32) -> Redrive {
+    Redrive {
+        id: RedriveId(id),
+        origin: TopicId([1; 16]),
+        dead_letter_topic: TopicId([2; 16]),
+        ranges: vec![(Offset(3), Offset(4))],
+        filter: DeadLetterFilter {
+            from_ms: Some(5),
+            to_ms: Some(6),
+            error_class: Some(ErrorClass::Permanent),
+            key: Some(vec![7].into()),
+            partition: Some(8),
+            from_offset: Some(Offset(9)),
+            to_offset: Some(Offset(10)),
+        },
+        rate_per_s,
+        state: RedriveState::Running,
+        created_ms: 11,
+    }
+}
+
+#[test]
+fn retry_topics_follow_their_source_in_one_record() {
+    let (mut shop, orders) = Shop::new();
+    let retries = ["a.b", "a_b", "a-b"].map(|group| shop.subscribe(group, orders).unwrap());
+    shop.change(
+        orders,
+        "min.insync.replicas=2 retention.ms=1 compression.type=zstd",
+        Some(5),
+    )
+    .unwrap();
+    for cores in [2, 3] {
+        shop.commit(start_broker(
+            &shop.image,
+            &start(super::BROKER, cores as u8, cores),
+        ))
+        .unwrap();
+        let cores = |id| {
+            Vec::from_iter(
+                shop.image
+                    .topic(id)
+                    .unwrap()
+                    .partitions
+                    .iter()
+                    .map(|partition| partition.replicas[0].core),
+            )
+        };
+        assert!(retries.iter().all(|retry| cores(*retry) == cores(orders)));
+    }
+    let settings = &shop.image.topic(retries[0]).unwrap().settings;
+    assert_eq!(settings.integer(Setting::MinInsyncReplicas), 2);
+    assert!(settings.retention_ms.is_none() && settings.compression().is_none());
+    let logs = BTreeSet::from_iter(
+        shop.image
+            .partitions()
+            .map(|(_, partition)| partition.replicas[0].log_id),
+    );
+    assert_eq!(
+        (
+            logs.len(),
+            shop.image.tenant_partition_count("shop"),
+            shop.image.user_topic_count()
+        ),
+        (20, 5, 1)
+    );
+    assert_eq!(shop.image.share_of_topic(retries[0]).tenant, SHOP);
+    let catalog = Catalog::new(&shop.image, "default", &|_, _| Ok(())).with_other_tenants(true);
+    assert_eq!(catalog.topic(retries[0]), Err(Rejection::UnknownTopicId));
+    assert_eq!(catalog.administered_topics().count(), 1);
+    assert!(!format!("{:?}", shop.image.topic(retries[0])).contains("secret"));
+    shop.assert_consistent();
+
+    let deletion = delete_topic(&shop.image, orders, None).unwrap().remove(0);
+    assert_eq!(deletion.deleted_topics().len(), 4);
+    assert_eq!(shop.image.apply(&deletion).unwrap().parts().len(), 4);
+    assert_eq!(shop.image.topics().count(), 0);
+    shop.assert_consistent();
+}
+
+#[test]
+fn records_that_lose_a_race_change_nothing() {
+    let (mut shop, orders) = Shop::new();
+    let mut stale = vec![shop.plan_subscription("late", orders)];
+    shop.change(orders, "", Some(4)).unwrap();
+    stale.push(shop.plan_subscription("workers", orders));
+    stale.push(shop.plan_change(orders, "corelog.on_failure=pause-key", None));
+    stale.push(delete_topic(&shop.image, orders, None));
+    shop.subscribe("workers", orders).unwrap();
+    stale.push(delete_topic(&shop.image, orders, None));
+    shop.subscribe("others", orders).unwrap();
+    let before = shop.image.clone();
+    for plan in stale {
+        shop.image.apply(&plan.unwrap()[0]).unwrap_err();
+        assert_eq!(shop.image, before);
+    }
+    assert_eq!(shop.plan_subscription("workers", orders), Ok(Vec::new()));
+    let shadow = find_subscription(&shop.image, "workers", orders, SubscriptionKind::Shadow);
+    assert_eq!(shadow.unwrap_err().rejection, Rejection::WrongGroupType);
+}
+
+#[test]
+fn contract_agrees_with_key_order_and_subscriptions() {
+    let (mut shop, orders) = Shop::new();
+    let invalid = Err(Rejection::InvalidConfig);
+    shop.change(orders, "corelog.key_order=strict", None)
+        .unwrap();
+    assert_eq!(
+        shop.image.topic(orders).unwrap().settings.contract(),
+        Contract::PauseKey
+    );
+    assert_eq!(
+        shop.change(orders, "corelog.on_failure=dead-letter", None),
+        invalid
+    );
+    shop.change(
+        orders,
+        "corelog.key_order corelog.on_failure=pause-partition",
+        None,
+    )
+    .unwrap();
+    assert_eq!(
+        shop.change(orders, "cleanup.policy=compact", Some(4)),
+        Err(Rejection::InvalidPartitions)
+    );
+    shop.subscribe("workers", orders).unwrap();
+    assert_eq!(
+        shop.change(orders, "corelog.on_failure=pause-key", None),
+        invalid
+    );
+    shop.commit(Ok(unsubscribe(&shop.image, "workers", orders)))
+        .unwrap();
+    shop.change(orders, "corelog.on_failure", None).unwrap();
+    shop.subscribe("workers", orders).unwrap();
+    assert_eq!(
+        shop.change(orders, "corelog.key_order=strict", None),
+        invalid
+    );
+    shop.change(orders, "corelog.on_failure=converge-by-version", None)
+        .unwrap();
+}
+
+#[test]
+fn group_settings_override_the_topic_and_are_validated() {
+    let (mut shop, orders) = Shop::new();
+    shop.change(
+        orders,
+        "corelog.retry.max.attempts=2 corelog.retry.deadline.ms=9",
+        None,
+    )
+    .unwrap();
+    let retry = shop.subscribe("workers", orders).unwrap();
+    for (settings, expected) in [
+        ("", (2, Some(9))),
+        (
+            "share.delivery.count.limit=3 corelog.retry.deadline.ms=-1",
+            (3, None),
+        ),
+        (
+            "corelog.retry.max.attempts=4 corelog.retry.deadline.ms",
+            (4, Some(9)),
+        ),
+    ] {
+        shop.configure("workers", settings).unwrap();
+        let policy = shop.image.retry_policy(retry).unwrap();
+        assert_eq!((policy.attempts_max, policy.deadline_ms), expected);
+    }
+    for settings in [
+        "corelog.on_failure=pause-key",
+        "corelog.retry.max.attempts=0",
+        "corelog.lease.max.ms corelog.lease.max.ms",
+        "share.session.timeout.ms=5000",
+        "corelog.dead_letter.topic=orders",
+        "corelog.dead_letter.topic=__consumer_offsets",
+        "corelog.dead_letter.topic=orders~workers.retry",
+        "corelog.dead_letter.topic=other/orders",
+        "share.auto.offset.reset=by_duration:PT",
+        "share.auto.offset.reset=by_duration:PT-1S",
+        "share.auto.offset.reset=by_duration:P1M",
+    ] {
+        assert_eq!(
+            shop.configure("workers", settings),
+            Err(Rejection::InvalidConfig),
+            "{settings}"
+        );
+    }
+    shop.configure(
+        "new",
+        "share.auto.offset.reset=by_duration:P1DT1M0.5S corelog.dead_letter.topic=orders",
+    )
+    .unwrap();
+    assert_eq!(
+        shop.image.group_config(SHOP, "new").start(86_460_507),
+        Some(OffsetQuery::AtOrAfterMs(7))
+    );
+    assert_eq!(shop.subscribe("new", orders), Err(Rejection::InvalidConfig));
+    shop.assert_consistent();
+
+    shop.commit(delete_topic(&shop.image, orders, None))
+        .unwrap();
+    shop.image
+        .apply(&RegistryChange::DeleteTenant { tenant: SHOP }.into())
+        .unwrap();
+    assert_eq!(shop.image.configured_groups(SHOP).count(), 0);
+}
+
+#[test]
+fn default_dead_letter_topics_are_legal_distinct_and_stable() {
+    let (mut shop, orders) = Shop::new();
+    let (dotted, long) = (shop.topic("orders.eu", 9), shop.topic(&"t".repeat(249), 1));
+    let plain = shop.dead_letter_topic("billing", dotted);
+    assert_eq!(
+        (plain.name.as_str(), plain.partition_count()),
+        ("orders.eu.billing.dlq", 8)
+    );
+    assert_eq!(plain.settings.retention_ms, Some(14 * 86_400_000));
+    let colliding = shop.dead_letter_topic("eu_billing", orders);
+    let mut names = BTreeSet::from([plain.name, colliding.name.clone()]);
+    for (group, source) in [
+        ("eu.billing", orders),
+        ("eu/billing", orders),
+        ("g", long),
+        (&"é".repeat(512), long),
+    ] {
+        assert!(
+            names.insert(shop.dead_letter_topic(group, source).name),
+            "{group}"
+        );
+    }
+    shop.commit(delete_topic(&shop.image, plain.id, None))
+        .unwrap();
+    assert_eq!(shop.dead_letter_topic("eu_billing", orders), colliding);
+    shop.assert_consistent();
+}
+
+#[test]
+fn subscriptions_and_group_settings_are_limited() {
+    let (mut shop, orders) = Shop::new();
+    let fill = |shop: &mut Shop| {
+        (0..1_000).position(|index| {
+            shop.subscribe(&format!("{index}"), orders) == Err(Rejection::MetadataLimitReached)
+        })
+    };
+    shop.image
+        .apply(&set_quota(SHOP, Quota::Partitions, Some(6)).into())
+        .unwrap();
+    assert_eq!(fill(&mut shop), Some(16));
+    assert_eq!(
+        shop.change(orders, "", Some(4)),
+        Err(Rejection::MetadataLimitReached)
+    );
+    shop.image
+        .apply(&set_quota(SHOP, Quota::Partitions, None).into())
+        .unwrap();
+    assert_eq!(fill(&mut shop), Some(TOPIC_SUBSCRIPTIONS_MAX));
+    let rejected = (0..10_000).position(|index| {
+        shop.configure(&format!("{index}"), "corelog.retry.backoff.ms=1")
+            .is_err()
+    });
+    assert_eq!(rejected, Some(TENANT_GROUP_CONFIGS_MAX));
+    shop.commit(Ok(remove_group(&shop.image, SHOP, "0")))
+        .unwrap();
+    shop.configure("new", "corelog.retry.backoff.ms=1").unwrap();
+    shop.subscribe("new", orders).unwrap();
+}
+
+#[test]
+fn redrives_have_bounded_history_and_rate() {
+    let (mut shop, orders) = Shop::new();
+    let [retry, other] = ["a", "b"].map(|group| shop.subscribe(group, orders).unwrap());
+    let add = |shop: &mut Shop, retry, id, rate| {
+        shop.commit(add_redrive(&shop.image, retry, redrive(id, rate)))
+    };
+    let set = |shop: &mut Shop, id, state| {
+        shop.commit(set_redrive_state(&shop.image, retry, RedriveId(id), state))
+    };
+    let full = Err(Rejection::MetadataLimitReached);
+    for id in (0..REDRIVES_MAX as u64).chain([0]) {
+        add(&mut shop, retry, id, 100).unwrap();
+    }
+    assert_eq!(add(&mut shop, retry, 99, 100), full);
+    set(&mut shop, 3, RedriveState::Canceled).unwrap();
+    assert_eq!(
+        set(&mut shop, 3, RedriveState::Running),
+        Err(Rejection::InvalidRequest)
+    );
+    add(&mut shop, retry, 99, 100).unwrap();
+    assert!(
+        shop.image
+            .subscription(retry)
+            .unwrap()
+            .redrives
+            .iter()
+            .all(|redrive| redrive.id.0 != 3)
+    );
+    assert_eq!(add(&mut shop, other, 1, 0), Err(Rejection::InvalidRequest));
+    assert_eq!(add(&mut shop, other, 1, 8_500), full);
+    set(&mut shop, 0, RedriveState::Paused).unwrap();
+    add(&mut shop, other, 1, 8_500).unwrap();
+    assert_eq!(set(&mut shop, 0, RedriveState::Running), full);
+    shop.assert_consistent();
+}
+
+#[test]
+fn delivery_metadata_requires_its_feature_level() {
+    let (mut shop, orders) = Shop::new();
+    let plans = [
+        shop.plan_subscription("workers", orders),
+        shop.plan_change(orders, "corelog.retry.backoff.ms=1", None),
+    ];
+    *shop.image.fields_for_tests().feature_level = FeatureLevel::TENANTS;
+    for plan in plans {
+        assert!(matches!(
+            shop.image.apply(&plan.unwrap()[0]),
+            Err(ApplyError::FeatureLevelTooLow { .. })
+        ));
+    }
+    assert_eq!(
+        shop.subscribe("workers", orders),
+        Err(Rejection::UnsupportedVersion)
+    );
+    assert_eq!(
+        shop.configure("workers", ""),
+        Err(Rejection::UnsupportedVersion)
+    );
+    shop.change(orders, "corelog.key_order=strict corelog.on_failure", None)
+        .unwrap();
+}
+
+#[test]
+fn dead_letter_topic_cannot_be_compacted() {
+    let (mut shop, orders) = Shop::new();
+    let compact = |shop: &mut Shop, topic| shop.change(topic, "cleanup.policy=compact", None);
+    let (dead_letters, table) = (
+        shop.dead_letter_topic("billing", orders).id,
+        shop.topic("table", 1),
+    );
+    assert_eq!(
+        compact(&mut shop, dead_letters),
+        Err(Rejection::InvalidConfig)
+    );
+    compact(&mut shop, table).unwrap();
+    let configured = shop.configure("billing", "corelog.dead_letter.topic=table");
+    assert_eq!(configured, Err(Rejection::InvalidConfig));
+}
+
+#[test]
+fn keys_are_checked_from_the_contract_unless_an_earlier_version_set_it() {
+    use crate::metadata::placement::KeyPlacement;
+    use crate::partitioner::KeyHashes;
+
+    let (mut shop, orders) = Shop::new();
+    let placement = |shop: &Shop, id| shop.image.topic(id).unwrap().settings.placement;
+    let old = shop.topic("old", 2);
+    *shop.image.fields_for_tests().feature_level = crate::metadata::FeatureLevel::HARDENING;
+    shop.change(old, "corelog.key_order=strict", None).unwrap();
+    let early = shop.change(old, "corelog.partitioner=auto", None);
+    assert_eq!(early, Err(Rejection::InvalidConfig));
+    *shop.image.fields_for_tests().feature_level = crate::metadata::FeatureLevel::KEY_ORDER;
+    shop.change(
+        old,
+        "corelog.partitioner=murmur2 retention.ms=5000",
+        Some(4),
+    )
+    .unwrap();
+    assert_eq!(placement(&shop, old), None);
+    // Since its cutover, the topic has accepted only murmur2.
+    shop.change(old, "corelog.partitioner=auto", None).unwrap();
+    let murmur2 = KeyHashes::only(corelog_batch::KeyHash::Murmur2);
+    assert_eq!(placement(&shop, old), Some(KeyPlacement::Auto(murmur2)));
+
+    shop.change(orders, "corelog.on_failure=converge-by-version", None)
+        .unwrap();
+    assert_eq!(
+        placement(&shop, orders),
+        Some(KeyPlacement::Auto(KeyHashes::ALL))
+    );
+    shop.change(orders, "corelog.partitioner=crc32", None)
+        .unwrap();
+    shop.change(orders, "corelog.partitioner", None).unwrap();
+    let crc32 = KeyPlacement::Auto(KeyHashes::only(corelog_batch::KeyHash::Crc32));
+    assert_eq!(placement(&shop, orders), Some(crc32));
+    assert_eq!(KeyPlacement::from_code(crc32.code()), Some(crc32));
+    let other = shop.change(orders, "corelog.partitioner=fnv1a", None);
+    assert_eq!(other, Err(Rejection::InvalidConfig));
+    shop.assert_consistent();
+}
