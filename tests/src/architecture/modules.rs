@@ -10,7 +10,49 @@ use super::source::{SourceFile, code_only, without_tests};
 
 /// The modules that are still part of a cycle, by source directory. Entries may only be removed.
 const KNOWN_CYCLES: &[(&str, &str)] = &[
-//KNOWN
+    ("client/src/", "tokio transport"),
+    (
+        "control/src/",
+        "admission control database discovery early_election join log_size log_storage members \
+         network offline proposer quorum rpc rpc_client server state_machine store validation",
+    ),
+    (
+        "engine/batch/src/",
+        "build codecs decompression error header headers records varint",
+    ),
+    (
+        "engine/log/src/",
+        "appender facade io preallocation reader recovery removal rewrite segment_set \
+         state_file store task writer",
+    ),
+    (
+        "engine/metadata/src/",
+        "apply apply_error features image placement producers record recovery remote_log \
+         settings share slots snapshot subscriptions votes",
+    ),
+    (
+        "engine/src/",
+        "batch_validation context effect group load objects operation partition producer \
+         request share state_log transaction",
+    ),
+    ("net/src/", "auth http kafka"),
+    (
+        "net/wire/src/",
+        "api definition messages primitives rejection schema",
+    ),
+    (
+        "shard/runtime/src/",
+        "blocking_pool buffer channel core memory reactor ring stream tasks tcp tenants timers \
+         tls",
+    ),
+    (
+        "shard/src/",
+        "acceptor authentication broker connection_limit data_directory forwarding http kafka \
+         links mesh object_store quotas reservation service shard support tls",
+    ),
+    ("shard/store/src/", "client directory presigning store"),
+    ("tests/src/", "broker delivery sim zones"),
+    ("tuning/bench/src/", "producer publish round_trip"),
 ];
 
 /// The modules that each top-level module uses.
