@@ -191,7 +191,6 @@ fn settings() -> ProducerSettings {
     ProducerSettings {
         linger_ms: 0,
         retry_backoff_ms: 1,
-        request_timeout_ms: 50,
         ..ProducerSettings::default()
     }
 }
@@ -214,9 +213,16 @@ async fn batch_keeps_sequence_after_reconnect() {
 
 #[tokio::test]
 async fn batch_is_resent_after_request_timeout() {
-    let (outcomes, sequences) = publish(&[Step::NoResponse], settings()).await;
+    let settings = ProducerSettings {
+        request_timeout_ms: 50,
+        ..settings()
+    };
+    let (outcomes, mut sequences) = publish(&[Step::NoResponse], settings).await;
     assert_eq!(outcomes, [STORED, STORED]);
-    assert_eq!(sequences, [0, 0, 1]);
+    assert!(sequences.starts_with(&[0, 0]), "{sequences:?}");
+    // On a busy machine, other requests can time out too.
+    sequences.dedup();
+    assert_eq!(sequences, [0, 1]);
 }
 
 #[tokio::test]

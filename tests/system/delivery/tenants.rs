@@ -4,7 +4,7 @@ use corelog_tests::wait;
 use serde_json::{Value, json};
 
 use super::{LONG_LEASE_MS, receipts};
-use crate::security::{Secured, Setup};
+use crate::security::{OPERATOR, Secured, Setup};
 
 fn start(setup: Setup) -> Secured {
     let secured = setup.start();
@@ -90,7 +90,7 @@ fn quotas_restrict_fetches_but_not_settlements() {
 fn nack_above_the_storage_quota_is_pending_and_retried_later() {
     // About twice the copies that a retry log may have above the quota.
     const COUNT: usize = 200;
-    // With one core, a rejected publish shows that the retry log knows the usage too.
+    // With one core, the retry log has every usage report that a response shows.
     let secured = start(Setup::standalone().cores(1));
     for _ in 0..COUNT / 50 {
         assert_eq!(publish(&secured, 50), 200);
@@ -100,13 +100,31 @@ fn nack_above_the_storage_quota_is_pending_and_retried_later() {
         leased.extend(lease(&secured, "owner", COUNT, 100).1);
         leased.len() == COUNT
     });
-    secured.set_quotas("shop", &json!({ "stored_bytes": 1 }));
-    wait::until("publishes are rejected", || publish(&secured, 1) != 200);
+    let nack = |messages: &[Value]| {
+        let body = json!({ "receipts": receipts(messages), "delay_ms": 0 });
+        post(&secured, "owner", "nack", &body).1
+    };
+    let used = || {
+        let tenant = secured.get(OPERATOR, "/v1/tenants/shop");
+        tenant["usage"]["stored_bytes"]["used"].as_u64()
+    };
+    let published_bytes = (COUNT * 10_000) as u64;
+    wait::until("the messages are reported", || {
+        used() > Some(published_bytes)
+    });
 
-    let body = json!({ "receipts": receipts(&leased), "delay_ms": 0 });
-    let (_, response) = post(&secured, "owner", "nack", &body);
+    // The quota reaches the retry log with the next usage report, which these copies make visible.
+    secured.set_quotas("shop", &json!({ "stored_bytes": 1 }));
+    let (copied, leased) = leased.split_at(20);
+    let before = used().unwrap();
+    nack(copied);
+    wait::until("the copies are reported", || {
+        used() > Some(before + 100_000)
+    });
+
+    let response = nack(leased);
     let results = response["results"].as_array().unwrap().iter();
-    let mut pending: Vec<&Value> = (results.zip(&leased))
+    let mut pending: Vec<&Value> = (results.zip(leased))
         .filter(|(result, _)| result["status"] == "pending")
         .map(|(_, message)| &message["offset"])
         .collect();
