@@ -274,8 +274,8 @@ fn is_deleted(pin: &Pin, bounds: &ReferenceBounds) -> bool {
     let (None, Some((_, end))) = (pin.pending_from, pin.offsets) else {
         return false;
     };
-    // A later leader has every record of the pin that can be committed.
-    let is_later = bounds.oldest_ticket.epoch > pin.ticket.epoch;
+    // After the latest attempt, the leader has every record of the pin that can be committed. The others were truncated.
+    let is_later = bounds.oldest_ticket > pin.ticket;
     end <= bounds.start || (is_later && bounds.end <= bounds.start)
 }
 
@@ -390,5 +390,41 @@ impl Sweep {
             cx.counters.store.orphans_deleted += paths.len() as u64;
             self.request = Some(cx.store(StoreRequest::Delete { paths }));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{LeaderEpoch, PartitionIndex, TopicId};
+    use crate::objects::Ticket;
+
+    #[test]
+    fn truncated_offsets_do_not_keep_a_pin_that_the_next_leader_has_extended() {
+        let ticket = |sequence| Ticket {
+            epoch: LeaderEpoch(1),
+            sequence,
+        };
+        // The previous leader appended the reference at offset 16, and this one at offset 2.
+        let pin = Pin {
+            partition: PartitionId {
+                topic: TopicId::ZERO,
+                partition: PartitionIndex::ZERO,
+            },
+            ticket: ticket(20),
+            offsets: Some((Offset(2), Offset(17))),
+            pending_from: None,
+            has_several_pending: false,
+            awaits_topic: false,
+        };
+        let bounds = |sequence, start, end| ReferenceBounds {
+            oldest_ticket: ticket(sequence),
+            start: Offset(start),
+            end: Offset(end),
+            compaction: None,
+        };
+        assert!(is_deleted(&pin, &bounds(21, 10, 10)));
+        assert!(!is_deleted(&pin, &bounds(21, 2, 10)));
+        assert!(!is_deleted(&pin, &bounds(20, 2, 2)));
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! [`message`] defines the messages between replicas and to the controller. [`progress`] tracks
 //! each follower on behalf of the leader. [`follower`] decides how to
-//! apply the leader's appends after [`validation`]. [`mutations`] lets test builds disable safety
-//! rules.
+//! apply the leader's appends after [`validation`].
 //!
 //! This module never modifies a log. `crate::partition` executes its decisions.
 
