@@ -452,8 +452,8 @@ impl World {
             let table = replica.producers().transactions();
             let is_hidden = header.attributes.is_transactional()
                 && table.is_aborted(ProducerId(header.producer_id as u64), Offset(batch.base));
-            // DeleteRecords can leave deleted records at the start of the first batch.
-            let start = replica.log().start().get();
+            // DeleteRecords can leave deleted records at the start of the first batch, which a new replica copies whole.
+            let start = replica.log().start().max(replica.readable_start()).get();
             for record in records.iter().filter(|record| record.offset >= start) {
                 match log.records.get(&record.offset).map(|entry| entry.1) {
                     Some(State::Visible) => {
