@@ -258,9 +258,12 @@ fn finish(held: Held, to: &mut Appenders, cx: &mut Context) {
     let is_current =
         (to.partitions.get(partition)).is_some_and(|replica| replica.epoch() == ticket.epoch);
     let first = end(to.partitions);
+    // A log that accepts no appends may not know its duplicates, and rejects the publish with its own error.
+    let is_appendable =
+        (to.partitions.get(partition)).is_some_and(|replica| replica.check_appendable().is_ok());
     let error = held
         .error
-        .filter(|_| !is_duplicate(&publish, to.partitions));
+        .filter(|_| is_appendable && !is_duplicate(&publish, to.partitions));
     let result = match error.or((!is_current).then_some(Rejection::NotLeader)) {
         Some(rejection) => {
             to.producers
