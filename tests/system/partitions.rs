@@ -146,20 +146,28 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
 
 #[test]
 fn paused_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause(&json!({ "corelog.key_order": "strict" }));
+    check_retries_during_a_pause("-c corelog.key_order=strict");
 }
 
 #[test]
 fn paused_versioned_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause(&json!({ "corelog.on_failure": "converge-by-version" }));
+    check_retries_during_a_pause("-c corelog.on_failure=converge-by-version");
 }
 
-fn check_retries_during_a_pause(settings: &Value) {
+#[test]
+fn paused_routed_partition_lets_only_an_idempotent_producer_retry() {
+    check_retries_during_a_pause(
+        "-c corelog.on_failure=converge-by-version -c corelog.partitioner=routed",
+    );
+}
+
+fn check_retries_during_a_pause(settings: &str) {
     let mut fixture = Fixture::zones();
     let cluster = &fixture.cluster;
-    cluster.create_topic_with_replicas("t", 1, 1).unwrap();
-    fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": settings }));
     let addresses = cluster.addresses();
+    let create = format!("corelog topic create t -p 1 --replication-factor 1 {settings}");
+    crate::readme::run(&create, &addresses.join(","));
+    cluster.wait_fully_replicated().unwrap();
     let leader_of = |partition| {
         wait::for_value("the partition has a leader", || {
             let leader = leader(&addresses, "t", partition)?;
@@ -169,6 +177,10 @@ fn check_retries_during_a_pause(settings: &Value) {
     let producer = fixture.post("/v1/producers", json!({}));
     // Without its only replica, the source cannot record a cutover offset.
     fixture.cluster.brokers[leader_of(0)].stop().unwrap();
+    // The new partition must not be placed on that broker.
+    wait::until("the broker is down", || {
+        leader(&addresses, "t", 0).is_none()
+    });
     fixture.call("PATCH", "/v1/topics/t", &json!({ "partitions": 2 }));
 
     let mut kafka = fixture.cluster.brokers[leader_of(1)].kafka().unwrap();

@@ -159,7 +159,7 @@ impl Produce {
                 rules: PublishRules::for_topic(&topic.settings, self.received),
                 routing: topic.key_routing(),
                 client_default: None,
-                is_ordered: topic.settings.needs_cutover(),
+                is_ordered: topic.settings.contract().needs_cutover() && topic.keeps_key_order(),
             })
         })
     }
