@@ -122,6 +122,11 @@ pub async fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Fa
             "the existing records of {topic} were not checked, so the next keys choose its partitioner; name that of its producers \
              with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
         ));
+    } else if arguments.partitions.is_some() && describe().is_partitioner_undecided() {
+        output.note(&format!(
+            "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
+             its Kafka producers with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
+        ));
     }
     let status = if dry_run {
         "would be altered"

@@ -222,6 +222,21 @@ fn conflict_stores_nothing_and_is_explained() {
 }
 
 #[test]
+fn growth_warns_while_the_partitioner_is_undecided() {
+    let fixture = Fixture::standalone();
+    create_ordered(&fixture, 1);
+    let warning = "fit several partitioners";
+    let altered = corelog(&fixture, "topic alter t --partitions 2");
+    assert!(altered.contains(warning), "{altered}");
+    let named = "topic alter t --partitions 4 -c corelog.partitioner=crc32";
+    let altered = corelog(&fixture, named);
+    assert!(
+        altered.contains("altered") && !altered.contains(warning),
+        "{altered}"
+    );
+}
+
+#[test]
 fn checks_start_with_the_contract() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 6, json!({}));
