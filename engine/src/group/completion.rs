@@ -116,7 +116,7 @@ impl Group {
     pub(super) fn cancel_request(&mut self, id: RequestId, now: Now) {
         if let Some(group) = &mut self.incremental {
             group.cancel_request(id, now.monotonic);
-            if let Some(at) = group.next_wake() {
+            if let Some(at) = group.next_wake(self.rewrite_after) {
                 self.wake_by(at);
             }
         }

@@ -23,6 +23,9 @@ use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::{GroupType, Image, Topic};
 use crate::request::{CommittedOffset, GroupAction};
 
+/// Deriving the withheld partitions decodes the assignments of all members, which is too costly for every heartbeat.
+const DERIVE_INTERVAL_MS: u64 = 1_000;
+
 /// Partition indexes by topic.
 pub(super) type Withheld = BTreeMap<TopicId, BTreeSet<u32>>;
 
@@ -66,6 +69,9 @@ impl Group {
             (GroupAction::Sync(_) | GroupAction::Heartbeat(_), Phase::Stable) => {
                 let known = self.set_withheld(None);
                 let is_known = known.is_some();
+                if !is_known && ctx.now.monotonic < self.derive_withheld_after {
+                    return;
+                }
                 let withheld = known.unwrap_or_else(|| self.find_unassigned(image));
                 let is_released = withheld.iter().any(|(id, indexes)| {
                     image.topic(*id).is_some_and(|topic| {
@@ -77,6 +83,8 @@ impl Group {
                 let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
                 if is_known || withheld_bytes(&withheld) <= free_bytes {
                     self.set_withheld(Some(withheld));
+                } else {
+                    self.derive_withheld_after = ctx.now.monotonic.plus_ms(DERIVE_INTERVAL_MS);
                 }
                 if is_released {
                     self.members_changed("the sources of an added partition are drained", ctx);

@@ -203,7 +203,7 @@ impl Group {
         if let Some(at) = self
             .incremental
             .as_ref()
-            .and_then(|group| group.next_wake())
+            .and_then(|group| group.next_wake(self.rewrite_after))
         {
             consider(at);
         }

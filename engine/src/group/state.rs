@@ -79,6 +79,8 @@ pub(super) struct Group {
     pub pending_offsets: PendingOffsets,
     /// The partitions that were removed from the leader's assignment. `None` after a failover.
     pub withheld: Option<super::draining::Withheld>,
+    /// The earliest time to derive `withheld` from the assignments again, after it did not fit in memory.
+    pub derive_withheld_after: Monotonic,
     pub progress: super::progress::Progress,
     /// When the group became empty, if it ever had members.
     pub empty_since_ms: Option<u64>,
@@ -94,7 +96,7 @@ pub(super) struct Group {
     pub records_in_flight: usize,
     /// The number of in-flight appends for this group.
     pub appends_in_flight: usize,
-    /// The time before which a classic group's record is rewritten only if all members have rejoined.
+    /// The earliest time to rewrite the group's record. A classic group does not wait if all members have rejoined.
     pub rewrite_after: Monotonic,
     /// Joins of restarted static members, queued until `records_in_flight` is zero and `rewrite_after` has passed.
     pub queued_replacements: Vec<(RequestId, Join)>,
@@ -227,6 +229,7 @@ impl Group {
             id,
             incremental: None,
             withheld: None,
+            derive_withheld_after: Monotonic::default(),
             progress: Default::default(),
             phase: Phase::Empty,
             generation: Generation::ZERO,

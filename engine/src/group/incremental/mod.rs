@@ -411,14 +411,12 @@ impl IncrementalGroup {
         self.complete_joins(ctx);
     }
 
-    /// The earliest deadline of the group.
-    pub(super) fn next_wake(&self) -> Option<Monotonic> {
+    /// The earliest deadline of the group, whose record may be written from `rewrite_after`.
+    pub(super) fn next_wake(&self, rewrite_after: Monotonic) -> Option<Monotonic> {
         let assignment = (!self.has_current_target()).then_some(self.assign_after);
         let members = self.members.values().map(Member::deadline);
-        members
-            .chain(assignment)
-            .chain(self.writes.next_write())
-            .min()
+        let write = self.writes.needs_write().then_some(rewrite_after);
+        members.chain(assignment).chain(write).min()
     }
 
     /// Gives the members full timeouts after a failover.

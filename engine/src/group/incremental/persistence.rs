@@ -16,12 +16,11 @@ use crate::group::ReplayError;
 use crate::group::pending::{Change, Context};
 use crate::group::rebalance::Phase;
 use crate::group::record::{INCREMENTAL_HEADER, RecordedGroup};
-use crate::group::settings::{RECORD_BYTES_PER_MS, RETRY_MS};
+use crate::group::settings::RETRY_MS;
 use crate::group::state::Group;
 use crate::metadata::GroupType;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, GroupState, RequestId};
-use crate::time::Monotonic;
 
 /// Maximum estimated memory of a group's withheld responses, in bytes. One response may exceed it.
 const WITHHELD_BYTES_MAX: usize = 4 << 20;
@@ -34,7 +33,6 @@ pub(super) struct WriteState {
     settled: u64,
     committed: u64,
     in_flight: Option<u64>,
-    write_after: Monotonic,
     /// Responses, each with the revision that must be committed first.
     withheld: BTreeMap<RequestId, (u64, GroupResponse)>,
     withheld_bytes: usize,
@@ -52,8 +50,9 @@ impl WriteState {
         self.committed == self.revision
     }
 
-    pub(super) fn next_write(&self) -> Option<Monotonic> {
-        (!self.is_clean() && self.in_flight.is_none()).then_some(self.write_after)
+    /// Whether there are changes to write, and no record is in flight.
+    pub(super) fn needs_write(&self) -> bool {
+        !self.is_clean() && self.in_flight.is_none()
     }
 
     /// Responds once `revision` is committed.
@@ -92,9 +91,8 @@ impl WriteState {
 
     fn complete(&mut self, result: Result<(), Rejection>, ctx: &mut Context<'_>) {
         let revision = self.in_flight.take().expect("no group record is in flight");
-        match result {
-            Ok(()) => self.committed = revision,
-            Err(_) => self.write_after = ctx.now.monotonic.plus_ms(RETRY_MS),
+        if result.is_ok() {
+            self.committed = revision;
         }
         self.withheld_bytes = 0;
         for (id, (revision, response)) in core::mem::take(&mut self.withheld) {
@@ -201,18 +199,14 @@ impl Group {
                 .then(|| ctx.clock.timestamp_ms(ctx.now));
             self.report_progress(&mut group, ctx);
         }
-        if group
-            .writes
-            .next_write()
-            .is_some_and(|at| at <= ctx.now.monotonic)
-        {
+        if group.writes.needs_write() && self.rewrite_after <= ctx.now.monotonic {
             self.write(&mut group, ctx);
         }
-        for at in [group.new_deadline.take(), group.writes.next_write()]
-            .into_iter()
-            .flatten()
-        {
-            self.wake_by(at);
+        if group.writes.needs_write() {
+            self.wake_by(self.rewrite_after);
+        }
+        if let Some(deadline) = group.new_deadline.take() {
+            self.wake_by(deadline);
         }
         self.incremental = Some(group);
     }
@@ -237,12 +231,9 @@ impl Group {
             .to_classic()
             .map_or_else(|| group.to_record(), |classic| classic.encode());
         group.writes.in_flight = Some(group.writes.revision);
-        group.writes.write_after = ctx
-            .now
-            .monotonic
-            .plus_ms((value.len() / RECORD_BYTES_PER_MS) as u64);
         let records = vec![self.record(value.clone())];
         if let Err(rejection) = self.append(records, Some(value), Change::Incremental, ctx) {
+            self.rewrite_after = ctx.now.monotonic.plus_ms(RETRY_MS);
             group.writes.complete(Err(rejection), ctx);
         }
     }
@@ -257,6 +248,9 @@ impl Group {
             .incremental
             .as_mut()
             .expect("the group changed its type during a write");
+        if result.is_err() {
+            self.rewrite_after = ctx.now.monotonic.plus_ms(RETRY_MS);
+        }
         group.writes.complete(result, ctx);
         if group.writes.is_clean()
             && let Some(classic) = group.to_classic()
