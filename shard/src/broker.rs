@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_control::handshake::Secret;
-use corelog_engine::controller::{BrokerStart, TopicDefaults};
+use corelog_engine::controller::{BrokerStart, ControllerSettings, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
@@ -307,7 +307,6 @@ impl Broker {
             partitions: options.default_partitions,
             limits: options.capacity.topics,
             colocate_retry_logs: options.colocate_retry_logs,
-            balance_replicas: options.balance_replicas,
             ..TopicDefaults::default()
         };
         let (to_support, support_inbox) = bounded(SUPPORT_MESSAGES_MAX);
@@ -768,6 +767,12 @@ fn support_options(
             addresses,
         },
         defaults: defaults.clone(),
+        controller: ControllerSettings {
+            partitions_per_broker_max: defaults.limits.partitions_per_broker_max,
+            colocate_retry_logs: options.colocate_retry_logs,
+            balance_replicas: options.balance_replicas,
+            ..ControllerSettings::default()
+        },
         resources,
     }
 }

@@ -32,7 +32,7 @@ use corelog_control::{
 use corelog_engine::broker::{ProducerIdAllocator, TopicDeletions};
 use corelog_engine::controller as decisions;
 use corelog_engine::controller::{
-    BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
+    BrokerStart, ControllerSettings, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
 };
 use corelog_engine::disk::{CONTROL_NAME, DiskLevel};
 use corelog_engine::ids::{
@@ -92,6 +92,8 @@ pub struct SupportOptions {
     pub initial_operator: Option<InitialOperator>,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
+    /// The settings of this broker's controller.
+    pub controller: ControllerSettings,
     /// Whether the broker has an object store.
     pub has_object_store: bool,
     /// Disk thresholds and the preallocation budget.
@@ -185,7 +187,7 @@ pub fn start(
                         tokio::spawn(metadata_events::log_events(control.subscribe()));
                         if options.peers.is_some() {
                             tokio::spawn(run_controller(
-                                options.defaults.clone(),
+                                options.controller.clone(),
                                 control.clone(),
                                 broker,
                                 cores.clone(),

@@ -37,6 +37,13 @@ pub(super) fn is_uneven(high: u64, low: u64) -> bool {
     high.saturating_sub(low) >= DIFFERENCE_MIN.max(high / 4)
 }
 
+/// By how much the higher of two loads falls if `removed` leaves `high` and `added` joins `low`, if that is worth a move.
+pub(super) fn gain(high: u64, low: u64, removed: u64, added: u64) -> Option<u64> {
+    // The margin keeps measurement noise from justifying the reverse move.
+    let margin = high.checked_sub(low)?.checked_sub(added)?;
+    (is_uneven(high, low) && margin >= high / 8).then_some(removed.min(margin))
+}
+
 /// The load reports, and the history that keeps leaders from moving back and forth.
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancer {
@@ -143,14 +150,8 @@ impl LoadBalancer {
                         Some((*led.get(&replica.broker)?, (replica.broker, replica.log_id)))
                     })
                     .min()?;
-                // The margin keeps measurement noise from justifying the reverse move.
-                let margin = high.checked_sub(low)?.checked_sub(load)?;
-                (is_uneven(high, low) && margin >= high / 8 && !queue.contains(id)).then_some((
-                    Reverse(load.min(margin)),
-                    id,
-                    load,
-                    target,
-                ))
+                let gain = gain(high, low, load, load)?;
+                (!queue.contains(id)).then_some((Reverse(gain), id, load, target))
             });
         moves.min().map(|(_, id, load, target)| (id, load, target))
     }

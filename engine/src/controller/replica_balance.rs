@@ -10,7 +10,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::load_balance::is_uneven;
+use super::load_balance::gain;
 use super::pools::{Pool, tenant_of};
 use super::reassignment;
 use super::view::View;
@@ -104,12 +104,6 @@ impl ReplicaBalancer {
             }
         }
     }
-}
-
-/// By how much the higher of two loads falls if `removed` leaves `high` and `added` joins `low`, if that is worth a move.
-fn gain(high: u64, low: u64, removed: u64, added: u64) -> Option<u64> {
-    let margin = high.checked_sub(low)?.checked_sub(added)?;
-    (is_uneven(high, low) && margin >= high / 8).then_some(removed.min(margin))
 }
 
 /// The merit, the partition and the target of a follower's move to the least loaded core.

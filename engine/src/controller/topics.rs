@@ -35,8 +35,6 @@ pub struct TopicDefaults {
     pub limits: TopicLimits,
     /// Whether new retry logs get the leader and the cores of their source partitions.
     pub colocate_retry_logs: bool,
-    /// See [`super::ControllerSettings::balance_replicas`].
-    pub balance_replicas: bool,
     /// The measured load at the time of the request, which guides the choice of cores.
     pub load: crate::load::ClusterLoad,
 }
@@ -95,7 +93,6 @@ impl Default for TopicDefaults {
             topic: TopicSettings::default(),
             limits: TopicLimits::default(),
             colocate_retry_logs: true,
-            balance_replicas: true,
             load: Default::default(),
         }
     }

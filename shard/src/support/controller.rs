@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use corelog_control::{Control, ControlError, Inbound, Subscription};
 use corelog_engine::controller::{
-    Controller, ControllerEffect, ControllerEvent, ControllerSettings, TopicDefaults,
+    Controller, ControllerEffect, ControllerEvent, ControllerSettings,
 };
 use corelog_engine::health::Observation;
 use corelog_engine::ids::{BrokerId, IncarnationId};
@@ -50,7 +50,7 @@ struct ControllerDriver {
 
 /// Drives this broker's controller until the control plane stops.
 pub(crate) async fn run_controller(
-    defaults: TopicDefaults,
+    settings: ControllerSettings,
     control: Control,
     local_broker: BrokerId,
     cores: CoreSenders,
@@ -61,12 +61,6 @@ pub(crate) async fn run_controller(
         image, mut records, ..
     } = control.subscribe();
     let mut leader = control.leader();
-    let settings = ControllerSettings {
-        partitions_per_broker_max: defaults.limits.partitions_per_broker_max,
-        colocate_retry_logs: defaults.colocate_retry_logs,
-        balance_replicas: defaults.balance_replicas,
-        ..ControllerSettings::default()
-    };
     let mut driver = ControllerDriver {
         controller: Controller::new(settings, image, clock::now()),
         control,
