@@ -17,18 +17,25 @@ pub const SPAN_MS_MIN: u64 = 1_000;
 /// Older observations are ignored, in milliseconds.
 pub const SPAN_MS_MAX: u64 = 300_000;
 
-/// The time between stored observations, in milliseconds. Covers several commits of a Kafka consumer.
-const SAMPLE_INTERVAL_MS: u64 = 30_000;
+/// The time between stored observations, in milliseconds. Covers two commits of a Kafka consumer with default settings.
+const SAMPLE_INTERVAL_MS: u64 = 10_000;
 
 const SERIES_MAX: usize = 4_000;
 
 /// A group and one of its topics.
 pub type LagSeries = (TenantId, String, TopicId);
 
+/// An observed lag.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at: Monotonic,
+    records: u64,
+}
+
 /// The last two stored observations of each series, oldest first.
 #[derive(Debug)]
 pub struct LagHistory {
-    series: BTreeMap<LagSeries, [(Monotonic, u64); 2]>,
+    series: BTreeMap<LagSeries, [Sample; 2]>,
     limit: SharedLimit,
     expired_at: Monotonic,
 }
@@ -47,21 +54,23 @@ impl LagHistory {
     /// Records a lag, and returns the records per second by which it shrinks, if that is known.
     pub fn observe(&mut self, series: LagSeries, records: u64, now: Monotonic) -> Option<f64> {
         self.expire(now);
+        let sample = Sample { at: now, records };
         let Some(samples) = self.series.get_mut(&series) else {
-            if self.limit.fits(series.0, 1) {
-                self.limit.add(series.0, 1);
-                self.series.insert(series, [(now, records); 2]);
+            let (tenant, ..) = series;
+            if self.limit.fits(tenant, 1) {
+                self.limit.add(tenant, 1);
+                self.series.insert(series, [sample; 2]);
             }
             return None;
         };
-        if now.ms_since(samples[1].0) >= SAMPLE_INTERVAL_MS {
-            *samples = [samples[1], (now, records)];
+        if now.ms_since(samples[1].at) >= SAMPLE_INTERVAL_MS {
+            *samples = [samples[1], sample];
         }
-        samples.iter().find_map(|&(time, previous)| {
-            let span_ms = now.ms_since(time);
+        samples.iter().find_map(|previous| {
+            let span_ms = now.ms_since(previous.at);
             (SPAN_MS_MIN..=SPAN_MS_MAX)
                 .contains(&span_ms)
-                .then(|| (previous as f64 - records as f64) * 1_000.0 / span_ms as f64)
+                .then(|| (previous.records as f64 - records as f64) * 1_000.0 / span_ms as f64)
         })
     }
 
@@ -70,8 +79,8 @@ impl LagHistory {
             return;
         }
         self.expired_at = now;
-        self.series.retain(|(tenant, ..), [_, (time, _)]| {
-            let is_recent = now.ms_since(*time) <= SPAN_MS_MAX;
+        self.series.retain(|(tenant, ..), [_, newest]| {
+            let is_recent = now.ms_since(newest.at) <= SPAN_MS_MAX;
             self.limit.release(*tenant, usize::from(!is_recent));
             is_recent
         });
@@ -116,6 +125,8 @@ mod tests {
             (10, 900, Some(10.0)),
             (30, 700, Some(10.0)),
             (60, 760, Some(-2.0)),
+            (70, 660, Some(10.0)),
+            (75, 640, Some(8.0)),
             (900, 5, None),
         ] {
             assert_eq!(

@@ -19,7 +19,7 @@ import {
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
 import { DeadLetters } from "./dead_letters.js";
-import { EMPTY_NOTE, FALLING_BEHIND, catchUp, loadGroup, shareTotal } from "./groups.js";
+import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
@@ -94,7 +94,7 @@ const TABS = [
 
 export function Group({ parameters }) {
   const name = parameters.group;
-  const poll = usePoll((signal) => loadGroup(name, signal), [name]);
+  const poll = usePoll((signal) => describeGroup(name, signal), [name]);
   const [tab, , Content] = TABS.find(([id]) => id === parameters.tab) ?? TABS[0];
   async function remove() {
     await request("DELETE", path`v1/groups/${name}`);

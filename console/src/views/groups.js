@@ -9,44 +9,24 @@ import { link, usePoll } from "../state.js";
 const PAGE_SIZE = 20;
 /** A Kafka consumer commits every five seconds by default, so a younger lag has no meaningful trend. */
 const COMMIT_INTERVAL_MS = 5_000;
-const TREND_SPAN_MS = 2 * COMMIT_INTERVAL_MS;
-/** Exceeds the longest time between two polls. */
-const SAMPLE_AGE_MS_MAX = 45_000;
 
 export const FALLING_BEHIND = "falling behind";
 export const EMPTY_NOTE = "A group is Empty if it has no members. HTTP clients can consume without joining.";
-
-/** The recent `{ time, lag }` of each group, oldest first. */
-const lagSamples = new Map();
 
 export const shareTotal = (group, field) => format.sum(group.partitions, (partition) => partition.share?.[field]);
 export const topicsOf = (group) => [...new Set(group.partitions.map((partition) => partition.topic))];
 const hasUnknownLag = (group) => group.partitions.some((partition) => partition.lag_records == null);
 
-/**
- * Describes a group, and adds `trend`: the recent change of its lag per millisecond, or null. The broker's
- * `net_records_per_s` covers up to five minutes, and would contradict the lag on the page after a change.
- */
-export async function loadGroup(name, signal) {
-  const group = await get(path`v1/groups/${name}`, { signal });
-  const [time, lag] = [performance.now(), Number(group.lag_records)];
-  for (const [key, samples] of lagSamples) if (time - samples.at(-1).time > SAMPLE_AGE_MS_MAX) lagSamples.delete(key);
-  const samples = [...(lagSamples.get(name) ?? []), { time, lag }];
-  while (time - samples[0].time > TREND_SPAN_MS && time - samples[1].time >= COMMIT_INTERVAL_MS) samples.shift();
-  if (hasUnknownLag(group)) lagSamples.delete(name);
-  else lagSamples.set(name, samples);
-  const spanMs = time - samples[0].time;
-  return { ...group, trend: spanMs >= COMMIT_INTERVAL_MS ? (lag - samples[0].lag) / spanMs : null };
-}
+export const describeGroup = (name, signal) => get(path`v1/groups/${name}`, { signal });
 
 export function catchUp(group) {
-  const { lag_records, lag_ms, trend } = group;
+  const { lag_records, lag_ms, net_records_per_s, catch_up_ms } = group;
   if (hasUnknownLag(group)) return "unknown";
   if (lag_records === 0) return "caught up";
   if (lag_ms != null && lag_ms <= COMMIT_INTERVAL_MS) return "keeping up";
-  if (trend === null) return "measuring…";
-  if (trend < 0) return format.duration(Number(lag_records) / -trend);
-  return trend > 0 ? FALLING_BEHIND : "not catching up";
+  if (catch_up_ms != null) return format.duration(catch_up_ms);
+  if (net_records_per_s == null) return "measuring…";
+  return net_records_per_s < 0 ? FALLING_BEHIND : "not catching up";
 }
 
 /** Describes each of `names` with `load`. Returns a function that makes a table cell from a description. */
@@ -70,11 +50,11 @@ export function useDetails(names, load) {
 function GroupTable({ groups, tab, columns, empty }) {
   const [visible, pager] = usePages(groups, PAGE_SIZE);
   const names = visible.map(({ group }) => group);
-  const detail = useDetails(names, loadGroup);
+  const detail = useDetails(names, describeGroup);
   const all = [
     ["Group", ({ group }) => html`<a href=${link("group", { group, tab })}><${Name} value=${group} /></a>`],
     ["Type", ({ type }) => html`<${Badge}>${type}<//>`],
-    ["Topics", ({ group }) => detail(group, (it) => format.clip(topicsOf(it).join(", "), 60))],
+    ["Topics", ({ group }) => detail(group, (details) => format.clip(topicsOf(details).join(", "), 60))],
     ...columns.map(([heading, cell, kind]) => [heading, ({ group }) => detail(group, cell), kind]),
   ];
   return html`<${Table} columns=${all} rows=${visible} empty=${empty} />${pager}`;
