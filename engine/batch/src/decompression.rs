@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! 1. The output exceeds the limit by at most one byte, which is used to detect the overflow. Its
-//!    capacity grows by doubling as output is produced.
+//!    capacity grows by doubling as output is produced, and is at most twice the length of a complete body.
 //! 2. Every step consumes input or produces output, so [`Decompressor::advance`] terminates. A call
 //!    exceeds its budget by at most one step: 64 KiB, or one block for block-based codecs. An LZ4
 //!    block is at most 4 MiB, and an unframed Snappy body is a single block.
@@ -270,6 +270,10 @@ impl Output {
     }
 
     fn take(&mut self) -> Bytes {
+        // A decoder needs room for a whole block, however little the block then contains.
+        if self.bytes.capacity() > 2 * self.bytes.len() {
+            self.bytes.shrink_to_fit();
+        }
         Bytes::from(std::mem::take(&mut self.bytes))
     }
 }

@@ -419,3 +419,29 @@ fn verify_all_returns_totals_up_to_the_first_error() {
     assert_eq!((found.batches, found.records, found.bytes), (1, 3, first));
     assert!(error.is_incomplete());
 }
+
+/// Share groups buffer decompressed bodies, and account for them by their length.
+#[test]
+fn small_batch_does_not_keep_the_buffer_of_a_block() {
+    let sample = Sample {
+        timestamp_ms: 0,
+        key: None,
+        value: Some((0..2_000_u32).map(|index| (index % 251) as u8).collect()),
+        headers: Vec::new(),
+    };
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        let batch = build(std::slice::from_ref(&sample), codec).freeze();
+        let mut decompressor = Decompressor::new(&batch, OUTPUT_BYTES_MAX).unwrap();
+        let body = loop {
+            match decompressor.advance(1).unwrap() {
+                DecompressStatus::Done(body) => break body.try_into_mut().unwrap(),
+                DecompressStatus::Pending if codec == Codec::Lz4 => {
+                    assert_eq!(decompressor.output_memory_bytes(), 0);
+                }
+                DecompressStatus::Pending => {}
+            }
+        };
+        let (capacity, length) = (body.capacity(), body.len());
+        assert!(capacity <= 2 * length, "{codec}: {capacity} for {length}");
+    }
+}

@@ -79,7 +79,7 @@ impl Lz4Frame {
         Ok((frame, input.len() - remaining.len()))
     }
 
-    /// Decodes one block or the end mark. Returns the number of bytes consumed and whether the
+    /// Decodes one block, and the end mark if it is next. Returns the number of bytes consumed and whether the
     /// frame has ended.
     pub(crate) fn read_block(
         &self,
@@ -108,6 +108,11 @@ impl Lz4Frame {
             output.extend(block)?;
         } else {
             self.decompress(block, output)?;
+        }
+        // Ending in the same step releases the unused part of the block's buffer at once.
+        if let Some(mut trailer) = remaining.strip_prefix(&[0; 4]) {
+            self.check_end(&mut trailer, output)?;
+            return Ok((input.len() - trailer.len(), true));
         }
         Ok((input.len() - remaining.len(), false))
     }
